@@ -29,7 +29,7 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// The exit code that shells report for a process ended by Ctrl-C.
-const EXIT_INTERRUPTED: i32 = 130;
+pub(super) const EXIT_INTERRUPTED: i32 = 130;
 
 /// Where a command reads its input and writes its output.
 pub struct Console {
@@ -232,6 +232,14 @@ impl Console {
     pub(super) fn print_bytes(&mut self, mut from: impl Read) -> Result<(), CliError> {
         io::copy(&mut from, &mut self.out)?;
         Ok(self.out.flush()?)
+    }
+
+    /// Replaces the progress line, if stderr is a terminal. An empty text removes it.
+    pub(super) fn set_progress_line(&mut self, text: &str) {
+        if !self.json && self.terminal.err {
+            let _ = write!(self.err, "{CLEAR_LINE}{}", escape_controls(text));
+            let _ = self.err.flush();
+        }
     }
 
     /// Awaits `work`. If it takes more than a second and stderr is a terminal, shows a progress

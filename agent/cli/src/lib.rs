@@ -38,6 +38,7 @@ mod inspect;
 mod interfaces;
 mod inventory;
 mod invite;
+mod jobs;
 mod join;
 mod leave;
 mod links;
@@ -184,7 +185,7 @@ pub enum Command {
     /// List who did what on all nodes, and with which result
     #[command(hide = true)]
     Tasks(tasks::TasksArgs),
-    /// Show who did what on all nodes, and with which result
+    /// Show who did what on all nodes, and follow or cancel running tasks
     #[command(subcommand)]
     Task(tasks::TaskCommand),
     /// Show the log of a node's agent

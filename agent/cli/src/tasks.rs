@@ -1,4 +1,4 @@
-//! The commands `peerage task list` and `peerage task show`.
+//! The commands `peerage task list` and `show`, and the dispatch of the other task commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
-use peerage_api::{ApiError, HumanDuration, Since};
+use peerage_api::{ApiError, Detailed, HumanDuration, Since};
 use serde_json::{Value, json};
 
 use super::completion::{node_completer, user_completer};
 use super::follow::{is_transient, retry_while_unavailable};
+use super::jobs::{cancel_task, follow_task};
 use super::local_time::TimeArg;
 use super::table::Table;
 use super::text::{or_unknown, to_single_line};
@@ -61,6 +62,22 @@ pub enum TaskCommand {
     List(TasksArgs),
     /// Show a task with its output
     Show {
+        /// Its ID, from `peerage task list`
+        id: String,
+    },
+    /// Print the output of a task as it comes, and wait for its end
+    ///
+    /// Exits with 0 if the task succeeds, and with 1 if it fails, is cancelled or is interrupted.
+    /// Ctrl-C does not cancel the task.
+    Follow {
+        /// Its ID, from `peerage task list`
+        id: String,
+    },
+    /// Ask a running task to stop
+    ///
+    /// This needs the privilege that the task's action needs. What has been done is not undone, and
+    /// the command says what may still take effect.
+    Cancel {
         /// Its ID, from `peerage task list`
         id: String,
     },
@@ -188,14 +205,17 @@ pub(super) async fn run_task_command(
     match command {
         TaskCommand::List(args) => list_tasks(args, client, console).await,
         TaskCommand::Show { id } => show_task(id, client, console).await,
+        TaskCommand::Follow { id } => follow_task(&id, client, console).await,
+        TaskCommand::Cancel { id } => cancel_task(id, client, console).await,
     }
 }
 
 async fn show_task(id: String, client: &Client, console: &mut Console) -> CliResult {
-    let task = client.call(&GetTask { id }).await?;
+    let details = client.call(&Detailed(GetTask { id })).await?;
     if console.wants_json() {
-        return console.print_json(&task);
+        return console.print_json(&details);
     }
+    let (task, job) = (details.task, details.job.unwrap_or_default());
     let mut table = Table::new(&[]);
     let duration = task.record.duration_ms.map(|ms| HumanDuration::ms(ms).to_string());
     for (name, value) in
@@ -204,6 +224,12 @@ async fn show_task(id: String, client: &Client, console: &mut Console) -> CliRes
         table.add_row([name, &value]);
     }
     table.add_row(["duration", or_unknown(duration.as_deref())]);
+    if let Some(progress) = job.progress {
+        table.add_row(["progress", &format!("{}%", progress.percent())]);
+    }
+    if let Some(user) = &job.cancelled_by {
+        table.add_row(["cancelled by", user]);
+    }
     console.print_table(&table)?;
     [""].into_iter()
         .chain(task.record.output.lines())

@@ -11,6 +11,7 @@ use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, ErrorCode, Span};
 use serde_json::json;
 
+use super::power_task::run_power_task;
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
 use crate::completion::guest_completer;
@@ -80,6 +81,9 @@ pub struct PowerArgs {
     /// An idempotency key: a repeated request with the same id is not executed again
     #[arg(long, value_name = "ID")]
     operation: Option<String>,
+    /// Print the ID of each task, and return without waiting for the guests
+    #[arg(long, alias = "no-wait")]
+    detach: bool,
     /// Only show the selected guests
     #[arg(long)]
     dry_run: bool,
@@ -205,21 +209,14 @@ async fn run_power_action(
     }
     let send_request = async |guest: &Guest| {
         let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
-        client
-            .call(&PowerGuest {
-                node,
-                engine,
-                key,
-                action,
-                timeout: args.timeout,
-                operation: args.operation.clone(),
-            })
-            .await
+        let (timeout, operation) = (args.timeout, args.operation.clone());
+        let request = PowerGuest { node, engine, key, action, timeout, operation };
+        run_power_task(guest, request, args.detach, client).await
     };
-    let doing = format!("waiting for the {action}");
+    let doing = format!("waiting for the {action} (Ctrl-C does not cancel it)");
     if let ([guest], false) = (&guests[..], is_target) {
         let powered = console.with_progress(&doing, send_request(guest)).await?;
-        console.print_info(format_args!("{}: {}", powered.guest, powered.message));
+        powered.print(args.detach, console)?;
         return if console.wants_json() { console.print_json(&powered) } else { Ok(()) };
     }
     let concurrency = fetch_concurrency(client).await;
@@ -231,7 +228,7 @@ async fn run_power_action(
         let name = guest.full_name();
         match outcome {
             Ok(powered) => {
-                console.print_info(format_args!("{name}: {}", powered.message));
+                powered.print(args.detach, console)?;
                 results.push(json!(powered));
             }
             Err(error) => {

@@ -4,6 +4,7 @@
 pub(super) mod guest;
 pub(super) mod list;
 pub(super) mod node;
+mod power_task;
 mod rows;
 mod selector;
 pub(super) mod tree;

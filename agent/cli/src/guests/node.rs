@@ -1,16 +1,20 @@
 //! `peerage node`: maintenance and node tags, and the dispatch of its other subcommands.
 
+use std::num::NonZeroU32;
+
 use clap::{Args, Subcommand};
-use peerage_api::guests::{DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
+use peerage_api::guests::{DrainDetails, DrainNode, DrainReport, ResumeNode, StepOutcome, TagNode};
 use peerage_api::members::ListMembers;
 use peerage_api::target::Target;
+use peerage_api::tasks::ListTasks;
 use peerage_api::updates::{REBOOT, SHUTDOWN};
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, Detailed, ErrorCode, Span};
 
 use super::guest::TagArgs;
 use super::selector::usage_error;
 use crate::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
 use crate::completion::node_completer;
+use crate::jobs::{format_bar, print_follow_hint};
 use crate::rollout::{NodePowerArgs, power_node};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown};
@@ -136,16 +140,17 @@ pub(crate) async fn run_node_command(
                     return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
                 }
             }
-            let report = console.with_progress("draining", client.call(&request)).await?;
+            let request = Detailed(request);
+            let bar = async || fetch_bar(&request.0.node, "node.drain", client).await;
+            let report =
+                console.with_progress_detail("draining", bar, client.call(&request)).await?;
             print_drain_report(&report, dry_run || detach, console)
         }
         NodeCommand::Resume(MaintenanceArgs { node, dry_run, detach, mark_only }) => {
-            let report = console
-                .with_progress(
-                    "resuming",
-                    client.call(&ResumeNode { node, dry_run, detach, mark_only }),
-                )
-                .await?;
+            let request = Detailed(ResumeNode { node, dry_run, detach, mark_only });
+            let bar = async || fetch_bar(&request.0.node, "node.resume", client).await;
+            let report =
+                console.with_progress_detail("resuming", bar, client.call(&request)).await?;
             print_drain_report(&report, dry_run || detach, console)
         }
         NodeCommand::Reboot(args) => power_node(REBOOT, args, client, console).await,
@@ -154,6 +159,13 @@ pub(crate) async fn run_node_command(
         NodeCommand::Ack(args) => acknowledge_alert(args, client, console).await,
         NodeCommand::Tag { nodes, tags } => tag_nodes(nodes, tags, client, console).await,
     }
+}
+
+/// Returns the progress bar of a node's latest task with this action.
+async fn fetch_bar(node: &str, action: &str, client: &Client) -> Option<String> {
+    let (node, action) = (Some(node.to_owned()), Some(action.to_owned()));
+    let request = ListTasks { node, action, limit: Some(NonZeroU32::MIN), ..ListTasks::default() };
+    client.call(&Detailed(request)).await.ok()?.tasks.pop()?.job?.progress.map(format_bar)
 }
 
 fn steps_table(report: &DrainReport) -> Table {
@@ -169,9 +181,10 @@ fn steps_table(report: &DrainReport) -> Table {
     table
 }
 
-fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console) -> CliResult {
+fn print_drain_report(details: &DrainDetails, is_plan: bool, console: &mut Console) -> CliResult {
+    let report = &details.report;
     if console.wants_json() {
-        console.print_json(report)?
+        console.print_json(details)?
     } else {
         console.print_table(&steps_table(report))?
     }
@@ -184,6 +197,9 @@ fn print_drain_report(report: &DrainReport, is_plan: bool, console: &mut Console
         Some(maintenance) => console
             .print_info(format_args!("{node} is in maintenance ({})", maintenance.phase.as_str())),
         None => console.print_info(format_args!("{node} is out of maintenance")),
+    }
+    if let Some(task) = details.task.as_ref().filter(|_| is_plan) {
+        print_follow_hint(task, console);
     }
     if is_plan || report.is_complete() {
         return Ok(());

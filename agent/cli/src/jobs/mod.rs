@@ -1,0 +1,152 @@
+//! The commands `peerage task follow` and `cancel`, and waiting for a job in other commands.
+
+mod output;
+
+use std::time::Duration;
+
+use peerage_api::jobs::{CancelTask, FollowTask, Progress, TaskDetails};
+use peerage_api::tasks::{GetTask, TaskStatus};
+use peerage_api::{ApiError, Detailed, ErrorCode, HumanDuration};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::output::OutputCursor;
+use super::console::EXIT_INTERRUPTED;
+use super::follow::is_transient;
+use super::text::{format_count, to_single_line};
+use super::{CliResult, Client, Console};
+
+/// How long `task follow` waits for an agent that does not answer. It covers a reboot.
+const FOLLOW_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// The same for a command that has started the task. It covers a restart of the agent.
+const COMMAND_OUTAGE_MAX: Duration = Duration::from_secs(10);
+
+/// Minimum time between requests: for a job, and where the agent may not wait for news.
+const JOB_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+const BAR_COLUMNS: usize = 20;
+
+pub(super) async fn follow_task(id: &str, client: &Client, console: &mut Console) -> CliResult {
+    // The ID names the task's node, so `--node` does not apply.
+    let client = &client.clone().through(None);
+    let ended = tokio::select! {
+        biased;
+        Ok(()) = tokio::signal::ctrl_c() => None,
+        ended = print_until_end(id, client, console) => Some(ended),
+    };
+    console.set_progress_line("");
+    ended.unwrap_or_else(|| {
+        console.warn(format_args!("the task continues; to cancel it: peerage task cancel {id}"));
+        std::process::exit(EXIT_INTERRUPTED)
+    })
+}
+
+async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> CliResult {
+    let (begun, mut cursor, mut is_first) = (Instant::now(), OutputCursor::default(), true);
+    loop {
+        let (request, asked) = (FollowTask::after(id, cursor.lines()), Instant::now());
+        let polled = poll(&request, client).await;
+        console.set_progress_line("");
+        let details = match polled {
+            Err(error) if is_first && error.code == ErrorCode::Unreachable => Err(error),
+            Err(error) if is_outage(&error) => {
+                console.print_info(format_args!("{error}; waiting for it"));
+                poll_through_outage(&request, FOLLOW_OUTAGE_MAX, client).await
+            }
+            polled => polled,
+        }?;
+        is_first = false;
+        let line_count = details.job.as_ref().map(|job| job.lines);
+        let (missed, lines) = cursor.advance(&details.task.record.output, line_count);
+        if missed > 0 {
+            console.print_info(format_args!(
+                "skipped {} that the task log no longer has",
+                format_count(missed, "line")
+            ));
+        }
+        if !console.wants_json() {
+            lines.iter().try_for_each(|line| console.print_line(&to_single_line(line)))?;
+        }
+        if let Some(outcome) = details.outcome::<IgnoredAny>() {
+            if console.wants_json() {
+                console.print_json(&details)?;
+            }
+            // The other exit codes are about this command, such as for a task that does not exist.
+            outcome.map_err(|error| ApiError { code: ErrorCode::Failed, ..error })?;
+            console.print_info(format_args!("the task {id} has succeeded"));
+            return Ok(());
+        }
+        let bar = details.job.and_then(|job| job.progress).map(format_bar);
+        let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
+        console.set_progress_line(&format!("{} ... {passed}", bar.as_deref().unwrap_or("running")));
+        sleep_until(asked + line_count.map_or(RETRY_INTERVAL, |_| JOB_INTERVAL)).await;
+    }
+}
+
+pub(super) async fn cancel_task(id: String, client: &Client, console: &mut Console) -> CliResult {
+    let accepted = client.clone().through(None).call(&CancelTask { id }).await?;
+    console.print_info(format_args!("cancellation requested: {}", accepted.message));
+    print_follow_hint(&accepted.task, console);
+    if console.wants_json() { console.print_json(&accepted) } else { Ok(()) }
+}
+
+pub(super) fn print_follow_hint(id: &str, console: &mut Console) {
+    console.print_info(format_args!("to wait for its end: peerage task follow {id}"));
+}
+
+/// Waits for a job, and returns its outcome. The outer error means that the outcome is unknown.
+pub(super) async fn wait_for_outcome<T: DeserializeOwned>(
+    id: &str,
+    client: &Client,
+) -> Result<Result<T, ApiError>, ApiError> {
+    let request = FollowTask::until_end(id);
+    loop {
+        match poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?.outcome() {
+            Some(outcome) => return Ok(outcome),
+            None => sleep(JOB_INTERVAL).await,
+        }
+    }
+}
+
+pub(super) fn format_bar(progress: Progress) -> String {
+    let percent = usize::from(progress.percent());
+    format!("[{:-<BAR_COLUMNS$}] {percent}%", "#".repeat(percent * BAR_COLUMNS / 100))
+}
+
+/// Returns the current state of a task.
+async fn poll(request: &FollowTask, client: &Client) -> Result<TaskDetails, ApiError> {
+    let details = match client.call(request).await {
+        // An agent of version 0.2 can only show the task.
+        Err(error) if error.code == ErrorCode::NotFound => {
+            let shown = client.call(&Detailed(GetTask { id: request.id.clone() })).await;
+            shown.map_err(|it| if it.code == ErrorCode::Forbidden { error } else { it })?
+        }
+        details => details?,
+    };
+    if details.task.record.status == TaskStatus::Unknown {
+        let message = format!("{} does not answer", details.task.node);
+        return Err(ApiError::new(ErrorCode::NodeUnreachable, message));
+    }
+    Ok(details)
+}
+
+async fn poll_through_outage(
+    request: &FollowTask,
+    limit: Duration,
+    client: &Client,
+) -> Result<TaskDetails, ApiError> {
+    let deadline = Instant::now() + limit;
+    loop {
+        match poll(request, client).await {
+            Err(error) if is_outage(&error) && Instant::now() < deadline => {}
+            polled => return polled,
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn is_outage(error: &ApiError) -> bool {
+    is_transient(error) || error.code == ErrorCode::NodeUnreachable
+}
