@@ -125,27 +125,12 @@ impl View {
         self.agent.serve_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
     }
 
-    /// Like [`call`](Self::call), but the future does not borrow the view and may complete after the
-    /// page was sent.
-    pub(super) fn call_detached<O>(
-        &self,
-        operation: O,
-    ) -> impl Future<Output = ApiResult<Reply<O>>> + use<O>
-    where
-        O: Operation<Answer: ReplyShape>,
-        Agent: Serve<O>,
-    {
-        let (agent, caller) =
-            (self.agent.clone(), self.authorized_caller(O::METHOD.is_read_only()));
-        async move { agent.serve_form(&*caller?, operation).await }
-    }
-
     /// Checks whether a write would be accepted, without making it.
     pub(super) async fn validate_write(&self, request: SetFields) -> ApiResult<()> {
         self.agent.validate_write(&*self.authorized_caller(false)?, request).await
     }
 
-    fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
+    pub(super) fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {
         if self.is_form_response && self.impersonator.is_some() && !read_only {
             return Err(impersonate::read_only_error());
         }

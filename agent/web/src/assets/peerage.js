@@ -561,6 +561,7 @@ document.addEventListener('pointermove', ({ target, clientX }) => {
 // The bar at the bottom shows the tasks of all nodes. It loads by itself, so that no page waits for them.
 
 const TASK_BAR_INTERVAL_MS = 10_000;
+const RUNNING_TASK_INTERVAL_MS = 2000;
 let isLoadingTasks = false;
 
 async function loadTaskBar() {
@@ -584,4 +585,7 @@ async function loadTaskBar() {
 
 loadTaskBar();
 setInterval(loadTaskBar, TASK_BAR_INTERVAL_MS);
+setInterval(() => {
+  if (document.querySelector('[data-tasks="always"][open] [data-running]')) loadTaskBar();
+}, RUNNING_TASK_INTERVAL_MS);
 document.querySelector('[data-tasks]')?.addEventListener('toggle', loadTaskBar);

@@ -7,13 +7,17 @@ use axum::extract::Form;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
 use maud::html;
-use peerage_api::guests::{Action, Guest, ListGuests, PowerGuest, PowerRequirement, Powered};
+use peerage_api::guests::{
+    Action, Guest, ListGuests, PowerGuest, PowerRequirement, Powered, StartPowerTask,
+};
+use peerage_api::jobs::FollowTask;
 use peerage_api::target::Target;
+use peerage_api::tasks::TaskStatus;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::Verb;
-use peerage_server::api::ApiResult;
+use peerage_model::access::{Caller, Verb};
+use peerage_server::api::{Agent, ApiResult};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::components::{
     TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
@@ -31,6 +35,9 @@ const CONCURRENCY: usize = 8;
 
 /// How long the page waits for outcomes. The actions continue afterwards.
 const OUTCOME_WAIT: Duration = Duration::from_secs(20);
+
+/// The pause between two long polls of a task.
+const FOLLOW_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) async fn preview_or_run_bulk_action(
     view: View,
@@ -173,14 +180,10 @@ pub(super) async fn run_power_action(
 ) -> BTreeMap<usize, ApiResult<Powered>> {
     let ask = |(at, guest): (usize, &Guest)| {
         let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
-        let pending = view.call_detached(PowerGuest {
-            node,
-            engine,
-            key,
-            action,
-            timeout: None,
-            operation: Some(operation.to_owned()),
-        });
+        let operation = Some(operation.to_owned());
+        let request = PowerGuest { node, engine, key, action, timeout: None, operation };
+        let (agent, caller) = (view.agent.clone(), view.authorized_caller(false));
+        let pending = async move { run_as_task(&agent, &*caller?, request).await };
         async move { (at, pending.await) }
     };
     let pending: Vec<_> = guests.iter().enumerate().map(ask).collect();
@@ -198,4 +201,27 @@ pub(super) async fn run_power_action(
         outcomes.insert(at, outcome);
     }
     outcomes
+}
+
+/// Starts an action as a task, and follows it. If its node is too old for that, or the task cannot be
+/// followed, one request waits instead. The operation ID keeps the action from running twice.
+async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
+    match agent.serve_form(caller, StartPowerTask::from(request.clone())).await {
+        Ok(started) => {
+            while let Ok(details) =
+                agent.serve_form(caller, FollowTask::until_end(&started.task)).await
+            {
+                match details.outcome() {
+                    Some(outcome) => return outcome,
+                    None if details.task.record.status == TaskStatus::Running => {
+                        sleep(FOLLOW_DELAY).await
+                    }
+                    None => break,
+                }
+            }
+        }
+        Err(error) if error.code == ErrorCode::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    agent.serve_form(caller, request).await
 }

@@ -26,6 +26,11 @@ texts! {
         ok: "OK", "成功";
         failed: "Failed", "失敗";
         interrupted: "Interrupted", "已中斷";
+        cancelling: "Cancelling", "取消中";
+        cancelled: "Cancelled", "已取消";
+        cancel_requested: "Cancellation requested", "已要求取消";
+        show_task: "Show the task", "查看工作";
+        progress: "Progress", "進度";
         unknown: "Unknown", "未知";
         logs: "Logs", "記錄";
         no_lines: "The log is empty.", "記錄是空的。";

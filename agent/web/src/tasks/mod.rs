@@ -1,19 +1,23 @@
 //! The Tasks pages of the Data Center, a node and a guest, and the bar at the bottom of each page.
 
 mod actions;
+mod status;
 
 use std::num::NonZeroU32;
 
 use axum::Router;
 use axum::extract::Path;
 use axum::response::{Html, IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use maud::{Markup, html};
+use peerage_api::Detailed;
 use peerage_api::guests::{Engine, GetGuest};
-use peerage_api::tasks::{GetTask, ListTasks, Task, TaskPage, TaskStatus};
+use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
+use peerage_api::tasks::{GetTask, ListTasks, Task, TaskStatus};
 use peerage_server::api::Agent;
 
 use self::actions::{OBJECTS, action_label};
+use self::status::{CANCEL_PATH, cancel_task, render_badge, render_status, status_badge, task_url};
 use super::menu::Page;
 use super::updates::render_unfinished_rollout;
 use super::view::View;
@@ -27,6 +31,7 @@ const BAR_NODES_MAX: usize = 32;
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .route(Page::Tasks.path(), get(show_cluster_tasks))
+        .route(CANCEL_PATH, post(cancel_task))
         .route("/task-bar", get(show_bar_contents))
         .route("/nodes/{node}/tasks", get(show_node_tasks))
         .route("/guests/{node}/{engine}/{key}/tasks", get(show_guest_tasks))
@@ -94,28 +99,32 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         before: value("before"),
         ..ListTasks::default()
     };
-    let page = match view.call(request).await {
+    let page = match view.call(Detailed(request)).await {
         Ok(page) => page,
         Err(error) => return view.render_error(&error),
     };
     let opened = match value("open") {
-        Some(id) => Some(view.call(GetTask { id }).await),
+        Some(id) => Some(view.call(Detailed(GetTask { id })).await),
         None => None,
     };
     let (opened, error) = opened.map_or((None, None), |it| (it.as_ref().ok().cloned(), it.err()));
+    let is_running = |it: &TaskDetails| it.task.record.status == TaskStatus::Running;
+    let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
+    let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
     // A task that a link opens is shown even if newer ones have pushed it off the page.
-    let beyond =
-        opened.iter().filter(|opened| page.tasks.iter().all(|it| it.record.id != opened.record.id));
+    let beyond = opened
+        .iter()
+        .filter(|opened| page.tasks.iter().all(|it| it.task.record.id != opened.task.record.id));
     html! {
         div.stack {
             @if let Some(error) = error { (view.render_error(&error)) }
             (render_missing(view, &page))
-            section.panel #tasks aria-label=(labels.tasks) {
+            section.panel #tasks aria-label=(labels.tasks) data-live[is_live] {
                 (render_filters(view, node.is_none()))
                 @if page.tasks.is_empty() && opened.is_none() { div.nil { p { (labels.none) } } } @else {
                     table.list.cards {
                         thead { tr { @for heading in [labels.time, view.messages().nodes.node, labels.user, labels.action, labels.target, labels.duration, view.messages().lists.status] { th { (heading) } } } }
-                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|it| it.record.id == task.record.id))) } }
+                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|it| it.task.record.id == task.task.record.id))) } }
                     }
                 }
                 @if page.next.is_some() || value("before").is_some() {
@@ -129,7 +138,7 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
     }
 }
 
-fn render_missing(view: &View, page: &TaskPage) -> Markup {
+fn render_missing(view: &View, page: &TaskDetailsPage) -> Markup {
     html! {
         @if !page.missing.is_empty() {
             div.notice.warned #missing {
@@ -164,25 +173,9 @@ fn render_filters(view: &View, with_node: bool) -> Markup {
     }
 }
 
-/// Returns the CSS class and the label of a state.
-fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'static str) {
-    let labels = &view.messages().tasks;
-    match status {
-        TaskStatus::Running => ("turning", labels.running),
-        TaskStatus::Ok => ("pass", labels.ok),
-        TaskStatus::Failed => ("down", labels.failed),
-        TaskStatus::Interrupted => ("warn", labels.interrupted),
-        _ => ("stale", labels.unknown),
-    }
-}
-
 /// Renders a task, and its output if it is `opened`.
-fn render_row(
-    view: &View,
-    Task { time, node, record, .. }: &Task,
-    opened: Option<&Task>,
-) -> Markup {
-    let (labels, (class, status)) = (&view.messages().tasks, status_badge(view, record.status));
+fn render_row(view: &View, details: &TaskDetails, opened: Option<&TaskDetails>) -> Markup {
+    let (labels, Task { time, node, record, .. }) = (&view.messages().tasks, &details.task);
     let url = view.url_with(&["open"], opened.is_none().then_some(("open", &record.id)));
     html! {
         tr id={ "t" (record.id) } {
@@ -192,9 +185,9 @@ fn render_row(
             td.lead-c { a.opener href={ (url) "#t" (record.id) } aria-expanded=(opened.is_some()) { (action_label(view, &record.action)) } }
             td.break { code { (record.target) } }
             td.nowrap { @if let Some(ms) = record.duration_ms { (view.format_duration(ms.div_ceil(1000))) } }
-            td { span.s.(class) { (status) } }
+            td { (render_status(view, details)) }
         }
-        @if let Some(task) = opened {
+        @if let Some(TaskDetails { task, .. }) = opened {
             tr.detail data-key="output" { td colspan="7" {
                 @if task.record.output.is_empty() { p.soft { (labels.no_output) } }
                 @else { div.task-output { @for line in task.record.output.lines() { p { (view.render_message(line)) } } } }
@@ -221,7 +214,7 @@ impl View {
 
 async fn show_bar_contents(view: View) -> Response {
     let page = match view
-        .call(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() })
+        .call(Detailed(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() }))
         .await
     {
         Ok(page) => page,
@@ -229,7 +222,7 @@ async fn show_bar_contents(view: View) -> Response {
     };
     let count = |status| {
         let (class, label) = status_badge(&view, status);
-        let count = page.tasks.iter().filter(|it| it.record.status == status).count();
+        let count = page.tasks.iter().filter(|it| it.task.record.status == status).count();
         let text =
             (view.messages().tasks.of_recent)(count, page.tasks.len(), &label.to_lowercase());
         html! { @if count > 0 { span.s.(class) { (text) } " " } }
@@ -237,22 +230,22 @@ async fn show_bar_contents(view: View) -> Response {
     let markup = html! {
         span #task-summary {
             (count(TaskStatus::Running)) (count(TaskStatus::Failed))
-            @if let Some(Task { record, .. }) = page.tasks.first() {
-                @let (class, status) = status_badge(&view, record.status);
+            @if let Some(details) = page.tasks.first() {
+                @let record = &details.task.record;
                 span.newest {
-                    (view.messages().tasks.latest) (view.messages().forms.space) span.s.(class) { (status) } " · "
+                    (view.messages().tasks.latest) (view.messages().forms.space) (render_badge(&view, details)) " · "
                     (action_label(&view, &record.action)) " " code { (record.target) }
                 }
             }
         }
         div #task-rows { table { tbody {
-            @for Task { time, node, record, .. } in &page.tasks {
-                @let (class, status) = status_badge(&view, record.status);
+            @for details in &page.tasks {
+                @let Task { time, node, record, .. } = &details.task;
                 tr data-key=(record.id) {
                     td { (view.render_time(time)) }
                     td.wide { (node) } td.wide { (record.user) }
-                    td.break { a.opener href={ (Page::Tasks.path()) "?open=" (record.id) "#t" (record.id) } { (action_label(&view, &record.action)) } " " code { (record.target) } }
-                    td { span.s.(class) { (status) } }
+                    td.break { a.opener href=(task_url(&record.id)) { (action_label(&view, &record.action)) } " " code { (record.target) } }
+                    td { (render_status(&view, details)) }
                 }
             }
         } } }

@@ -1,0 +1,77 @@
+//! The state of a task, with the progress and the Cancel button of a running job.
+
+use axum::extract::Path;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::jobs::{CancelTask, TaskDetails};
+use peerage_api::tasks::TaskStatus;
+use peerage_api::text::url_encoded;
+
+use crate::menu::Page;
+use crate::view::View;
+
+pub(super) const CANCEL_PATH: &str = "/tasks/{id}/cancel";
+
+/// Returns the CSS class and the label of a state.
+pub(super) fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'static str) {
+    let labels = &view.messages().tasks;
+    match status {
+        TaskStatus::Running => ("turning", labels.running),
+        TaskStatus::Ok => ("pass", labels.ok),
+        TaskStatus::Failed => ("down", labels.failed),
+        TaskStatus::Interrupted => ("warn", labels.interrupted),
+        _ => ("stale", labels.unknown),
+    }
+}
+
+pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
+    let (labels, status) = (&view.messages().tasks, details.task.record.status);
+    let is_cancelled = details.job.as_ref().is_some_and(|job| job.cancelled_by.is_some());
+    let (class, label) = status_badge(view, status);
+    let label = match status {
+        TaskStatus::Running if is_cancelled => labels.cancelling,
+        TaskStatus::Interrupted if is_cancelled => labels.cancelled,
+        _ => label,
+    };
+    html! { span.s.(class) { (label) } }
+}
+
+pub(super) fn render_status(view: &View, details: &TaskDetails) -> Markup {
+    let (record, job) = (&details.task.record, details.job.as_ref());
+    html! {
+        div.task-status data-running[record.status == TaskStatus::Running] {
+            (render_badge(view, details))
+            @if let Some(progress) = job.and_then(|job| job.progress) {
+                progress max="100" value=(progress.percent()) aria-label=(view.messages().tasks.progress) {}
+                small.soft { (progress.percent()) "%" }
+            }
+            @if job.is_some_and(|job| job.can_cancel) {
+                form method="post" action=(CANCEL_PATH.replace("{id}", &record.id)) {
+                    button.btn.s-btn { (view.messages().shell.cancel) }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the address of the Tasks page with this task opened.
+pub(super) fn task_url(id: &str) -> String {
+    format!("{}?open={id}#t{id}", Page::Tasks.path(), id = url_encoded(id, false))
+}
+
+/// Cancels a task, and says what may still take effect.
+pub(super) async fn cancel_task(view: View, Path(id): Path<String>) -> Response {
+    let (labels, url) = (&view.messages().tasks, task_url(&id));
+    let accepted = match view.call(CancelTask { id }).await {
+        Ok(accepted) => accepted,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let content = html! {
+        header.head { h1 { (labels.cancel_requested) } }
+        section.panel #cancellation {
+            div.body { p { (view.render_message(&accepted.message)) } }
+            div.foot { a.btn href=(url) autofocus { (labels.show_task) } }
+        }
+    };
+    view.page_with_sidebar(labels.cancel_requested, Page::Tasks.guide_topic(), None, &content)
+}
