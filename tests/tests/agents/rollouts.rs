@@ -9,7 +9,7 @@ use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::tasks::wait_for_task;
+use crate::tasks::{Follower, wait_for_task};
 
 /// A cluster whose nodes allow the command `work`. It logs the node's name, waits while the file
 /// `hold-NODE` exists, and fails if `fail-NODE` exists.
@@ -109,6 +109,28 @@ fn rollout_outlives_the_node_that_started_it_and_a_restart_during_the_command() 
             .json(),
         json!([])
     );
+}
+
+#[test]
+fn command_cannot_be_cancelled_and_keeps_its_task_across_a_restart() {
+    let mut cluster = Cluster::of(Fleet::create(2));
+    cluster.set("hold-pve-2", true);
+    cluster.rollout(0, "work --on pve-2 --detach").assert_exit(0);
+    let task = wait_for_task(&cluster.fleet[0], "--action rollout.run", "running");
+    let id = task["id"].as_str().unwrap();
+    let followers = [0, 1].map(|at| Follower::start(&cluster.fleet[at], id, "working on pve-2"));
+    cluster.fleet[0]
+        .run_cli(&["task", "cancel", id])
+        .assert_exit(4)
+        .assert_stderr_contains(&["cannot be cancelled", "peerage rollout cancel"]);
+
+    assert!(cluster.fleet[1].stop().success());
+    cluster.set("hold-pve-2", false);
+    cluster.fleet[1].restart();
+
+    for follower in followers {
+        assert_eq!(follower.finish().assert_exit(0).stdout, "command: work\nworking on pve-2\n");
+    }
 }
 
 #[test]

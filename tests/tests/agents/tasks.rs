@@ -1,9 +1,14 @@
 //! The task log across nodes.
 
+use std::fs::{self, File};
+use std::process::Child;
+
+use peerage_tests::agent::wait_with_timeout;
 use peerage_tests::helper::HelperProcess;
 use peerage_tests::wait::{LATER, until};
-use peerage_tests::{Agent, Fleet};
+use peerage_tests::{Agent, Fleet, ProcessOutput};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 #[track_caller]
 pub(crate) fn list_tasks(agent: &Agent, options: &str) -> Vec<Value> {
@@ -21,6 +26,49 @@ pub(crate) fn wait_for_task(agent: &Agent, options: &str, status: &str) -> Value
         |rows| rows.first().is_some_and(|it| it["status"] == status),
     )
     .remove(0)
+}
+
+/// `peerage task follow` in the background.
+pub(crate) struct Follower {
+    pub(crate) process: Child,
+    folder: TempDir,
+}
+
+impl Follower {
+    /// Starts following, and waits until `text` is printed.
+    #[track_caller]
+    pub(crate) fn start(agent: &Agent, id: &str, text: &str) -> Self {
+        let folder = TempDir::with_prefix("peerage-").unwrap();
+        let [out, err] = ["out", "err"].map(|name| File::create(folder.path().join(name)).unwrap());
+        let process = agent.cli_command(&["task", "follow", id]).stdout(out).stderr(err).spawn();
+        let follower = Self { process: process.unwrap(), folder };
+        follower.wait_for(text);
+        follower
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for(&self, text: &str) {
+        until(text, LATER, || self.read("out") + &self.read("err"), |all| all.contains(text));
+    }
+
+    pub(crate) fn finish(mut self) -> ProcessOutput {
+        let code = wait_with_timeout(&mut self.process, LATER).and_then(|it| it.code());
+        ProcessOutput {
+            code: code.unwrap_or(-1),
+            stdout: self.read("out"),
+            stderr: self.read("err"),
+        }
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.path().join(name)).unwrap()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = (self.process.kill(), self.process.wait());
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Guests on real agents with mock engines. Real engines are tested in `hosts/guests.rs`.
 
 mod engines;
+mod jobs;
 mod maintenance;
 mod power;
 mod proxmox;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{fleet_with_containers, guest_names, list_guests, run_cli_line, wait_for_guest};
 
 #[track_caller]
-fn wait_for_action(dockerd: &Dockerd, action: &str) {
+pub(super) fn wait_for_action(dockerd: &Dockerd, action: &str) {
     until(
         "the engine is asked",
         LATER,

@@ -13,7 +13,7 @@ use super::{fleet_with_containers, run_cli_line, wait_for_guest};
 use crate::tasks::{list_tasks, wait_for_task};
 
 /// Creates a user with a role on a path, and returns their API token.
-fn token_with_role(agent: &Agent, user: &str, role: &str, path: &str) -> String {
+pub(super) fn token_with_role(agent: &Agent, user: &str, role: &str, path: &str) -> String {
     run_cli_line(agent, &format!("user add {user}")).assert_exit(0);
     run_cli_line(agent, &format!("grant add --to user:{user} --role {role} --path {path}"))
         .assert_exit(0);

@@ -18,4 +18,4 @@ mod partitions;
 mod reverse_proxies;
 mod trust_store;
 mod two_networks;
-mod versions;
+pub(crate) mod versions;

@@ -154,7 +154,7 @@ fn rolling_upgrade_under_load_loses_nothing(old: &Path) -> StateReports {
     reports.finish(&fleet)
 }
 
-pub(super) fn old_binary(commit: &str) -> PathBuf {
+pub(crate) fn old_binary(commit: &str) -> PathBuf {
     old_version_binary(commit)
         .unwrap_or_else(|| fail_missing_dependency(&format!("{commit} in PEERAGE_OLD_BINS")))
 }
