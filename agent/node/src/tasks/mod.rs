@@ -328,6 +328,8 @@ impl TaskLog {
             for task in in_memory {
                 add(task);
             }
+            // The files have only ended tasks.
+            let classes = if filter.status == Some(TaskStatus::Running) { &[] } else { classes };
             for paths in classes.iter().filter_map(|class| paths.get(*class)) {
                 let mut too_old = 0;
                 segments::scan(paths, |task| {

@@ -569,7 +569,7 @@ async function loadTaskBar() {
   if (!bar || document.hidden || isSignedOut || isLoadingTasks || (bar.dataset.tasks === 'open' && !bar.open)) return;
   isLoadingTasks = true;
   try {
-    const response = await fetch('/task-bar', { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
+    const response = await fetch(bar.open ? '/task-bar?open=1' : '/task-bar', { headers: { accept: 'text/html', 'x-refresh': '1' }, signal: AbortSignal.timeout(30_000) });
     if (!response.ok || response.redirected) return;
     const contents = new DOMParser().parseFromString(await response.text(), 'text/html');
     localizeTimes(contents);

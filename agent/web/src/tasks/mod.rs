@@ -212,14 +212,24 @@ impl View {
     }
 }
 
+/// Returns the running tasks if the bar is open, since newer tasks soon displace a long job.
+async fn running_tasks(view: &View) -> Option<Vec<TaskDetails>> {
+    view.query_value("open")?;
+    let (status, limit) = (Some(TaskStatus::Running), NonZeroU32::new(BAR_TASKS));
+    // Without a time limit, a node of version 0.2 would read its whole log.
+    let request = ListTasks { status, limit, since: "24h".parse().ok(), ..ListTasks::default() };
+    Some(view.call(Detailed(request)).await.ok()?.tasks)
+}
+
 async fn show_bar_contents(view: View) -> Response {
-    let page = match view
-        .call(Detailed(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() }))
-        .await
-    {
+    let latest = Detailed(ListTasks { limit: NonZeroU32::new(BAR_TASKS), ..ListTasks::default() });
+    let (page, running) = tokio::join!(view.call(latest), running_tasks(&view));
+    let page = match page {
         Ok(page) => page,
         Err(error) => return view.render_error_page(&error),
     };
+    let mut older = running.unwrap_or_default();
+    older.retain(|it| page.next.as_ref().is_some_and(|last| it.task.record.id < *last));
     let count = |status| {
         let (class, label) = status_badge(&view, status);
         let count = page.tasks.iter().filter(|it| it.task.record.status == status).count();
@@ -239,7 +249,7 @@ async fn show_bar_contents(view: View) -> Response {
             }
         }
         div #task-rows { table { tbody {
-            @for details in &page.tasks {
+            @for details in page.tasks.iter().chain(&older) {
                 @let Task { time, node, record, .. } = &details.task;
                 tr data-key=(record.id) {
                     td { (view.render_time(time)) }

@@ -199,6 +199,10 @@ mod system {
     #[test]
     fn task_page_and_bar_show_progress_and_cancel() {
         let (fleet, dockerd, id) = blocked_drain();
+        // More newer tasks than the bar has rows.
+        for n in 0..8 {
+            fleet[0].set_fields("app/x", json!({"n": n}));
+        }
         let browser = Browser::start_signed_in(&fleet[0]);
         let (row, bar_row) = (format!("#t{id}"), format!("#task-rows [data-key='{id}']"));
         browser.open_page("/tasks");
