@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
@@ -21,11 +20,11 @@ use peerage_node::feed::FeedEvent;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::replica::TransactionError;
-use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::local::{InventoryStage, LocalGuests};
-use super::power::{Power, PowerRequest};
+use super::power::{Power, PowerRequest, cancelled_error};
 
 const GONE: &str = "the guest no longer exists, so it was not started; resume the node again to \
      end the maintenance without it";
@@ -33,6 +32,11 @@ const GONE: &str = "the guest no longer exists, so it was not started; resume th
 const CANCEL_EFFECT: &str = "the task ends after the current guest; if guests are left, the node \
      stays in maintenance until `peerage node resume`";
 const CANCELLED: &str = "the task was cancelled before this guest's turn";
+
+const MODIFY_NODE: Verb = Verb::modify(Area::Node);
+
+/// Maximum number of resumes that wait for their turn.
+const WAITING_RESUMES_MAX: usize = 8;
 
 /// A request to drain or resume.
 #[derive(Clone)]
@@ -56,8 +60,8 @@ pub struct Drains {
     power: Arc<Power>,
     jobs: Jobs,
     lock: Arc<Mutex<()>>,
-    /// Number of resume requests waiting for the lock. A running drain aborts if there is one.
-    waiting_resumes: AtomicU32,
+    /// A resume holds a permit while it waits for the lock. A running drain then aborts.
+    resume_queue: Semaphore,
 }
 
 impl Drains {
@@ -73,7 +77,7 @@ impl Drains {
             power,
             jobs,
             lock: Arc::default(),
-            waiting_resumes: AtomicU32::new(0),
+            resume_queue: Semaphore::new(WAITING_RESUMES_MAX),
         }
     }
 
@@ -142,12 +146,12 @@ impl Drains {
         plan: DrainReport,
         guard: OwnedMutexGuard<()>,
     ) -> Result<DrainReport, ApiError> {
-        let job = self.jobs.begin(self.job_spec("node.drain", drain));
+        let job = self.jobs.begin(self.job_spec("node.drain", Verb::ROLLOUT, drain));
         let report = self.stop_guests(drain, plan, guard, &job).await;
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`drain`](Self::drain), but in the background.
+    /// Like [`drain`](Self::drain), but in the background and not as part of a rollout.
     #[doc(hidden)]
     pub fn start_drain(
         self: &Arc<Self>,
@@ -156,15 +160,15 @@ impl Drains {
         guard: OwnedMutexGuard<()>,
     ) -> JobWaiter<DrainReport> {
         let drains = self.clone();
-        self.jobs.start(self.job_spec("node.drain", &drain), |job| async move {
+        self.jobs.start(self.job_spec("node.drain", MODIFY_NODE, &drain), |job| async move {
             drains.stop_guests(&drain, plan, guard, &job).await.map(to_completion)
         })
     }
 
     /// Describes a drain or a resume. It names no guest: those have their own tasks and readers.
-    fn job_spec(&self, action: &str, drain: &Drain) -> JobSpec {
+    fn job_spec(&self, action: &str, privilege: Verb, drain: &Drain) -> JobSpec {
         let task = TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()));
-        JobSpec::cancellable(task.by(&drain.by), Verb::modify(Area::Node), CANCEL_EFFECT)
+        JobSpec::cancellable(task.by(&drain.by), privilege, CANCEL_EFFECT)
     }
 
     async fn stop_guests(
@@ -190,7 +194,7 @@ impl Drains {
                 .guest(&guest)
                 .filter(|it| !it.state.is_off())
                 .cloned();
-            (step.outcome, step.message) = if self.waiting_resumes.load(Ordering::Relaxed) > 0
+            (step.outcome, step.message) = if self.is_resume_waiting()
                 || marks.maintenance(&membership.me).is_none()
             {
                 (
@@ -247,25 +251,39 @@ impl Drains {
     /// # Errors
     /// If the replica cannot be written.
     pub async fn resume(&self, drain: &Drain) -> Result<DrainReport, ApiError> {
-        let job = self.jobs.begin(self.job_spec("node.resume", drain));
+        let job = self.jobs.begin(self.job_spec("node.resume", Verb::ROLLOUT, drain));
         let report = self.start_guests(drain, &job).await;
         job.complete(report.map(to_completion))
     }
 
-    /// Like [`resume`](Self::resume), but in the background.
+    /// Like [`resume`](Self::resume), but in the background and not as part of a rollout.
     #[doc(hidden)]
     pub fn start_resume(self: &Arc<Self>, drain: Drain) -> JobWaiter<DrainReport> {
         let drains = self.clone();
-        self.jobs.start(self.job_spec("node.resume", &drain), |job| async move {
+        self.jobs.start(self.job_spec("node.resume", MODIFY_NODE, &drain), |job| async move {
             drains.start_guests(&drain, &job).await.map(to_completion)
         })
     }
 
+    fn is_resume_waiting(&self) -> bool {
+        self.resume_queue.available_permits() < WAITING_RESUMES_MAX
+    }
+
+    async fn wait_to_resume(&self, job: &JobContext) -> Result<OwnedMutexGuard<()>, ApiError> {
+        let _permit = self.resume_queue.try_acquire().map_err(|_| {
+            let message = format!("{} is being drained or resumed", self.node.name());
+            ApiError::new(ErrorCode::Busy, message).hint("try again in a moment")
+        })?;
+        tokio::select! {
+            biased;
+            () = job.cancelled() => Err(cancelled_error()),
+            guard = self.lock.clone().lock_owned() => Ok(guard),
+        }
+    }
+
     async fn start_guests(&self, drain: &Drain, job: &JobContext) -> Result<DrainReport, ApiError> {
         job.report(&drain.reason);
-        self.waiting_resumes.fetch_add(1, Ordering::Relaxed);
-        let _guard = self.lock.lock().await;
-        self.waiting_resumes.fetch_sub(1, Ordering::Relaxed);
+        let _guard = self.wait_to_resume(job).await?;
         let (membership, mut steps) = (&drain.membership, Vec::new());
         if membership.marks().maintenance(&membership.me).is_none() {
             return Ok(self.build_report(membership, steps, Vec::new()));
@@ -351,7 +369,7 @@ impl Drains {
     ) -> Result<Powered, ApiError> {
         let by = format!("{}, for the maintenance,", drain.by);
         self.power
-            .perform(PowerRequest {
+            .perform_step(PowerRequest {
                 guest,
                 action,
                 timeout: drain.timeout,

@@ -42,6 +42,8 @@ const LISTING_LAG: Duration = Duration::from_millis(1200);
 const CANCEL_EFFECT: &str = "the task stops waiting; an action that the engine has already \
      received cannot be withdrawn, and may still take effect";
 
+const CANCEL_REMEDY: &str = "it is a step of a drain or a resume: cancel that task instead";
+
 type PowerResult = Result<Powered, ApiError>;
 
 /// A request for a power action.
@@ -133,6 +135,13 @@ impl Power {
         self.start(request).await?.wait().await
     }
 
+    /// Like [`perform`](Self::perform), but the task cannot be cancelled: the next step of a drain
+    /// or a resume must not begin while the engine works on this one.
+    pub(super) async fn perform_step(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
+        let describe = |task| JobSpec::uncancellable(task, Verb::POWER, CANCEL_REMEDY);
+        self.start_job(request, describe).await?.wait().await
+    }
+
     /// Returns the number of finished operations.
     pub fn counts(&self) -> PowerCounts {
         PowerCounts {
@@ -149,6 +158,14 @@ impl Power {
     pub async fn start(
         self: &Arc<Self>,
         request: PowerRequest,
+    ) -> Result<JobWaiter<Powered>, ApiError> {
+        self.start_job(request, |task| JobSpec::cancellable(task, Verb::POWER, CANCEL_EFFECT)).await
+    }
+
+    async fn start_job(
+        self: &Arc<Self>,
+        request: PowerRequest,
+        describe: fn(TaskRecord) -> JobSpec,
     ) -> Result<JobWaiter<Powered>, ApiError> {
         // An earlier operation has a result even if its guest is gone.
         let guest = self.find_guest(&request.guest).await;
@@ -193,7 +210,7 @@ impl Power {
             &self.history.qualified_name(&guest),
             format!("guest/{engine}/{key}", engine = request.guest.engine, key = request.guest.key),
         );
-        let spec = JobSpec::cancellable(task.by(&request.by), Verb::POWER, CANCEL_EFFECT);
+        let spec = describe(task.by(&request.by));
         let job = self.jobs.start(spec, |job| self.clone().run_job(guest, request, job, permit));
         operations.insert(key, PowerOperation { action, at_ms, job: job.clone() });
         Ok(job)
@@ -318,10 +335,7 @@ impl Power {
             PowerRequirement::Engine => {}
         }
         if job.is_cancelled() {
-            return Err(ApiError::new(
-                ErrorCode::Failed,
-                "the task was cancelled, and nothing was done",
-            ));
+            return Err(cancelled_error());
         }
         let _ = on_send.send(());
         job.report(&format!("waiting for {engine} to {action} the guest"));
@@ -479,6 +493,10 @@ impl Power {
         let _ = timeout_at(deadline, local_guests.wait_for(is_wanted)).await;
         local_guests.borrow().clone()
     }
+}
+
+pub(super) fn cancelled_error() -> ApiError {
+    ApiError::new(ErrorCode::Failed, "the task was cancelled, and nothing was done")
 }
 
 fn abandoned_error(name: &str, action: Action) -> ApiError {

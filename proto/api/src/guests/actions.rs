@@ -74,8 +74,8 @@ pub struct StartPowerTask {
     #[serde(default)]
     pub timeout: Option<Span>,
     /// An idempotency key of at most 64 letters, digits and hyphens. For one hour, a request with
-    /// the same key for the same guest returns the first task and does nothing. The agent
-    /// generates one if it is omitted.
+    /// the same key for the same guest does nothing, and returns the first task or, if the agent
+    /// has restarted since, a task that fails. The agent generates one if it is omitted.
     #[serde(default)]
     pub operation: Option<String>,
 }
