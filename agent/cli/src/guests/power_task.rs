@@ -32,7 +32,7 @@ impl PowerReport {
             Self::Detached { .. } if console.wants_json() => Ok(()),
             Self::Detached { guest, action, task, .. } => {
                 console.print_info(format_args!(
-                    "{guest}: the {action} has begun; `peerage task follow` waits for its end"
+                    "{guest}: the {action} was requested; `peerage task follow` waits for its end"
                 ));
                 console.print_line(&to_single_line(task))
             }
@@ -65,7 +65,7 @@ pub(super) async fn run_power_task(
             client.call(&PowerGuest { operation: Some(operation), ..request }).await
         }
         Err(error) => Err(error.hint(format!(
-            "the result is unknown; wait for it with `peerage task follow {task}`, or repeat the \
+            "the result is unknown; see `peerage task follow {task}`, or repeat the \
              request with `--operation {operation}` to make sure that it runs at most once"
         ))),
     };

@@ -52,7 +52,8 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
         let details = match polled {
             Err(error) if is_first && error.code == ErrorCode::Unreachable => Err(error),
             Err(error) if is_outage(&error) => {
-                console.print_info(format_args!("{error}; waiting for it"));
+                let limit = HumanDuration(FOLLOW_OUTAGE_MAX);
+                console.print_info(format_args!("{error}; waiting for it for up to {limit}"));
                 poll_through_outage(&request, FOLLOW_OUTAGE_MAX, client).await
             }
             polled => polled,
@@ -103,7 +104,13 @@ pub(super) async fn wait_for_outcome<T: DeserializeOwned>(
 ) -> Result<Result<T, ApiError>, ApiError> {
     let request = FollowTask::until_end(id);
     loop {
-        match poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?.outcome() {
+        let details = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await?;
+        let has_agent_stopped = details.task.record.status == TaskStatus::Interrupted
+            && details.cancelled_by().is_none();
+        match details.outcome() {
+            Some(Err(error)) if has_agent_stopped => {
+                return Err(ApiError { code: ErrorCode::NodeUnreachable, ..error });
+            }
             Some(outcome) => return Ok(outcome),
             None => sleep(JOB_INTERVAL).await,
         }

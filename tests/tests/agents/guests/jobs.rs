@@ -1,7 +1,11 @@
 //! Power actions and drains as jobs: detaching, following and cancelling, from any node.
 
+use std::process::Stdio;
+
+use peerage_tests::agent::wait_with_timeout;
 use peerage_tests::dockerd::Dockerd;
 use peerage_tests::https::request_with_token;
+use peerage_tests::wait::LATER;
 use peerage_tests::{Agent, Fleet};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -125,6 +129,48 @@ fn cancelled_drain_finishes_its_guest_and_overlaps_no_other() {
 }
 
 #[test]
+fn step_of_a_drain_cannot_be_cancelled_alone() {
+    let (fleet, dockerd, id) = blocked_drain();
+    let step = wait_for_task(&fleet[0], "--action stop --status running", "running");
+    fleet[0]
+        .run_cli(&["task", "cancel", step["id"].as_str().unwrap()])
+        .assert_exit(4)
+        .assert_stderr_contains(&["cancel that task instead"]);
+    dockerd.set_actions_blocked("b", false);
+    run_cli_line(&fleet[0], &format!("task follow {id}")).assert_exit(0);
+}
+
+#[test]
+fn waiting_resumes_are_limited_and_leave_the_drain_alone_once_cancelled() {
+    let (fleet, dockerd, id) = blocked_drain();
+    let resumes = [(); 8].map(|()| detach(&fleet[0], "node resume pve-2"));
+    run_cli_line(&fleet[0], "node resume pve-2").assert_exit(1);
+    for resume in resumes {
+        run_cli_line(&fleet[0], &format!("task cancel {resume}")).assert_exit(0);
+        run_cli_line(&fleet[0], &format!("task follow {resume}"))
+            .assert_exit(1)
+            .assert_stderr_contains(&["nothing was done"]);
+    }
+    dockerd.set_actions_blocked("b", false);
+    run_cli_line(&fleet[0], &format!("task follow {id}")).assert_exit(0);
+    assert_eq!(dockerd.requested_actions(), ["stop c", "stop b", "stop a"]);
+}
+
+#[test]
+fn power_command_exits_with_5_if_the_agent_restarts() {
+    let (mut fleet, dockerd) = fleet_with_containers(&["web"]);
+    dockerd.set_actions_blocked("web", true);
+    let mut stop = fleet[0].cli_command(&["guest", "stop", "pve-2/web", "--timeout", "10m"]);
+    let mut stop = stop.stderr(Stdio::null()).spawn().unwrap();
+    wait_for_action(&dockerd, "stop web");
+    wait_for_task(&fleet[0], "--action stop", "running");
+    assert!(fleet[1].stop().success());
+    dockerd.set_actions_blocked("web", false);
+    fleet[1].restart();
+    assert_eq!(wait_with_timeout(&mut stop, LATER).unwrap().code(), Some(5));
+}
+
+#[test]
 fn cancelled_resume_leaves_the_other_guests_for_the_next() {
     let (fleet, dockerd) = fleet_with_containers(&["a", "b"]);
     run_cli_line(&fleet[0], "node drain pve-2").assert_exit(0);
@@ -167,11 +213,10 @@ fn cancelling_needs_the_privilege_of_the_action() {
 
 #[cfg(feature = "system")]
 mod system {
-    use std::process::{Command, Stdio};
+    use std::process::Command;
 
-    use peerage_tests::agent::wait_with_timeout;
     use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2};
-    use peerage_tests::wait::{LATER, until};
+    use peerage_tests::wait::until;
     use peerage_tests::{Browser, require_programs};
 
     use super::*;
