@@ -151,6 +151,12 @@ fn empty_export_is_read_back() {
     }
 }
 
+#[test]
+fn float_halfway_between_two_decimals_is_read_back() {
+    let documents = Toml.read("[a]\nx = [{ y = 1326956197309725.2 }]", "x").unwrap();
+    assert_eq!(Toml.read(&Toml.write(&documents).unwrap(), "x"), Ok(documents));
+}
+
 fn any_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),

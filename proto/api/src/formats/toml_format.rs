@@ -122,30 +122,42 @@ fn to_node(value: Spanned<DeValue<'_>>, source: &str) -> Node {
 
 /// Formats each document as a table.
 pub(super) fn write(documents: &[Document]) -> Result<String, String> {
-    let key =
-        |name: &str| match name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c)) {
-            true => name.to_owned(),
-            false => toml::Value::from(name).to_string(),
-        };
     let mut tables = Vec::new();
     for Document { path, fields, .. } in documents {
-        let mut table = format!("[{}]\n", key(path));
+        let mut table = format!("[{}]\n", format_key(path));
         for (field, value) in fields {
-            let value = toml::Value::try_from(value).ok().filter(|_| !contains_null(value));
-            let value = value.ok_or_else(|| {
+            let value = format_value(value).ok_or_else(|| {
                 format!("{path}: {field} contains null or an integer too large for TOML")
             })?;
-            table += &format!("{} = {value}\n", key(field));
+            table += &format!("{} = {value}\n", format_key(field));
         }
         tables.push(table);
     }
     Ok(tables.join("\n"))
 }
 
-fn contains_null(value: &Value) -> bool {
-    match value {
-        Value::Array(items) => items.iter().any(contains_null),
-        Value::Object(map) => map.values().any(contains_null),
-        other => other.is_null(),
+fn format_key(name: &str) -> String {
+    let is_bare = name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c));
+    match is_bare && !name.is_empty() {
+        true => name.to_owned(),
+        // A key cannot be a multi-line string. JSON's escapes are valid, but leave out DEL.
+        false => Value::from(name).to_string().replace('\x7f', "\\u007F"),
     }
+}
+
+fn format_value(value: &Value) -> Option<String> {
+    Some(match value {
+        // The TOML crate can round the last digit differently, which an import would refuse.
+        Value::Number(number) if number.is_f64() => number.to_string(),
+        Value::Array(items) => {
+            format!("[{}]", items.iter().map(format_value).collect::<Option<Vec<_>>>()?.join(", "))
+        }
+        Value::Object(map) if !map.is_empty() => {
+            let pairs = map.iter().map(|(key, value)| {
+                Some(format!("{} = {}", format_key(key), format_value(value)?))
+            });
+            format!("{{ {} }}", pairs.collect::<Option<Vec<_>>>()?.join(", "))
+        }
+        other => toml::Value::try_from(other).ok()?.to_string(),
+    })
 }
