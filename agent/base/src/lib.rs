@@ -6,6 +6,7 @@ pub mod age;
 pub mod atomic_file;
 pub mod blocking;
 mod compat;
+pub mod descriptor;
 pub mod http;
 pub mod log_throttle;
 pub mod process;

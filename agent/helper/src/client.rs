@@ -8,6 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use peerage_base::descriptor::receive_fd;
 use peerage_model::guests::{PowerOrder, PowerOutcome, Report, Source};
 use peerage_model::helper::BackupUpload;
 use peerage_model::helper::{FilesOutcome, FilesRequest, HostRequest, HostResponse};
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 
 use super::allowlist::{FILE, TIMEOUT_SECONDS_MAX};
 use super::allowlist_file::legacy_path;
-use super::listen;
 
 /// Timeout for a response. Commands have their own, shorter timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2 * TIMEOUT_SECONDS_MAX + 60);
@@ -330,7 +330,7 @@ impl HelperClient {
 
     async fn send_and_receive(&self, request: &Request) -> io::Result<HelperReply> {
         let stream = self.connect_and_send(request).await?;
-        let (first, socket) = listen::receive_fd(&stream).await?;
+        let (first, socket) = receive_fd(&stream).await?;
         let mut answer = vec![first];
         BufReader::new(stream).take(RESPONSE_BYTES_MAX).read_until(b'\n', &mut answer).await?;
         Ok((serde_json::from_slice(&answer)?, socket))

@@ -1,19 +1,12 @@
 //! The http-01 port. The helper binds it and passes the socket to the agent, so root never reads
 //! from the network, and the port is released when the agent drops the socket.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
-use rustix::net::{
-    self, AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sockopt,
-};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use serde::Deserialize;
-use tokio::io::Interest;
-use tokio::net::UnixStream;
 use tracing::info;
 
 /// The port to which certificate authorities connect (RFC 8555, section 8.3).
@@ -68,37 +61,4 @@ fn bind_and_listen(address: SocketAddr) -> Result<OwnedFd, Errno> {
     net::bind(&socket, &address)?;
     net::listen(&socket, BACKLOG)?;
     Ok(socket)
-}
-
-/// Passes a socket ahead of the response (unix(7), `SCM_RIGHTS`). It is attached to a space
-/// character, which JSON ignores.
-pub(super) async fn send_fd(stream: &UnixStream, socket: OwnedFd) -> io::Result<()> {
-    let send = || {
-        let sockets = [socket.as_fd()];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        control.push(SendAncillaryMessage::ScmRights(&sockets));
-        net::sendmsg(stream, &[IoSlice::new(b" ")], &mut control, SendFlags::NOSIGNAL)?;
-        Ok(())
-    };
-    stream.async_io(Interest::WRITABLE, send).await
-}
-
-/// Receives the first byte of a response, and the socket attached to it, if any.
-pub(super) async fn receive_fd(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
-    let receive = || {
-        let mut first = [0];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = RecvAncillaryBuffer::new(&mut space);
-        let into = &mut [IoSliceMut::new(&mut first)];
-        if net::recvmsg(stream, into, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let socket = control.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
-            _ => None,
-        });
-        Ok((first[0], socket))
-    };
-    stream.async_io(Interest::READABLE, receive).await
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
+use peerage_base::descriptor::send_fd;
 use peerage_engines::EngineSite;
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
@@ -38,7 +39,7 @@ use super::install::{self, check_path_characters, run_blocking_at};
 use super::mount::{ManagedMount, reload_systemd};
 use super::pool_records::remove_pools_except;
 use super::{boot_volumes, job};
-use super::{deploy, listen, webroot};
+use super::{deploy, webroot};
 
 /// Idle time after which a socket-activated process exits. systemd starts it again for the next
 /// request.
@@ -333,8 +334,7 @@ impl HelperServer {
                 .await?
             }
             Request::Listen => {
-                let passed =
-                    listen::send_fd(stream, allowlist.http01_port()?.open_listener()?).await;
+                let passed = send_fd(stream, allowlist.http01_port()?.open_listener()?).await;
                 passed.map_err(|error| format!("the socket cannot be passed: {error}"))?;
                 true
             }
