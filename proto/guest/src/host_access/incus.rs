@@ -1,0 +1,77 @@
+//! The isolation of an Incus or LXD instance, from its configuration with the profiles applied.
+
+use serde_json::Value;
+
+use super::HostAccess;
+
+/// The prefixes of options that weaken the confinement, unless they are false.
+const UNCONFINED_OPTIONS: [&str; 3] =
+    ["raw.", "security.syscalls.intercept.mount.allowed", "security.syscalls.intercept.bpf"];
+
+/// Checks an instance.
+///
+/// # Errors
+/// How it reaches its host.
+pub fn check_instance(instance: &Value) -> Result<(), HostAccess> {
+    let table = |key: &str| instance[key].as_object().ok_or(HostAccess::Unknown);
+    for (key, value) in table("expanded_config")? {
+        let value = value.as_str().ok_or(HostAccess::Unknown)?.to_lowercase();
+        let is_set = !["", "false", "0", "no", "off"].contains(&value.as_str());
+        // A change of `security.privileged` takes effect only at the next start.
+        if (key == "security.privileged" && is_set)
+            || (key == "volatile.idmap.current" && value == "[]")
+        {
+            return Err(HostAccess::Privileged);
+        }
+        if is_set && UNCONFINED_OPTIONS.iter().any(|it| key.starts_with(it)) {
+            return Err(HostAccess::Setting(key.clone()));
+        }
+    }
+    table("expanded_devices")?.values().try_for_each(check_device)
+}
+
+fn check_device(device: &Value) -> Result<(), HostAccess> {
+    let text = |key: &str| device[key].as_str().unwrap_or_default();
+    match text("type") {
+        "disk" if text("source").starts_with('/') => {
+            Err(HostAccess::Mount(text("path").to_owned()))
+        }
+        "proxy" if !["", "host"].contains(&text("bind")) => {
+            Err(HostAccess::Setting(format!("connect={}", text("connect"))))
+        }
+        "nic" if ["physical", "sriov"].contains(&text("nictype")) => Err(HostAccess::Device),
+        "disk" | "proxy" | "nic" | "tpm" | "none" => Ok(()),
+        _ => Err(HostAccess::Device),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn options_and_devices_that_reach_the_host_are_found() {
+        let check = |config, device| {
+            check_instance(&json!({"expanded_config": config, "expanded_devices": {"d": device}}))
+        };
+        let root = || json!({"type": "disk", "path": "/", "pool": "default"});
+        assert_eq!(check(json!({"security.privileged": "false"}), root()), Ok(()));
+        for config in [
+            json!({"security.privileged": "Yes"}),
+            json!({"volatile.idmap.current": "[]"}),
+            json!({"raw.idmap": "both 0 0"}),
+            json!(null),
+        ] {
+            assert!(check(config.clone(), root()).is_err(), "{config}");
+        }
+        for device in [
+            json!({"type": "disk", "source": "/etc", "path": "/mnt"}),
+            json!({"type": "proxy", "bind": "instance", "connect": "unix:/run/docker.sock"}),
+            json!({"type": "unix-block"}),
+        ] {
+            assert!(check(json!({}), device.clone()).is_err(), "{device}");
+        }
+    }
+}

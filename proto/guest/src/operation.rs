@@ -1,0 +1,147 @@
+//! The operations on a guest, and their results.
+
+use std::time::Duration;
+
+use peerage_model::guests::{Engine, Guest, Kind, PowerOrder, PowerOutcome, Source};
+use peerage_model::logs::{GuestLogQuery, LogPage};
+use serde::{Deserialize, Serialize};
+
+use super::GuestError;
+use super::console::ConsoleAvailability;
+
+/// Timeout for an operation that only reads.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Extra time that an engine gets to finish a power action, after the agent has stopped waiting.
+const POWER_GRACE: Duration = Duration::from_secs(20);
+
+/// Identifies a guest to its engine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuestRef {
+    /// Its engine.
+    pub source: Source,
+    /// Its ID in the engine.
+    pub id: String,
+    /// Whether the agent lists it as a VM or a container. No permission may depend on this.
+    pub kind: Kind,
+}
+
+impl From<&Guest> for GuestRef {
+    fn from(guest: &Guest) -> Self {
+        Self { source: guest.source(), id: guest.id.clone(), kind: guest.kind }
+    }
+}
+
+impl GuestRef {
+    /// Checks that the ID can be part of a URL, a path or a command line.
+    ///
+    /// # Errors
+    /// [`GuestError::InvalidName`].
+    pub fn validate(&self) -> Result<(), GuestError> {
+        check_argument(&self.id)
+    }
+}
+
+/// A request to a guest's engine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GuestOperation {
+    /// Starts, stops or pauses the guest.
+    Power(PowerOrder),
+    /// Reads lines of its log.
+    ReadLog(GuestLogQuery),
+    /// Lists its consoles.
+    ListConsoles(GuestRef),
+}
+
+/// The result of the [`GuestOperation`] of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GuestOutcome {
+    /// How far the action has come.
+    Power(PowerOutcome),
+    /// The lines.
+    ReadLog(LogPage),
+    /// The consoles, in order of preference.
+    ListConsoles(Vec<ConsoleAvailability>),
+}
+
+impl GuestOperation {
+    /// Returns the engine that the operation is for.
+    pub fn source(&self) -> Source {
+        match self {
+            Self::Power(order) => order.source,
+            Self::ReadLog(query) => query.source,
+            Self::ListConsoles(guest) => guest.source,
+        }
+    }
+
+    /// Returns the name with which `peerage helper allow` permits the operation.
+    pub fn capability(&self) -> &'static str {
+        match self {
+            Self::Power(_) => "guests",
+            Self::ReadLog(_) => "logs",
+            Self::ListConsoles(_) => "consoles",
+        }
+    }
+
+    /// Returns whether the allowlist must permit the operation even if the agent's own user has
+    /// access to the engine.
+    pub fn needs_helper(&self) -> bool {
+        !matches!(self, Self::Power(_) | Self::ReadLog(_))
+    }
+
+    /// Returns how long the engine may take.
+    pub fn timeout(&self) -> Duration {
+        match self {
+            Self::Power(order) => order.response_timeout() + POWER_GRACE,
+            Self::ReadLog(_) | Self::ListConsoles(_) => READ_TIMEOUT,
+        }
+    }
+
+    /// Checks the names that become part of a URL, a path or a command line.
+    ///
+    /// # Errors
+    /// [`GuestError::InvalidName`].
+    pub fn validate(&self) -> Result<(), GuestError> {
+        match self {
+            // A domain is addressed by its UUID, and can have any name.
+            Self::Power(order) if order.source.engine == Engine::Libvirt => {
+                check_argument(&order.id)
+            }
+            Self::Power(order) => check_argument(&order.name).and(check_argument(&order.id)),
+            Self::ReadLog(query) => check_file_name(&query.name).and(check_file_name(&query.id)),
+            Self::ListConsoles(guest) => guest.validate(),
+        }
+    }
+}
+
+fn check_argument(text: &str) -> Result<(), GuestError> {
+    let is_valid =
+        text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0']);
+    is_valid.then_some(()).ok_or_else(|| GuestError::InvalidName(text.to_owned()))
+}
+
+/// Also rejects wildcards, which journalctl would expand in the name of a unit.
+fn check_file_name(text: &str) -> Result<(), GuestError> {
+    let is_valid = !text.starts_with('.') && !text.contains(['/', '\0', '*', '?', '[']);
+    is_valid.then_some(()).ok_or_else(|| GuestError::InvalidName(text.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_cannot_be_an_option_a_path_or_the_host() {
+        let guest = |id: &str| GuestRef {
+            source: Engine::Machined.into(),
+            id: id.to_owned(),
+            kind: Kind::Container,
+        };
+        for id in ["", "--all", ".host", "a/../b", "a\0"] {
+            assert_eq!(guest(id).validate(), Err(GuestError::InvalidName(id.to_owned())));
+        }
+        assert_eq!(guest("web-1@lab").validate(), Ok(()));
+    }
+}
