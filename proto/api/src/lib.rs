@@ -28,6 +28,7 @@ mod compat;
 pub mod description;
 mod detailed;
 pub mod doctor;
+pub mod duplex;
 pub mod encoding;
 pub mod error;
 pub mod events;
