@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use peerage_guest::GuestError;
 use peerage_model::guests::{Guest, Health};
 
 /// Maximum length of an engine's error message, in characters.
@@ -47,6 +48,12 @@ impl EngineError {
             }
             _ => Self::failed(format!("{path}: {error}")),
         }
+    }
+}
+
+impl From<EngineError> for GuestError {
+    fn from(EngineError { health, why }: EngineError) -> Self {
+        if health == Health::Denied { Self::Denied(why) } else { Self::Failed(why) }
     }
 }
 

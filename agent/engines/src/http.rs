@@ -7,7 +7,9 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::http::request::Builder;
-use hyper::{Method, Request, Response};
+use hyper::upgrade::Upgraded;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
 use peerage_base::http::HttpConnection;
 use peerage_model::guests::Health;
 use serde::de::DeserializeOwned;
@@ -28,6 +30,9 @@ const LARGE_BYTES: usize = 64 * 1024;
 
 /// Timeout for asking systemd whether an engine is running.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection that has switched from HTTP to another protocol.
+pub(super) type UpgradedStream = TokioIo<Upgraded>;
 
 /// Sends sequential requests to one engine over a keep-alive connection.
 pub(super) struct EngineHttpClient {
@@ -117,6 +122,26 @@ impl EngineHttpClient {
     ) -> Result<(Response<Incoming>, Connection), EngineError> {
         let mut connection = self.connect().await?;
         Ok((connection.send_request(request, "").await?, connection))
+    }
+
+    /// Sends a request that switches protocols, on a separate connection.
+    pub(super) async fn upgrade(
+        &self,
+        request: Builder,
+        body: &str,
+    ) -> Result<UpgradedStream, EngineError> {
+        let mut connection = self.connect().await?;
+        let response = connection.send_request(request, body).await?;
+        let status = response.status();
+        if status == StatusCode::SWITCHING_PROTOCOLS {
+            return hyper::upgrade::on(response)
+                .await
+                .map(TokioIo::new)
+                .map_err(EngineError::failed);
+        }
+        let body =
+            Limited::new(response.into_body(), LARGE_BYTES).collect().await.unwrap_or_default();
+        Err(EngineError::failed(format!("{status}: {}", String::from_utf8_lossy(&body.to_bytes()))))
     }
 
     pub(super) fn close(&mut self) {

@@ -1,5 +1,8 @@
 //! Driver for Incus and LXD, which implement the same REST API.
 
+mod exec;
+mod operations;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -22,6 +25,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+pub(super) use self::operations::IncusEngine;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError, parse_time_ms};
 use super::http::{self, BodyPart, EngineHttpClient};
@@ -59,6 +63,14 @@ struct Envelope<T> {
     error: String,
     #[serde(default)]
     operation: String,
+}
+
+impl<T> Envelope<T> {
+    /// Returns the URL path of the background operation that the request has started.
+    fn operation_path(&self) -> String {
+        let id = self.operation.rsplit('/').next().and_then(|id| id.split('?').next());
+        format!("/1.0/operations/{}", url_encoded(id.unwrap_or_default(), false))
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -242,7 +254,7 @@ impl Driver for Incus {
     }
 }
 
-pub(super) async fn apply_power_action(
+async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
@@ -262,21 +274,18 @@ pub(super) async fn apply_power_action(
     let begun = incus
         .request::<IgnoredAny>(Method::PUT, &state_path(&order.id), &request_body.to_string())
         .await?;
-    let id =
-        begun.operation.rsplit('/').next().and_then(|id| id.split('?').next()).unwrap_or_default();
-    let Operation { err } =
-        incus.get_metadata(&format!("/1.0/operations/{}/wait", url_encoded(id, false))).await?;
+    let Operation { err } = incus.get_metadata(&format!("{}/wait", begun.operation_path())).await?;
     if err.is_empty() { Ok(PowerOutcome::Done) } else { Err(EngineError::failed(err)) }
 }
 
 /// Reads the end of an instance's console. For a VM, Incus sends all that it has ever written.
-pub(super) async fn read_console_log(
+async fn read_console_log(
     site: &EngineSite,
     id: &str,
     query: &LogQuery,
 ) -> Result<LogPage, EngineError> {
     const BYTES_MAX: usize = 1 << 20;
-    let path = state_path(id).replacen("/state?", "/console?", 1);
+    let path = instance_path(id, "/console");
     let (response, offset) =
         EngineHttpClient::new(site).get_part(&path, BodyPart::End, BYTES_MAX).await?;
     if !response.status().is_success() {
@@ -292,9 +301,13 @@ pub(super) async fn read_console_log(
 }
 
 fn state_path(id: &str) -> String {
+    instance_path(id, "/state")
+}
+
+fn instance_path(id: &str, suffix: &str) -> String {
     let (name, project) = id.split_once('@').unwrap_or((id, "default"));
     format!(
-        "/1.0/instances/{}/state?project={}",
+        "/1.0/instances/{}{suffix}?project={}",
         url_encoded(name, false),
         url_encoded(project, false)
     )

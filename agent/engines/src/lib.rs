@@ -1,5 +1,5 @@
-//! Drivers for the engines that run guests on this host: discovery, listing, event watching and
-//! power actions.
+//! Drivers for the engines that run guests on this host: discovery, listing, event watching, power
+//! actions, logs and consoles.
 //!
 //! This crate knows nothing about nodes or clusters. The agent first runs it with its own
 //! privileges. If an engine denies access, the privileged helper runs the same code as root,
@@ -11,21 +11,24 @@ mod compat;
 mod discovery;
 mod docker;
 mod driver;
+mod engine;
 mod http;
 mod incus;
 mod libvirt;
 mod logs;
 mod lxc;
 mod machined;
+mod operations;
 mod polled;
 mod processes;
 mod pve;
 mod qemu;
+mod system_container;
 mod systemd;
 mod watch;
 mod xdr;
 
-use peerage_model::guests::{Engine, Health, PowerOrder, PowerOutcome, Report};
+use peerage_model::guests::{Engine, Health, Report};
 use tokio::sync::mpsc;
 
 use self::polled::PollingDriver;
@@ -33,7 +36,8 @@ use self::watch::EngineWatcher;
 
 pub use discovery::{EnginePaths, EngineSite, discover_engines};
 pub use driver::EngineError;
-pub use logs::{read_guest_log, read_journal};
+pub use logs::read_journal;
+pub use operations::{open_console, perform, power, read_guest_log};
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
 
@@ -85,32 +89,6 @@ pub async fn watch(site: &EngineSite, reports: &mpsc::Sender<Report>) -> Option<
     tokio::select! {
         denied = Box::pin(watching) => Some(denied),
         () = reports.closed() => None,
-    }
-}
-
-/// Asks an engine to start or stop a guest. The caller must apply a timeout.
-///
-/// # Errors
-/// If the engine returns an error or cannot be reached.
-pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
-    // Validate the id and the name, because they become part of a URL or a command line.
-    let is_plain = |text: &String| {
-        text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0'])
-    };
-    let is_named = site.source.engine != Engine::Libvirt;
-    if !is_plain(&order.id) || (is_named && !is_plain(&order.name)) {
-        return Err(EngineError::failed(format!("{:?} is not a valid guest name", order.name)));
-    }
-    match site.source.engine {
-        Engine::Docker | Engine::Podman => docker::apply_power_action(site, order).await,
-        Engine::Incus => incus::apply_power_action(site, order).await,
-        Engine::Libvirt => libvirt::apply_power_action(site, order).await,
-        Engine::Machined => machined::apply_power_action(site, order).await,
-        Engine::Lxc => lxc::apply_power_action(site, order).await,
-        Engine::Pve => pve::apply_power_action(site, order).await,
-        Engine::Qemu | Engine::Other => {
-            Err(EngineError::failed("its guests are read-only in peerage"))
-        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! Driver for libvirt. Any user may list domains on its read-only socket. No call here waits for a
 //! QEMU process, so a hung VM does not hide the others.
 
+mod console;
+mod operations;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +14,7 @@ use peerage_model::guests::{
     PowerOutcome, State, machine_id_hash,
 };
 
+pub(super) use self::operations::LibvirtEngine;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError};
 use super::processes;
@@ -172,19 +176,11 @@ impl Driver for Libvirt {
     }
 }
 
-pub(super) async fn apply_power_action(
+async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
-    let place = site.place.to_string_lossy();
-    let mut rpc =
-        open_connection(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
-    let domain = list_domains(&mut rpc, 0)
-        .await?
-        .into_iter()
-        .find(|domain| domain.uuid_string() == order.id);
-    let domain =
-        domain.ok_or_else(|| EngineError::failed(format!("there is no domain {}", order.id)))?;
+    let (mut rpc, domain) = open_domain(site, &order.id).await?;
     let is_asleep = order.action == Action::Resume
         && rpc.call_procedure(GET_STATE, domain.encode().put_u32(0)).await??.read_u32()?
             == PM_SUSPENDED;
@@ -201,6 +197,17 @@ pub(super) async fn apply_power_action(
     let done = rpc.call_procedure(procedure, arguments).await?;
     let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
     done.map(|_| outcome)
+}
+
+/// Opens a read-write connection, and finds the domain with this UUID.
+async fn open_domain(site: &EngineSite, id: &str) -> Result<(LibvirtRpc, Domain), EngineError> {
+    let place = site.place.to_string_lossy();
+    let mut rpc =
+        open_connection(Path::new(place.strip_suffix("-ro").unwrap_or(&place)), false).await?;
+    let domain =
+        list_domains(&mut rpc, 0).await?.into_iter().find(|domain| domain.uuid_string() == id);
+    let missing = || EngineError::failed(format!("there is no domain {}", id.escape_debug()));
+    Ok((rpc, domain.ok_or_else(missing)?))
 }
 
 /// Connects to libvirt's QEMU driver, whatever `uri_default` names. On a host without it, connects to

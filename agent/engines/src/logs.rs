@@ -1,4 +1,4 @@
-//! Reads the logs of guests: from the engine's API, the journal, or a file.
+//! Reads the logs of guests from the journal or a file.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use peerage_base::blocking::run_isolated;
 use peerage_base::process::{Output, RunError, Runner};
-use peerage_model::guests::{Engine, Health};
+use peerage_model::guests::Health;
 use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
 use rustix::fs::{Mode, OFlags};
 use tokio::process::Command;
 
 use super::driver::{EngineError, parse_time_ms};
-use super::{EngineSite, docker, incus};
 
 /// How much of the end of a file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -29,47 +28,26 @@ const JOURNAL_BYTES_MAX: u64 = 16 << 20;
 /// A backstop for journalctl. Callers that answer a request give up sooner.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reads lines of a guest's log.
-///
-/// # Errors
-/// [`Health::Denied`] if only root can read it.
-pub async fn read_guest_log(
-    site: &EngineSite,
+/// Reads the output of a domain's QEMU.
+pub(super) async fn read_libvirt_log(query: &GuestLogQuery) -> Result<LogPage, EngineError> {
+    let (path, lines) = (format!("/var/log/libvirt/qemu/{}.log", query.name), query.lines.clone());
+    read_isolated(query, move || read_file(Path::new(&path), &lines, libvirt_time_ms)).await
+}
+
+/// Reads the log of a container in the LXC directory `folder`.
+pub(super) async fn read_lxc_log(
+    folder: &Path,
     query: &GuestLogQuery,
 ) -> Result<LogPage, EngineError> {
-    let GuestLogQuery { id, name, lines, .. } = query;
-    let is_plain =
-        |text: &String| !text.starts_with('.') && !text.contains(['/', '\0', '*', '?', '[']);
-    if !is_plain(name) || !is_plain(id) {
-        return Err(EngineError::failed(format!("{name:?} is not a valid guest name")));
-    }
-    let (place, name, lines) = (site.place.clone(), name.clone(), lines.clone());
-    let read: Box<dyn FnOnce() -> _ + Send> = match site.source.engine {
-        Engine::Docker | Engine::Podman => return docker::read_log(site, id, &lines).await,
-        Engine::Incus => return incus::read_console_log(site, id, &lines).await,
-        Engine::Machined => {
-            return read_journal(
-                &[
-                    format!("systemd-nspawn@{name}.service"),
-                    format!("machine-{}.scope", name.replace('-', "\\x2d")),
-                ],
-                &lines,
-            )
-            .await;
-        }
-        Engine::Libvirt => Box::new(move || {
-            read_file(
-                Path::new(&format!("/var/log/libvirt/qemu/{name}.log")),
-                &lines,
-                libvirt_time_ms,
-            )
-        }),
-        Engine::Lxc => Box::new(move || read_file(&lxc_log_file(&place, &name)?, &lines, |_| None)),
-        engine => {
-            return Err(EngineError::failed(format!("logs are not available for {engine} guests")));
-        }
-    };
-    let key = format!("logs of {}", site.source);
+    let (folder, GuestLogQuery { name, lines, .. }) = (folder.to_owned(), query.clone());
+    read_isolated(query, move || read_file(&lxc_log_file(&folder, &name)?, &lines, |_| None)).await
+}
+
+async fn read_isolated(
+    query: &GuestLogQuery,
+    read: impl FnOnce() -> Result<LogPage, EngineError> + Send + 'static,
+) -> Result<LogPage, EngineError> {
+    let key = format!("logs of {}", query.source);
     run_isolated(&key, FILE_TIMEOUT, read).await.map_err(EngineError::failed)?
 }
 
@@ -137,7 +115,7 @@ fn lxc_log_file(place: &Path, name: &str) -> Result<PathBuf, EngineError> {
 }
 
 /// A guest's owner may be able to put a link or a pipe in the place of a file.
-fn open_regular(path: &Path) -> io::Result<(File, fs::Metadata)> {
+pub(super) fn open_regular(path: &Path) -> io::Result<(File, fs::Metadata)> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = Some(file.metadata()?).filter(fs::Metadata::is_file);

@@ -1,6 +1,8 @@
 //! Driver for LXC. There is no daemon: a container is a directory, and a running one has a command
 //! socket and a cgroup.
 
+mod operations;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +10,7 @@ use peerage_model::guests::{
     Action, Engine, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
 };
 
+pub(super) use self::operations::LxcEngine;
 use super::discovery::{EngineSite, SOCKETS, sorted_entries};
 use super::driver::EngineError;
 use super::polled::GuestScanner;
@@ -82,7 +85,7 @@ fn read_container(folder: &Path, name: &str, is_running: bool) -> Guest {
     }
 }
 
-pub(super) async fn apply_power_action(
+async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {

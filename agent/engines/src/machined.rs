@@ -1,6 +1,8 @@
 //! Driver for systemd-machined, over D-Bus (org.freedesktop.machine1(5)). The daemon exits when
 //! idle, but a subscription to its signals on the bus stays valid.
 
+mod operations;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -14,6 +16,7 @@ use peerage_model::guests::{
 use tokio::time::{sleep, timeout};
 use zbus::{MessageStream, OwnedObjectPath, OwnedVariant};
 
+pub(super) use self::operations::MachinedEngine;
 use super::discovery::{EngineSite, with_mtime};
 use super::driver::{Driver, EngineError};
 use super::systemd::{Bus, SYSTEMD, bus_error};
@@ -189,7 +192,7 @@ fn guest_from_properties(
     }
 }
 
-pub(super) async fn apply_power_action(
+async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {

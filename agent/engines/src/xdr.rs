@@ -3,12 +3,17 @@
 //! A packet consists of a length, then program, version, procedure, type, serial and status, then
 //! the arguments or the result.
 
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use peerage_base::descriptor::receive_fd;
 use peerage_model::guests::Health;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Mutex;
 
 use super::driver::EngineError;
 
@@ -18,9 +23,16 @@ const HEADER_BYTES: usize = 28;
 /// Maximum size of a packet, in bytes.
 const PACKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Packet types that libvirt sends.
+/// Packet types (virnetprotocol.x).
+const CALL: u32 = 0;
 const REPLY: u32 = 1;
 const MESSAGE: u32 = 2;
+const STREAM: u32 = 3;
+const REPLY_WITH_FDS: u32 = 5;
+
+/// Packet statuses. A stream's data has `CONTINUE`, and any other status ends it.
+const OK: u32 = 0;
+const CONTINUE: u32 = 2;
 
 /// libvirt error codes that mean permission denied (virterror.h).
 const DENIED: [u32; 5] = [29, 45, 79, 88, 94];
@@ -68,9 +80,11 @@ impl XdrReader {
 
 /// An RPC connection to libvirt.
 pub(super) struct LibvirtRpc {
-    stream: UnixStream,
-    buffer: BytesMut,
+    reader: PacketReader,
+    writer: OwnedWriteHalf,
     serial: u32,
+    /// The `virErrorNumber` of the last call that libvirt has refused.
+    pub(super) error_code: u32,
     /// Whether an event arrived while waiting for a reply.
     pub(super) has_event: bool,
 }
@@ -80,7 +94,9 @@ impl LibvirtRpc {
         let stream = UnixStream::connect(socket)
             .await
             .map_err(|error| EngineError::from_io(socket, &error))?;
-        Ok(Self { stream, buffer: BytesMut::new(), serial: 0, has_event: false })
+        let (stream, writer) = stream.into_split();
+        let reader = PacketReader { stream, buffer: BytesMut::new() };
+        Ok(Self { reader, writer, serial: 0, error_code: 0, has_event: false })
     }
 
     /// Calls a procedure.
@@ -93,22 +109,21 @@ impl LibvirtRpc {
         arguments: XdrWriter,
     ) -> Result<Result<XdrReader, EngineError>, EngineError> {
         self.serial = self.serial.wrapping_add(1);
-        let length = (HEADER_BYTES + arguments.0.len()) as u32;
-        let header = [length, PROGRAM, 1, procedure, 0, self.serial, 0].into_iter();
-        let packet = header.fold(XdrWriter::default(), XdrWriter::put_u32).put_opaque(&arguments.0);
-        self.stream.write_all(&packet.0).await.map_err(|_| closed_error())?;
+        let packet = encode_packet([procedure, CALL, self.serial, OK], &arguments.0);
+        self.writer.write_all(&packet).await.map_err(|_| closed_error())?;
         loop {
-            let (kind, serial, status, mut body) = self.read_packet().await?;
+            let (kind, serial, status, mut body) = self.reader.read_packet().await?;
             self.has_event |= kind == MESSAGE;
-            if (kind, serial) != (REPLY, self.serial) {
+            if !matches!(kind, REPLY | REPLY_WITH_FDS) || serial != self.serial {
                 continue;
             }
-            if status == 0 {
+            if status == OK {
                 return Ok(Ok(body));
             }
             let (code, _part, has_message) =
                 (body.read_u32()?, body.read_u32()?, body.read_u32()? != 0);
             let message = if has_message { body.read_string()? } else { format!("error {code}") };
+            self.error_code = code;
             let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };
             return Ok(Err(EngineError::new(health, message)));
         }
@@ -116,33 +131,98 @@ impl LibvirtRpc {
 
     /// Waits for an event. Returns `false` if the connection has ended. Cancel-safe.
     pub(super) async fn wait_for_event(&mut self) -> bool {
-        self.has_event || self.read_packet().await.is_ok()
+        self.has_event || self.reader.read_packet().await.is_ok()
     }
 
-    /// Reads the next packet and returns its type, serial, status and body.
+    /// Receives the descriptor that follows the last reply.
+    pub(super) async fn receive_descriptor(&mut self) -> Result<OwnedFd, EngineError> {
+        let (_, descriptor) =
+            receive_fd(self.reader.stream.as_ref()).await.map_err(|_| closed_error())?;
+        descriptor.ok_or_else(|| EngineError::failed("libvirt did not pass a file descriptor"))
+    }
+
+    /// Returns the stream that the last call, of this procedure, has opened.
+    pub(super) fn into_stream(self, procedure: u32) -> LibvirtStream {
+        LibvirtStream {
+            reader: Mutex::new(self.reader),
+            writer: Mutex::new(self.writer),
+            procedure,
+            serial: self.serial,
+        }
+    }
+}
+
+/// A data stream that has a connection to itself.
+pub(super) struct LibvirtStream {
+    reader: Mutex<PacketReader>,
+    writer: Mutex<OwnedWriteHalf>,
+    procedure: u32,
+    serial: u32,
+}
+
+impl LibvirtStream {
+    pub(super) async fn write(&self, data: &[u8]) -> io::Result<()> {
+        let packet = encode_packet([self.procedure, STREAM, self.serial, CONTINUE], data);
+        self.writer.lock().await.write_all(&packet).await
+    }
+
+    /// Returns the next data, or `None` once the stream has ended or was aborted.
+    pub(super) async fn read(&self) -> Result<Option<Bytes>, EngineError> {
+        let mut reader = self.reader.lock().await;
+        loop {
+            if let (STREAM, _, status, XdrReader(data)) = reader.read_packet().await? {
+                return Ok((status == CONTINUE && !data.is_empty()).then_some(data));
+            }
+        }
+    }
+
+    /// Closes the connection, and waits until libvirt has done so too.
+    pub(super) async fn finish(&self) {
+        let _ = self.writer.lock().await.shutdown().await;
+        while let Ok(Some(_)) = self.read().await {}
+    }
+}
+
+/// Encodes a packet from its procedure, type, serial and status. Stream data is not padded.
+fn encode_packet(fields: [u32; 4], body: &[u8]) -> Vec<u8> {
+    let header = [(HEADER_BYTES + body.len()) as u32, PROGRAM, 1].into_iter().chain(fields);
+    [&header.fold(XdrWriter::default(), XdrWriter::put_u32).0, body].concat()
+}
+
+struct PacketReader {
+    stream: OwnedReadHalf,
+    buffer: BytesMut,
+}
+
+impl PacketReader {
+    /// Reads the next packet and returns its type, serial, status and body. Cancel-safe.
     async fn read_packet(&mut self) -> Result<(u32, u32, u32, XdrReader), EngineError> {
         loop {
-            if let Some(length) =
-                self.buffer.first_chunk().map(|word| u32::from_be_bytes(*word) as usize)
-            {
-                if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
-                    return Err(EngineError::failed(format!(
-                        "the response is too large ({length} bytes)"
-                    )));
-                }
-                if self.buffer.len() >= length {
-                    let mut packet = self.buffer.split_to(length).freeze();
-                    packet.advance(16);
-                    return Ok((
-                        packet.get_u32(),
-                        packet.get_u32(),
-                        packet.get_u32(),
-                        XdrReader(packet),
-                    ));
-                }
+            let length = self
+                .buffer
+                .first_chunk()
+                .map_or(HEADER_BYTES, |word| u32::from_be_bytes(*word) as usize);
+            if !(HEADER_BYTES..=PACKET_BYTES_MAX).contains(&length) {
+                return Err(EngineError::failed(format!(
+                    "the response is too large ({length} bytes)"
+                )));
             }
-            self.buffer.reserve(4096);
-            if self.stream.read_buf(&mut self.buffer).await.unwrap_or(0) == 0 {
+            let missing = length - self.buffer.len();
+            if missing == 0 {
+                let mut packet = self.buffer.split().freeze();
+                packet.advance(16);
+                return Ok((
+                    packet.get_u32(),
+                    packet.get_u32(),
+                    packet.get_u32(),
+                    XdrReader(packet),
+                ));
+            }
+            // Reading past the packet would discard a descriptor that follows it.
+            self.buffer.reserve(missing);
+            if (&mut self.stream).take(missing as u64).read_buf(&mut self.buffer).await.unwrap_or(0)
+                == 0
+            {
                 return Err(closed_error());
             }
         }

@@ -1,6 +1,9 @@
 //! Driver for Docker and Podman, which implement the same API (Docker Engine API 1.24 and later).
 
+mod exec;
+mod isolation;
 mod logs;
+mod operations;
 mod power;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-pub(super) use self::logs::read_log;
-pub(super) use self::power::apply_power_action;
+pub(super) use self::operations::DockerEngine;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError, parse_time_ms};
 use super::http::{EngineHttpClient, parse_json};

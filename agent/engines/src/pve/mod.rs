@@ -1,15 +1,18 @@
 //! Driver for Proxmox VE, which reads its cluster file system. The files describe the guests of the
 //! whole Proxmox VE cluster; only those on this host are listed.
 
+mod console;
 mod ha;
+mod operations;
 mod power;
 mod status;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use peerage_base::blocking::run_isolated;
 use peerage_model::guests::{
     Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PveDetails, mac, machine_id_hash,
 };
@@ -22,7 +25,10 @@ use super::driver::EngineError;
 use super::polled::GuestScanner;
 use super::processes;
 
-pub(super) use power::apply_power_action;
+pub(super) use operations::PveEngine;
+
+/// `/etc/pve` is a FUSE file system, which hangs with its daemon.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Pve {
     folder: PathBuf,
@@ -117,6 +123,21 @@ impl GuestScanner for Pve {
         }
         Ok(guests)
     }
+}
+
+/// Reads from the cluster file system, with a timeout.
+async fn read_files<T: Send + 'static>(
+    site: &EngineSite,
+    read: impl FnOnce(Pve) -> Result<T, EngineError> + Send + 'static,
+) -> Result<T, EngineError> {
+    let pve = Pve::new(site);
+    run_isolated("/etc/pve", READ_TIMEOUT, move || read(pve)).await.map_err(EngineError::failed)?
+}
+
+/// Returns whether a guest of this host is a VM or a container.
+async fn kind_of(site: &EngineSite, id: &str) -> Result<Kind, EngineError> {
+    let kind = read_files(site, |pve| pve.local_guests()).await?.get(id).map(VmListEntry::kind);
+    kind.ok_or_else(|| EngineError::failed(format!("this host has no guest {}", id.escape_debug())))
 }
 
 /// Completes a guest from its configuration. Returns `None` for a template.

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use peerage_base::blocking::run_isolated;
 use peerage_model::guests::{Action, Kind, PVE_CONTAINER_PAUSE_REFUSAL, PowerOrder, PowerOutcome};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::Pve;
+use super::kind_of;
 use super::status::{Process, Runtime};
 use crate::command::run_command;
 use crate::discovery::EngineSite;
@@ -15,23 +14,15 @@ use crate::driver::EngineError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// `/etc/pve` is a FUSE file system, which hangs with its daemon.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
-
 pub(crate) async fn apply_power_action(
     site: &EngineSite,
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
-    let pve = Pve::new(site);
-    let own = run_isolated("/etc/pve", READ_TIMEOUT, move || pve.local_guests());
-    let own = own.await.map_err(EngineError::failed)??;
-    let entry = own
-        .get(&order.id)
-        .ok_or_else(|| EngineError::failed(format!("this host has no guest {}", order.id)))?;
+    let kind = kind_of(site, &order.id).await?;
     let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
-    let program = if entry.kind() == Kind::Vm { "qm" } else { "pct" };
+    let program = if kind == Kind::Vm { "qm" } else { "pct" };
     let shutdown = [program, "shutdown", id, "--timeout", &seconds];
-    let argv: &[&str] = match (order.action, entry.kind()) {
+    let argv: &[&str] = match (order.action, kind) {
         (Action::Start, _) => &[program, "start", id],
         (Action::Stop, _) => &shutdown,
         (Action::Kill, _) => &[program, "stop", id],

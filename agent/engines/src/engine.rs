@@ -1,0 +1,54 @@
+//! The trait through which each engine carries out operations on its guests.
+
+use async_trait::async_trait;
+use peerage_console::Attachment;
+use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest, UnsupportedError};
+use peerage_guest::host_access::HostAccess;
+use peerage_guest::{GuestError, GuestRef};
+use peerage_model::guests::{PowerOrder, PowerOutcome};
+use peerage_model::logs::{GuestLogQuery, LogPage};
+
+use super::driver::EngineError;
+
+/// An open console, or why it could not be opened.
+pub(super) type ConsoleResult = Result<Box<dyn Attachment>, GuestError>;
+
+/// The operations of an engine. Each default refuses, so an engine implements only what it can do.
+/// The caller has validated the names, and applies a timeout.
+#[async_trait]
+pub(super) trait GuestEngine: Send + Sync {
+    /// Starts, stops or pauses a guest.
+    async fn power(&self, _order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
+        Err(EngineError::failed("its guests are read-only in peerage"))
+    }
+
+    /// Reads lines of a guest's log.
+    async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {
+        let engine = query.source.engine;
+        Err(EngineError::failed(format!("logs are not available for {engine} guests")))
+    }
+
+    /// Lists the engine's consoles. The default is for those that need no device in the guest.
+    async fn list_consoles(
+        &self,
+        guest: &GuestRef,
+    ) -> Result<Vec<ConsoleAvailability>, GuestError> {
+        let offered = ConsoleKind::offered_by(guest.source.engine, guest.kind);
+        Ok(offered.iter().map(|kind| (*kind, Ok(()))).collect())
+    }
+
+    /// Returns how a console of the guest gives access to the host, if it does.
+    async fn host_access(&self, _guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {
+        Ok(Some(HostAccess::Unknown))
+    }
+
+    /// Opens a console of a kind that the engine offers.
+    async fn open_console(&self, guest: &GuestRef, _request: &ConsoleRequest) -> ConsoleResult {
+        Err(UnsupportedError::Engine(guest.source.engine).into())
+    }
+}
+
+/// An engine whose guests are only listed.
+pub(super) struct ReadOnlyEngine;
+
+impl GuestEngine for ReadOnlyEngine {}

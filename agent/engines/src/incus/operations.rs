@@ -1,0 +1,36 @@
+//! The operations on Incus and LXD instances.
+
+use async_trait::async_trait;
+use peerage_guest::console::ConsoleRequest;
+use peerage_guest::host_access::HostAccess;
+use peerage_guest::host_access::incus::check_instance;
+use peerage_guest::{GuestError, GuestRef};
+use peerage_model::guests::{PowerOrder, PowerOutcome};
+use peerage_model::logs::{GuestLogQuery, LogPage};
+
+use super::{Incus, apply_power_action, exec, instance_path, read_console_log};
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+use crate::engine::{ConsoleResult, GuestEngine};
+
+pub(crate) struct IncusEngine<'s>(pub(crate) &'s EngineSite);
+
+#[async_trait]
+impl GuestEngine for IncusEngine<'_> {
+    async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
+        apply_power_action(self.0, order).await
+    }
+
+    async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {
+        read_console_log(self.0, &query.id, &query.lines).await
+    }
+
+    async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {
+        let instance = Incus::new(self.0).get_metadata(&instance_path(&guest.id, "")).await?;
+        Ok(check_instance(&instance).err())
+    }
+
+    async fn open_console(&self, guest: &GuestRef, request: &ConsoleRequest) -> ConsoleResult {
+        exec::start(self.0, &guest.id, request).await
+    }
+}

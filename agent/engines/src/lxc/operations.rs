@@ -1,0 +1,40 @@
+//! The operations on LXC containers.
+
+use async_trait::async_trait;
+use peerage_guest::console::ConsoleRequest;
+use peerage_guest::host_access::HostAccess;
+use peerage_guest::{GuestError, GuestRef};
+use peerage_model::guests::{PowerOrder, PowerOutcome};
+use peerage_model::logs::{GuestLogQuery, LogPage};
+
+use super::apply_power_action;
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+use crate::engine::{ConsoleResult, GuestEngine};
+use crate::logs::read_lxc_log;
+use crate::system_container::{attach_with, check_isolation, lxc_init_pid};
+
+pub(crate) struct LxcEngine<'s>(pub(crate) &'s EngineSite);
+
+#[async_trait]
+impl GuestEngine for LxcEngine<'_> {
+    async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
+        apply_power_action(self.0, order).await
+    }
+
+    async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {
+        read_lxc_log(&self.0.place, query).await
+    }
+
+    async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {
+        let selection = ["--lxcpath", &self.0.place.to_string_lossy(), "--name", &guest.id];
+        Ok(check_isolation(lxc_init_pid(&selection).await?).err())
+    }
+
+    async fn open_console(&self, guest: &GuestRef, request: &ConsoleRequest) -> ConsoleResult {
+        let folder = self.0.place.to_string_lossy();
+        let attach =
+            vec!["lxc-attach", "--lxcpath", &folder, "--name", &guest.id, "--keep-env", "--"];
+        attach_with(&[attach, request.command_or_shell()].concat(), request)
+    }
+}

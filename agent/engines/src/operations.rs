@@ -1,0 +1,89 @@
+//! Validates an operation on a guest, and passes it to the guest's engine.
+
+use peerage_console::Attachment;
+use peerage_guest::console::ConsoleRequest;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome, GuestRef};
+use peerage_model::guests::{Engine, PowerOrder, PowerOutcome};
+use peerage_model::logs::{GuestLogQuery, LogPage};
+use tokio::time::timeout;
+
+use super::discovery::EngineSite;
+use super::driver::EngineError;
+use super::engine::{GuestEngine, ReadOnlyEngine};
+use super::{docker, incus, libvirt, lxc, machined, pve};
+
+fn engine_at(site: &EngineSite) -> Box<dyn GuestEngine + '_> {
+    match site.source.engine {
+        Engine::Docker | Engine::Podman => Box::new(docker::DockerEngine(site)),
+        Engine::Incus => Box::new(incus::IncusEngine(site)),
+        Engine::Libvirt => Box::new(libvirt::LibvirtEngine(site)),
+        Engine::Lxc => Box::new(lxc::LxcEngine(site)),
+        Engine::Machined => Box::new(machined::MachinedEngine(site)),
+        Engine::Pve => Box::new(pve::PveEngine(site)),
+        Engine::Qemu | Engine::Other => Box::new(ReadOnlyEngine),
+    }
+}
+
+/// Carries out an operation, within its timeout.
+///
+/// # Errors
+/// [`GuestError::Denied`] if it needs root, or any error of the engine.
+pub async fn perform(
+    site: &EngineSite,
+    operation: &GuestOperation,
+) -> Result<GuestOutcome, GuestError> {
+    operation.validate()?;
+    let engine = engine_at(site);
+    let outcome = async {
+        Ok(match operation {
+            GuestOperation::Power(order) => GuestOutcome::Power(engine.power(order).await?),
+            GuestOperation::ReadLog(query) => GuestOutcome::ReadLog(engine.read_log(query).await?),
+            GuestOperation::ListConsoles(guest) => {
+                GuestOutcome::ListConsoles(engine.list_consoles(guest).await?)
+            }
+        })
+    };
+    timeout(operation.timeout(), outcome).await.map_err(|_| GuestError::TimedOut)?
+}
+
+/// Opens a console, and returns it with whether it gives access to the host. The caller must apply
+/// a timeout.
+///
+/// # Errors
+/// [`GuestError::HostAccess`] if it does and `may_access_host` is false, or any error of the engine.
+pub async fn open_console(
+    site: &EngineSite,
+    guest: &GuestRef,
+    request: &ConsoleRequest,
+    may_access_host: bool,
+) -> Result<(Box<dyn Attachment>, bool), GuestError> {
+    guest.validate()?;
+    request.console.check_offered(site.source.engine, guest.kind)?;
+    let engine = engine_at(site);
+    match engine.host_access(guest).await? {
+        Some(access) if !may_access_host => Err(GuestError::HostAccess(access)),
+        access => Ok((engine.open_console(guest, request).await?, access.is_some())),
+    }
+}
+
+/// Asks an engine to start or stop a guest. The caller must apply a timeout.
+///
+/// # Errors
+/// If the engine returns an error or cannot be reached.
+pub async fn power(site: &EngineSite, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
+    let checked = PowerOrder { source: site.source, ..order.clone() };
+    GuestOperation::Power(checked).validate().map_err(EngineError::failed)?;
+    engine_at(site).power(order).await
+}
+
+/// Reads lines of a guest's log. The caller must apply a timeout.
+///
+/// # Errors
+/// [`Health::Denied`](peerage_model::guests::Health::Denied) if only root can read it.
+pub async fn read_guest_log(
+    site: &EngineSite,
+    query: &GuestLogQuery,
+) -> Result<LogPage, EngineError> {
+    GuestOperation::ReadLog(query.clone()).validate().map_err(EngineError::failed)?;
+    engine_at(site).read_log(query).await
+}

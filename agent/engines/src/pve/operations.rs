@@ -1,0 +1,36 @@
+//! The operations on Proxmox VE guests.
+
+use async_trait::async_trait;
+use peerage_guest::console::{ConsoleAvailability, ConsoleRequest};
+use peerage_guest::host_access::HostAccess;
+use peerage_guest::{GuestError, GuestRef};
+use peerage_model::guests::{PowerOrder, PowerOutcome};
+
+use super::{console, power};
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+use crate::engine::{ConsoleResult, GuestEngine};
+
+pub(crate) struct PveEngine<'s>(pub(crate) &'s EngineSite);
+
+#[async_trait]
+impl GuestEngine for PveEngine<'_> {
+    async fn power(&self, order: &PowerOrder) -> Result<PowerOutcome, EngineError> {
+        power::apply_power_action(self.0, order).await
+    }
+
+    async fn list_consoles(
+        &self,
+        guest: &GuestRef,
+    ) -> Result<Vec<ConsoleAvailability>, GuestError> {
+        Ok(vec![console::availability(self.0, &guest.id).await?])
+    }
+
+    async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {
+        console::host_access(self.0, &guest.id).await
+    }
+
+    async fn open_console(&self, guest: &GuestRef, request: &ConsoleRequest) -> ConsoleResult {
+        console::open(self.0, &guest.id, request).await
+    }
+}
