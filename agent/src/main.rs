@@ -44,6 +44,10 @@ fn main() -> ExitCode {
         let restored = peerage_helper::restore_storage_main().inspect_err(|why| eprintln!("{why}"));
         return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == peerage_helper::CONSOLE) {
+        let ended = peerage_helper::console_main().inspect_err(|error| eprintln!("{error}"));
+        return if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let topics = TOPICS.iter().map(|topic| topic.name).collect();
     peerage_cli::complete_with_topics(config::client_socket(None, &read_environment()), topics);
     let exit = match CommandLine::read_with_version(std::env::args_os(), VERSION) {

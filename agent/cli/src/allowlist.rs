@@ -17,8 +17,9 @@ use super::table::Table;
 use super::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
-const NAMES: [&str; 10] = [
-    "storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs", "updates",
+const NAMES: [&str; 12] = [
+    "storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs",
+    "updates", "consoles", "shell",
 ];
 
 /// A subcommand of `peerage helper`.
@@ -56,7 +57,8 @@ pub enum AllowlistCommand {
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs and updates
+    /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs, updates, consoles
+    /// and shell
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     names: Vec<String>,
 }
@@ -95,7 +97,8 @@ impl AllowlistCommand {
 #[derive(Debug, Args)]
 pub(super) struct AllowArgs {
     /// Afterwards, run `peerage helper allow` with these names, separated by commas: storage,
-    /// network, guests, hosts, time, trust, http-01, disks, logs, updates. Requires root
+    /// network, guests, hosts, time, trust, http-01, disks, logs, updates, consoles, shell.
+    /// Requires root
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     allow: Vec<String>,
     /// With --allow: the allowlist to edit [default: /etc/peerage/helper.toml]
@@ -225,6 +228,17 @@ async fn allow(
     let before = editor.entries();
     names.iter().try_for_each(|name| editor.set_allowed(name, true))?;
     editor.check_saveable()?;
+    if names.iter().any(|name| name == "consoles") {
+        console.warn(
+            "with consoles allowed, every member of the cluster can enter this host's guests",
+        );
+    }
+    if names.iter().any(|name| name == "shell") {
+        console.warn(
+            "with shell allowed, every member of the cluster has root on this host, and so has \
+             anyone who compromises a member",
+        );
+    }
     let mut documents = Some(Vec::new());
     if !editor.changed_paths().is_empty() {
         let listed = newly_effective_documents(&before, &editor.entries(), client).await;
@@ -236,6 +250,7 @@ async fn allow(
         documents = listed.ok();
         let asks = !yes && console.can_prompt();
         match asks && console.wants_json() {
+            _ if names.iter().all(|name| ["consoles", "shell"].contains(&name.as_str())) => {}
             true => console.warn(preview),
             false => console.print_info(preview),
         }

@@ -12,8 +12,7 @@ use serde::Deserialize;
 use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
 use super::dns::DnsHook;
 use super::exec::Command;
-use super::guests::AllowedLogs;
-use super::guests::{AllowedEngines, EngineAccess};
+use super::guests::{AllowedEngines, EngineAccess, EngineList};
 use super::host_config::SectionTarget;
 use super::listen::Http01Port;
 use super::mount::AllowedStorage;
@@ -50,7 +49,11 @@ pub(super) struct Allowlist {
     #[serde(default)]
     updates: BTreeMap<String, Vec<String>>,
     #[serde(default)]
-    logs: AllowedLogs,
+    logs: EngineList,
+    #[serde(default)]
+    consoles: EngineList,
+    /// `None` if no root shell may be opened on this host.
+    pub(super) shell: Option<EmptyTable>,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
     /// listening.
     #[serde(rename = "http-01")]
@@ -154,7 +157,7 @@ impl Allowlist {
                 return Err(invalid(&format_args!("has an error in [dns.{name}]: it {fault}")));
             }
         }
-        if let Some(fault) = parsed.engines.validation_error(&parsed.logs) {
+        if let Some(fault) = parsed.engines.validation_error([&parsed.logs, &parsed.consoles]) {
             return Err(invalid(&format_args!("has an error in [guests]: it {fault}")));
         }
         let of_hooks = parsed
@@ -239,7 +242,7 @@ impl Allowlist {
     ) -> Result<EngineSite, String> {
         self.engines.authorize_engine(
             access,
-            &self.logs.engines,
+            [&self.logs, &self.consoles],
             source,
             configured_path,
             &self.source,

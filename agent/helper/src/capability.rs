@@ -37,6 +37,12 @@ pub enum Capability {
     Logs,
     /// `[updates]`.
     Updates,
+    /// `[consoles]`.
+    #[doc(hidden)]
+    Consoles,
+    /// `[shell]`.
+    #[doc(hidden)]
+    Shell,
 }
 
 /// What the allowlist permits of one capability.
@@ -56,7 +62,7 @@ pub struct CapabilityStatus {
 }
 
 impl Capability {
-    /// All capabilities, in the order in which they are listed.
+    /// The capabilities of version 0.2, in the order in which they are listed.
     pub const ALL: [Self; 10] = [
         Self::Storage,
         Self::Network,
@@ -70,6 +76,12 @@ impl Capability {
         Self::Updates,
     ];
 
+    /// Returns all capabilities, in the order in which they are listed.
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().chain([Self::Consoles, Self::Shell])
+    }
+
     /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         self.table_key()[self.table_key().len() - 1]
@@ -77,7 +89,7 @@ impl Capability {
 
     /// Returns the settings section that takes effect with this capability, if there is one.
     pub fn section(self) -> Option<&'static str> {
-        (!matches!(self, Self::Guests | Self::Http01 | Self::Disks | Self::Logs | Self::Updates))
+        matches!(self, Self::Storage | Self::Network | Self::Hosts | Self::Time | Self::Trust)
             .then(|| self.name())
     }
 
@@ -94,6 +106,8 @@ impl Capability {
             Self::Disks => &["disks"],
             Self::Logs => &["logs"],
             Self::Updates => &["updates"],
+            Self::Consoles => &["consoles"],
+            Self::Shell => &["shell"],
         }
     }
 
@@ -112,9 +126,9 @@ impl Capability {
                 ("types", list(&storage_types())),
                 ("libvirt", true.into()),
             ],
-            Self::Network | Self::Http01 | Self::Disks => Vec::new(),
+            Self::Network | Self::Http01 | Self::Disks | Self::Shell => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
-            Self::Logs => vec![("engines", list(&engines()))],
+            Self::Logs | Self::Consoles => vec![("engines", list(&engines()))],
             Self::Updates => {
                 let script = |manager: PackageManager| {
                     DefaultCommand::ALL
@@ -173,6 +187,9 @@ impl Capability {
                 ["list", "power"].iter().any(|key| !words(table.get(*key)).is_empty()),
                 lacks_any("power", engines()),
             ),
+            Self::Consoles => {
+                (!words(table.get("engines")).is_empty(), lacks_any("engines", engines()))
+            }
             Self::Storage => (
                 found.is_some(),
                 lacks_any("types", storage_types())

@@ -1,5 +1,7 @@
 //! The agent's client for the privileged helper.
 
+mod guest_requests;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;

@@ -1,24 +1,18 @@
 //! Guest operations on allowlisted engines. The helper talks to the engine itself and never passes
-//! its socket on, because access to Docker's socket is equivalent to root. The agent can only list,
-//! start and stop guests.
+//! its socket on, because access to Docker's socket is equivalent to root.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use peerage_engines::{self as engines, EngineSite};
-use peerage_model::guests::{Engine, Health, PowerOrder, PowerOutcome, Report, Source};
+use peerage_model::guests::{Engine, Health, Report, Source};
 use peerage_model::helper::HelperResponse;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::WriteHalf;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tracing::info;
-
-/// Extra time that an engine gets to finish a power action, after the agent has stopped waiting.
-const DEADLINE_GRACE: Duration = Duration::from_secs(20);
 
 /// The `[guests]` table of the allowlist.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
@@ -32,10 +26,10 @@ pub(super) struct AllowedEngines {
     at: BTreeMap<Engine, PathBuf>,
 }
 
-/// The `[logs]` table. Nothing in `[guests]` implies it.
+/// The `[logs]` or `[consoles]` table. Nothing in `[guests]` implies them.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct AllowedLogs {
+pub(super) struct EngineList {
     pub(super) engines: Vec<Engine>,
 }
 
@@ -45,13 +39,14 @@ pub(super) enum EngineAccess {
     List,
     Power,
     Logs,
+    Consoles,
 }
 
 impl AllowedEngines {
     /// Returns the table's validation error, if any.
-    pub(super) fn validation_error(&self, logs: &AllowedLogs) -> Option<String> {
-        let mut named =
-            self.list.iter().chain(&self.power).chain(&logs.engines).chain(self.at.keys());
+    pub(super) fn validation_error(&self, others: [&EngineList; 2]) -> Option<String> {
+        let others = others.into_iter().flat_map(|table| &table.engines);
+        let mut named = self.list.iter().chain(&self.power).chain(others).chain(self.at.keys());
         named.any(|engine| *engine == Engine::Other).then(|| {
             format!(
                 "names an unknown engine; valid engines: {}",
@@ -68,21 +63,21 @@ impl AllowedEngines {
     pub(super) fn authorize_engine(
         &self,
         access: EngineAccess,
-        logs: &[Engine],
+        [logs, consoles]: [&EngineList; 2],
         source: Source,
         configured_path: Option<&Path>,
         file: &Path,
     ) -> Result<EngineSite, String> {
         let (engine, file) = (source.engine, file.display());
-        let (is_listed, key) = match access {
+        let (is_listed, name, key) = match access {
             EngineAccess::List => {
-                (self.list.contains(&engine) || self.power.contains(&engine), "list")
+                (self.list.contains(&engine) || self.power.contains(&engine), "guests", "list")
             }
-            EngineAccess::Power => (self.power.contains(&engine), "power"),
-            EngineAccess::Logs => (logs.contains(&engine), "engines"),
+            EngineAccess::Power => (self.power.contains(&engine), "guests", "power"),
+            EngineAccess::Logs => (logs.engines.contains(&engine), "logs", "engines"),
+            EngineAccess::Consoles => (consoles.engines.contains(&engine), "consoles", "engines"),
         };
         if !is_listed {
-            let name = if matches!(access, EngineAccess::Logs) { "logs" } else { "guests" };
             return Err(format!(
                 "to allow it, run `peerage helper allow {name}` as root, or set `{key} = \
                  [\"{engine}\"]` in [{name}] of {file}"
@@ -135,15 +130,4 @@ async fn write_json_line(to: &mut WriteHalf<'_>, line: &(impl Serialize + Sync))
     let mut line = serde_json::to_vec(line).ok()?;
     line.push(b'\n');
     to.write_all(&line).await.ok()
-}
-
-/// Starts or stops a guest.
-pub(super) async fn apply_power_action(
-    site: &EngineSite,
-    order: &PowerOrder,
-) -> Result<PowerOutcome, String> {
-    info!("asks {} to {} {:?}", site.source, order.action, order.name);
-    let allowed = order.response_timeout() + DEADLINE_GRACE;
-    let outcome = timeout(allowed, engines::power(site, order)).await;
-    outcome.map_err(|_| "it does not answer".to_owned())?.map_err(|error| error.why)
 }

@@ -6,7 +6,7 @@
 //! directories and commands but never define them, so permission to write settings does not give
 //! root on a node. For certificates, the helper also deploys files, opens port 80 and runs DNS
 //! hooks. For guests, it talks to allowlisted engines. It also sets up networks and activates volumes,
-//! lists package updates, runs the commands of rollouts, and writes scheduled backups.
+//! lists package updates, runs the commands of rollouts, writes scheduled backups, and opens consoles.
 
 mod allowlist;
 mod allowlist_edit;
@@ -18,11 +18,13 @@ mod bundle;
 mod capability;
 mod client;
 mod compat;
+mod console;
 mod deploy;
 pub mod disks;
 mod dns;
 mod exec;
 pub mod file_systems;
+mod guest_protocol;
 mod guests;
 mod host_config;
 mod install;
@@ -51,6 +53,8 @@ pub use allowlist_edit::{AllowlistEditor, AllowlistError};
 pub use boot_volumes::{RESTORE_STORAGE, restore_storage_main};
 pub use capability::{Capability, CapabilityStatus};
 pub use client::{EngineReports, HelperClient};
+pub use console::{CONSOLE, console_main};
+pub use guest_protocol::ConsoleTarget;
 pub use job::{JOB, job_main};
 pub use probe::{PROBE, probe_main};
 pub use server::{Options, serve};

@@ -1,5 +1,6 @@
 //! The helper's server: the root process that executes allowlisted requests.
 
+mod guest_requests;
 mod host_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
 use peerage_base::descriptor::send_fd;
 use peerage_engines::EngineSite;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::{
@@ -27,7 +29,7 @@ use rustix::process::umask;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -149,11 +151,14 @@ pub(super) struct HelperServer {
     /// One lock per directory, command or other resource, which serializes the requests that use
     /// it.
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// One permit for each open console.
+    consoles: Semaphore,
 }
 
 impl HelperServer {
     pub(super) fn new(file: PathBuf) -> Arc<Self> {
-        Arc::new(Self { allowlist_path: file, locks: Mutex::default() })
+        let consoles = Semaphore::new(guest_requests::CONSOLES_MAX);
+        Arc::new(Self { allowlist_path: file, locks: Mutex::default(), consoles })
     }
 
     /// Handles one connection, which carries one request.
@@ -171,6 +176,10 @@ impl HelperServer {
             let outcome = self.execute_host_request(request, &mut stream).await;
             let outcome = outcome.inspect_err(|why| warn!("not done: {why}"));
             return respond(&mut stream, &outcome.unwrap_or_else(HostResponse::Failed)).await;
+        }
+        if let Some(request) = line.as_ref().ok().and_then(|line| serde_json::from_slice(line).ok())
+        {
+            return self.serve_guest_request(request, stream).await;
         }
         let request = line.and_then(|line| {
             serde_json::from_slice(&line)
@@ -366,8 +375,12 @@ impl HelperServer {
                 hook.apply_change(&change).await?
             }
             Request::Power { order, place } => {
-                let site = self.authorize_engine(EngineAccess::Power, order.source, place).await?;
-                return Ok(HelperResponse::Taken(guests::apply_power_action(&site, &order).await));
+                return Ok(match self.perform(&GuestOperation::Power(order), place).await {
+                    Ok(GuestOutcome::Power(outcome)) => HelperResponse::Taken(Ok(outcome)),
+                    Ok(_) => HelperResponse::Failed(GuestError::UnexpectedResponse.to_string()),
+                    Err(GuestError::NotAllowed(remedy)) => HelperResponse::Failed(remedy),
+                    Err(error) => HelperResponse::Taken(Err(error.to_string())),
+                });
             }
             Request::Guests { .. } => {
                 return Err("the engine returned more than one list of guests".to_owned());

@@ -118,19 +118,28 @@ pub(super) fn installed_binary() -> io::Result<PathBuf> {
         .map_or(path.clone(), PathBuf::from))
 }
 
-fn subprocess_command() -> io::Result<Command> {
+/// Returns a command that runs this program outside the helper's sandbox, if necessary in a
+/// transient unit with these properties.
+pub(super) fn unconfined_command(description: &str, properties: &[&str]) -> io::Result<Command> {
     if !is_confined()? {
         return Ok(Command::new("/proc/self/exe"));
     }
     let mut command = Command::new("systemd-run");
-    command.args(["--pipe", "--wait", "--collect", "--quiet", "--description=peerage host task"]);
-    command.arg(format!("--property=RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()));
-    // A process in uninterruptible sleep ignores signals, and must not delay the response.
-    command.arg("--property=TimeoutStopSec=2");
-    // The network is checked every few seconds, and systemd would log each start and end.
-    command.arg("--property=LogLevelMax=notice");
+    command.args(["--pipe", "--wait", "--collect", "--quiet", "--description", description]);
+    command.args(properties.iter().map(|property| format!("--property={property}")));
     command.arg(installed_binary()?);
     Ok(command)
+}
+
+fn subprocess_command() -> io::Result<Command> {
+    let properties = [
+        &format!("RuntimeMaxSec={}", TASK_TIMEOUT.as_secs()),
+        // A process in uninterruptible sleep ignores signals, and must not delay the response.
+        "TimeoutStopSec=2",
+        // The network is checked every few seconds, and systemd would log each start and end.
+        "LogLevelMax=notice",
+    ];
+    unconfined_command("peerage host task", &properties)
 }
 
 /// Runs the task on standard input, and prints the response.

@@ -59,9 +59,9 @@ impl HelperServer {
                 let editor = AllowlistEditor::open(&self.allowlist_path)
                     .map_err(|error| error.to_string())?;
                 Ok(HostResponse::Capabilities(
-                    Capability::ALL
+                    Capability::all()
                         .map(|it| (it.name().to_owned(), editor.status(it).allowed))
-                        .into(),
+                        .collect(),
                 ))
             }
             // The agent wrote these lines itself, so this needs no entry in the allowlist.

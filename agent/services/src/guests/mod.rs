@@ -7,10 +7,11 @@
 
 mod cache;
 mod collector;
+mod dispatch;
 mod drain;
 mod history;
 mod local;
-mod logs;
+mod operations;
 mod power;
 mod pve_hosts;
 mod remote;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peerage_api::guests::Powered;
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
-use peerage_engines as engines;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_helper::HelperClient;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
 use peerage_model::access::Verb;
@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cache::FileCache;
+use super::dispatch;
 use super::history::GuestHistory;
 use super::local::LocalGuests;
 
@@ -447,16 +448,14 @@ impl Power {
             .iter()
             .find(|site| site.source == source)
             .ok_or_else(|| failed("it is not installed"))?;
-        let denied = match engines::power(site, &order).await {
-            Err(error) if error.health == Health::Denied => error,
-            taken => return taken.map_err(|error| failed(&error.why)),
-        };
-        match self.helper.power(order, site.is_configured.then(|| site.place.clone())).await {
-            Ok(taken) => taken.map_err(|why| failed(&why)),
-            Err(remedy) => {
-                let message =
-                    format!("this node may not start and stop the guests of {source} ({denied})");
+        match dispatch::perform(&self.helper, site, &GuestOperation::Power(order)).await {
+            Ok(GuestOutcome::Power(outcome)) => Ok(outcome),
+            Err(GuestError::NotAllowed(remedy)) => {
+                let message = format!("this node may not start and stop the guests of {source}");
                 Err(ApiError::new(ErrorCode::Refused, message).hint(remedy))
+            }
+            other => {
+                Err(failed(&other.err().unwrap_or(GuestError::UnexpectedResponse).to_string()))
             }
         }
     }

@@ -1,0 +1,102 @@
+//! The client's side of operations on guests, and of consoles.
+
+use std::os::fd::OwnedFd;
+use std::os::unix::net;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use peerage_base::descriptor::receive_fd;
+use peerage_guest::console::ConsoleRequest;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
+use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use super::{HelperClient, helper_absent_message, with_response_timeout};
+use crate::guest_protocol::{ConsoleTarget, GuestRequest};
+
+/// How long the helper may take to start a console's process.
+const CONSOLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The part of serde's error with which the helpers of all releases refuse an unknown request.
+const UNKNOWN_REQUEST: &str = r"unknown variant";
+
+impl HelperClient {
+    /// Has the helper carry out an operation. `configured_path` is the engine's socket or
+    /// directory, if the configuration sets one.
+    ///
+    /// # Errors
+    /// [`GuestError::NotAllowed`], or any error of the engine.
+    #[doc(hidden)]
+    pub async fn perform(
+        &self,
+        operation: &GuestOperation,
+        configured_path: Option<PathBuf>,
+    ) -> Result<GuestOutcome, GuestError> {
+        let request = GuestRequest::GuestOperation {
+            operation: operation.clone(),
+            configured_path: configured_path.clone(),
+        };
+        match (self.exchange_guest(&request, operation.capability()).await, operation) {
+            // Guests must start again after an upgrade, even if that has not restarted the helper.
+            (Err(GuestError::HelperOutdated), GuestOperation::Power(order)) => {
+                let outcome = self
+                    .power(order.clone(), configured_path)
+                    .await
+                    .map_err(GuestError::NotAllowed)?;
+                outcome.map(GuestOutcome::Power).map_err(GuestError::Failed)
+            }
+            (result, _) => result.map(|(outcome, _)| outcome),
+        }
+    }
+
+    /// Starts a console, and returns the socket that carries its messages.
+    ///
+    /// # Errors
+    /// The helper refuses it. An error of the engine arrives on the socket instead.
+    #[doc(hidden)]
+    pub async fn open_console(
+        &self,
+        target: ConsoleTarget,
+        request: ConsoleRequest,
+    ) -> Result<UnixStream, GuestError> {
+        let capability = if matches!(target, ConsoleTarget::Host) { "shell" } else { "consoles" };
+        let request = GuestRequest::Console { target, request };
+        let response = timeout(CONSOLE_TIMEOUT, self.exchange_guest(&request, capability)).await;
+        let ((), socket) = response
+            .map_err(|_| GuestError::failed("the privileged helper does not respond"))??;
+        let socket = net::UnixStream::from(socket.ok_or_else(|| {
+            GuestError::failed(
+                "the helper's socket was not received: the agent may have too many open files",
+            )
+        })?);
+        socket
+            .set_nonblocking(true)
+            .and_then(|()| UnixStream::from_std(socket))
+            .map_err(GuestError::failed)
+    }
+
+    async fn exchange_guest<T: DeserializeOwned>(
+        &self,
+        request: &GuestRequest,
+        capability: &str,
+    ) -> Result<(T, Option<OwnedFd>), GuestError> {
+        let exchange = async {
+            let stream = self.connect_and_send(request).await?;
+            let (first, socket) = receive_fd(&stream).await?;
+            let mut line = vec![first];
+            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+            Ok(match serde_json::from_slice(&line) {
+                Ok(HelperResponse::Failed(why)) if why.contains(UNKNOWN_REQUEST) => {
+                    Err(GuestError::HelperOutdated)
+                }
+                Ok(HelperResponse::Failed(why)) => Err(GuestError::Failed(why)),
+                _ => serde_json::from_slice::<Result<T, _>>(&line)?.map(|it| (it, socket)),
+            })
+        };
+        let response = with_response_timeout(exchange).await.map_err(GuestError::Failed)?;
+        response.unwrap_or_else(|| Err(GuestError::NotAllowed(helper_absent_message(capability))))
+    }
+}

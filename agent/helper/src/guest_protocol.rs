@@ -1,0 +1,34 @@
+//! The helper's requests about guests and consoles.
+
+use std::path::PathBuf;
+
+use peerage_guest::console::ConsoleRequest;
+use peerage_guest::{GuestOperation, GuestRef};
+use serde::{Deserialize, Serialize};
+
+/// A request whose response is a `Result` with a [`GuestError`](peerage_guest::GuestError).
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum GuestRequest {
+    /// Its result is a [`GuestOutcome`](peerage_guest::GuestOutcome).
+    GuestOperation { operation: GuestOperation, configured_path: Option<PathBuf> },
+    /// Its result comes with a socket, which carries the console's messages.
+    Console { target: ConsoleTarget, request: ConsoleRequest },
+}
+
+/// Where a console is opened.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ConsoleTarget {
+    /// On the host itself.
+    Host,
+    /// In a guest.
+    Guest {
+        /// The guest.
+        guest: GuestRef,
+        /// The engine's socket or directory, if the agent's configuration sets one.
+        configured_path: Option<PathBuf>,
+        /// Whether the user may have a shell on the host. The allowlist must permit that too.
+        may_access_host: bool,
+    },
+}

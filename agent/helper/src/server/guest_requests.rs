@@ -1,0 +1,83 @@
+//! Serves operations on guests, and starts consoles.
+
+use std::path::PathBuf;
+
+use peerage_base::descriptor::send_fd;
+use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
+use tokio::net::UnixStream;
+use tokio::process::Child;
+use tokio::sync::SemaphorePermit;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use super::{HelperServer, respond};
+use crate::console::ConsoleSpec;
+use crate::guest_protocol::{ConsoleTarget, GuestRequest};
+use crate::guests::EngineAccess;
+
+/// Maximum number of open consoles. Their windows together fit that of one mesh connection.
+pub(super) const CONSOLES_MAX: usize = 48;
+
+impl HelperServer {
+    pub(super) async fn serve_guest_request(&self, request: GuestRequest, mut stream: UnixStream) {
+        match request {
+            GuestRequest::GuestOperation { operation, configured_path } => {
+                respond(&mut stream, &self.perform(&operation, configured_path).await).await;
+            }
+            GuestRequest::Console { target, request } => {
+                let spec =
+                    ConsoleSpec { allowlist_path: self.allowlist_path.clone(), target, request };
+                let started = self.start_console(spec, &stream).await;
+                respond(&mut stream, &started.as_ref().map(|_| ())).await;
+                drop(stream);
+                match started {
+                    Ok((mut child, _permit)) => drop(child.wait().await),
+                    Err(error) => warn!("no console was opened: {error}"),
+                }
+            }
+        }
+    }
+
+    /// Carries out an operation, if the allowlist permits it.
+    pub(super) async fn perform(
+        &self,
+        operation: &GuestOperation,
+        configured_path: Option<PathBuf>,
+    ) -> Result<GuestOutcome, GuestError> {
+        let access = match operation {
+            GuestOperation::Power(_) => EngineAccess::Power,
+            GuestOperation::ReadLog(_) => EngineAccess::Logs,
+            GuestOperation::ListConsoles(_) => EngineAccess::Consoles,
+        };
+        let site = self.authorize_engine(access, operation.source(), configured_path).await;
+        if let GuestOperation::Power(order) = operation {
+            match &site {
+                Ok(_) => info!("asks {} to {} {:?}", order.source, order.action, order.name),
+                Err(why) => warn!("not done: {why}"),
+            }
+        }
+        peerage_engines::perform(&site.map_err(GuestError::NotAllowed)?, operation).await
+    }
+
+    async fn start_console(
+        &self,
+        spec: ConsoleSpec,
+        stream: &UnixStream,
+    ) -> Result<(Child, SemaphorePermit<'_>), GuestError> {
+        let spec = spawn_blocking(move || spec.authorize(false).map(|_| spec))
+            .await
+            .map_err(GuestError::failed)??;
+        let permit =
+            self.consoles.try_acquire().map_err(|_| GuestError::TooManyConsoles(CONSOLES_MAX))?;
+        let failed = |error| GuestError::Failed(format!("the helper's subprocess failed: {error}"));
+        let (child, socket) = spec.spawn_process().await.map_err(failed)?;
+        match &spec.target {
+            ConsoleTarget::Host => info!("opens a shell on this host"),
+            ConsoleTarget::Guest { guest, .. } => {
+                info!("opens a console of {:?} in {}", guest.id, guest.source)
+            }
+        }
+        send_fd(stream, socket).await.map_err(failed)?;
+        Ok((child, permit))
+    }
+}
