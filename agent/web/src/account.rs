@@ -132,7 +132,7 @@ fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
     html! {
         @if myself.rights.is_empty() {
             p { (labels.nothing) }
-        } @else if all && myself.rights.len() == Verb::ALL.len() {
+        } @else if all && myself.rights.len() == Verb::all().count() {
             p { (labels.all_everywhere) span { (view.render_phrase(first)) } (view.messages().shell.stop) }
         } @else {
             table.cards {

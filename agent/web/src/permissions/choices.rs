@@ -38,7 +38,7 @@ pub(super) async fn render_user_suggestions(view: &View) -> Markup {
 
 /// Renders the suggestions for privileges.
 pub(super) fn render_privilege_suggestions() -> Markup {
-    render_datalist(RIGHTS, Verb::ALL.map(|verb| verb.to_string()))
+    render_datalist(RIGHTS, Verb::all().map(|verb| verb.to_string()))
 }
 
 /// Returns the value and the label of everyone who can be granted a role.

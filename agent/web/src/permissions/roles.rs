@@ -66,7 +66,7 @@ pub(super) fn render_roles_panel(
 
 fn render_role_fields<'a>(view: &View, draft: &FormRenderer<'a>, role: Option<&'a Role>) -> Markup {
     let labels = &view.messages().permissions;
-    let verbs = Verb::ALL.map(|verb| verb.to_string());
+    let verbs = Vec::from_iter(Verb::all().map(|verb| verb.to_string()));
     let verbs = verbs.iter().map(|verb| (verb.as_str(), verb.as_str()));
     let has = |verb: &str| role.is_some_and(|role| role.rights.iter().any(|right| right == verb));
     let name = role.map(|role| role.name.as_str()).unwrap_or_default();

@@ -371,7 +371,7 @@ impl Access {
     /// Returns the verbs that a role allows, or denies if `forbid` is set.
     pub fn verbs(&self, role: &RoleRef, forbid: bool) -> Verbs {
         match role {
-            RoleRef::BuiltIn(role) => role.verbs(),
+            RoleRef::BuiltIn(role) => role.verbs_in_rule(forbid),
             RoleRef::Own(id) => match self.roles.get(id) {
                 Some(role) if forbid => role.maybe,
                 Some(role) if !role.removed => role.sure,

@@ -24,8 +24,8 @@ const MANAGE_ACCESS: Verb = Verb::modify(Area::Access);
 
 /// The privileges on `/` from which a user can gain all others. Managing permissions allows
 /// granting anything to oneself. Inviting nodes allows adding one's own host, whose root user has
-/// full access.
-const ESCALATING_VERBS: [Verb; 2] = [MANAGE_ACCESS, Verb::INVITE];
+/// full access, as has a root shell on a member.
+const ESCALATING_VERBS: [Verb; 3] = [MANAGE_ACCESS, Verb::INVITE, Verb::NODE_SHELL];
 
 /// Decides whether the caller has this right.
 ///
@@ -327,22 +327,25 @@ impl<'a> Evaluator<'a> {
             CheckTarget::At(target) => self.covers(resource_path, below, target),
             CheckTarget::Anywhere => true,
         };
+        // A token must not gain what an upgrade adds to Administrator.
+        let has_verb = |role: &RoleRef| {
+            (matches!(role, RoleRef::Own(_)) || !self.verb.is_opt_in())
+                && access.verbs(role, false).has(self.verb)
+        };
         let scoped = token.scopes.iter().any(|scope| match scope {
             // A stolen token must not be able to create tokens or users, or to invite a host.
             Scope::All => {
                 let decides = self.verb.area == Area::Access && self.verb.deed != VerbAction::Audit;
-                !decides && self.verb != Verb::INVITE
+                !decides && self.verb != Verb::INVITE && !self.verb.is_opt_in()
             }
             Scope::Read => self.verb.deed == VerbAction::Audit && self.verb.area != Area::Secrets,
             Scope::Secrets => [Area::Secrets, Area::Settings].map(Verb::audit).contains(&self.verb),
-            Scope::Role(role, resource_path) => {
-                access.verbs(role, false).has(self.verb) && covers(resource_path, true)
-            }
+            Scope::Role(role, resource_path) => has_verb(role) && covers(resource_path, true),
         });
         scoped
             || self.active_rules(false).any(|grant| {
                 grant.to == Grantee::Token(token.id)
-                    && access.verbs(&grant.role, false).has(self.verb)
+                    && has_verb(&grant.role)
                     && covers(&grant.place, grant.propagate)
             })
     }
@@ -510,6 +513,11 @@ impl Refusal<'_> {
             (DenyReason::Scope(_), _) if self.right.verb.area == Area::Secrets => {
                 "create a token with `--scope secrets`, in addition to the other scopes".to_owned()
             }
+            (DenyReason::Scope(_), _) if self.right.verb.is_opt_in() => format!(
+                "a token has {} only through a custom role: create one with `peerage role add`, \
+                 and a token with `--scope ROLE@PATH`",
+                self.right.verb
+            ),
             (DenyReason::Scope(token), _) => {
                 let resource_path = self.path_to_grant();
                 let on = access.format_resource_path(&resource_path, &self.policy.roster);

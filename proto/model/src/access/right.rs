@@ -87,7 +87,7 @@ pub struct Verb {
 
 /// An unknown verb name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown privilege {0:?}; valid privileges: {all}", all = Verb::ALL.map(|verb| verb.to_string()).join(", "))]
+#[error("unknown privilege {0:?}; valid privileges: {all}", all = Vec::from_iter(Verb::all().map(|verb| verb.to_string())).join(", "))]
 pub struct ParseVerbError(pub String);
 
 impl Verb {
@@ -106,7 +106,22 @@ impl Verb {
     /// `node.rollout`: starting and controlling rollouts.
     pub const ROLLOUT: Self = Self { area: Area::Node, deed: VerbAction::Rollout };
 
-    /// All verbs.
+    /// `guest.console`: opening the consoles of guests, and running commands in them.
+    #[doc(hidden)]
+    pub const GUEST_CONSOLE: Self = Self { area: Area::Guest, deed: VerbAction::Keys };
+    /// `node.shell`: opening a root shell on a node.
+    #[doc(hidden)]
+    pub const NODE_SHELL: Self = Self { area: Area::Node, deed: VerbAction::Keys };
+
+    /// The verbs that no token, and no built-in role but Administrator, has unless it is given
+    /// them by name. Every verb since version 0.2 belongs here, so that an upgrade widens nothing.
+    ///
+    /// [`VerbAction`] is exhaustive and released, so each is a pair of area and action that has no
+    /// other meaning, with the name of its real action.
+    pub(super) const OPT_IN: &[(Self, &str)] =
+        &[(Self::GUEST_CONSOLE, "console"), (Self::NODE_SHELL, "shell")];
+
+    /// The verbs of version 0.2. [`Verbs::ALL`](super::Verbs::ALL) also has the later ones.
     pub const ALL: [Self; 21] = [
         Self::audit(Area::DataCenter),
         Self::modify(Area::DataCenter),
@@ -131,6 +146,16 @@ impl Verb {
         Self::ROLLOUT,
     ];
 
+    /// Returns all verbs.
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = Self> + Clone {
+        Self::ALL.into_iter().chain(Self::OPT_IN.iter().map(|(verb, _)| *verb))
+    }
+
+    pub(super) fn is_opt_in(self) -> bool {
+        Self::OPT_IN.iter().any(|(verb, _)| *verb == self)
+    }
+
     /// Returns the verb for reading an area.
     pub const fn audit(area: Area) -> Self {
         Self { area, deed: VerbAction::Audit }
@@ -151,14 +176,15 @@ impl FromStr for Verb {
     type Err = ParseVerbError;
 
     fn from_str(text: &str) -> Result<Self, ParseVerbError> {
-        let named = Self::ALL.into_iter().find(|verb| verb.to_string().eq_ignore_ascii_case(text));
+        let named = Self::all().find(|verb| verb.to_string().eq_ignore_ascii_case(text));
         named.ok_or_else(|| ParseVerbError(text.chars().take(80).collect()))
     }
 }
 
 impl fmt::Display for Verb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.area.as_str(), self.deed.as_str())
+        let opt_in = Self::OPT_IN.iter().find(|(verb, _)| verb == self);
+        write!(f, "{}.{}", self.area.as_str(), opt_in.map_or(self.deed.as_str(), |(_, name)| name))
     }
 }
 

@@ -14,7 +14,7 @@ pub struct Verbs(u32);
 
 impl Verbs {
     /// All verbs.
-    pub const ALL: Self = Self((1 << Verb::ALL.len()) - 1);
+    pub const ALL: Self = Self((1 << (Verb::ALL.len() + Verb::OPT_IN.len())) - 1);
 
     /// Whether the set has this verb.
     pub fn has(self, verb: Verb) -> bool {
@@ -26,13 +26,13 @@ impl Verbs {
         self.0.count_ones() as usize
     }
 
-    /// Iterates over the verbs in the order of [`Verb::ALL`].
+    /// Iterates over the verbs in the order of [`Verb::ALL`], and then over the later ones.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
-        Verb::ALL.into_iter().filter(move |verb| self.has(*verb))
+        Verb::all().filter(move |verb| self.has(*verb))
     }
 
     fn bit_mask(verb: Verb) -> u32 {
-        Verb::ALL.iter().position(|other| *other == verb).map_or(0, |at| 1 << at)
+        Verb::all().position(|other| other == verb).map_or(0, |at| 1 << at)
     }
 }
 
@@ -98,8 +98,8 @@ impl BuiltIn {
             Self::SettingsEditor => "reads and writes settings",
             Self::Auditor => "views everything but secrets and logs",
             Self::Operator => {
-                "has all privileges except for secrets, logs, rollouts and permissions; can \
-                 invite nodes, like Inviter"
+                "has all privileges except for secrets, logs, consoles, rollouts and permissions; \
+                 can invite nodes, like Inviter"
             }
             Self::Administrator => "has all privileges",
         }
@@ -112,7 +112,14 @@ impl BuiltIn {
 
     /// Returns the verbs of the role.
     pub fn verbs(self) -> Verbs {
+        self.verbs_in_rule(false)
+    }
+
+    /// Returns the verbs that a grant or a deny rule covers. Whoever is denied the operation of a
+    /// guest or a node is also denied its console.
+    pub(super) fn verbs_in_rule(self, is_deny_rule: bool) -> Verbs {
         let has = |verb: &Verb| match self {
+            _ if verb.is_opt_in() && !is_deny_rule => self == Self::Administrator,
             _ if matches!(verb.deed, VerbAction::Logs | VerbAction::Rollout) => {
                 self == Self::Administrator
             }
@@ -126,7 +133,7 @@ impl BuiltIn {
             }
             Self::Administrator => true,
         };
-        Verb::ALL.into_iter().filter(has).collect()
+        Verb::all().filter(has).collect()
     }
 }
 
@@ -189,6 +196,18 @@ mod tests {
         let may_roll_out = BuiltIn::ALL.into_iter().filter(|role| has(*role, "node.rollout"));
         assert_eq!(Vec::from_iter(may_roll_out), [BuiltIn::Administrator]);
         assert!(has(BuiltIn::Auditor, "access.audit") && !has(BuiltIn::Auditor, "secrets.audit"));
+    }
+
+    #[test]
+    fn only_administrator_grants_consoles_but_operators_deny_them() {
+        for name in ["guest.console", "node.shell"] {
+            let verb: Verb = name.parse().unwrap();
+            assert!(!Verb::ALL.contains(&verb));
+            let granting = BuiltIn::ALL.into_iter().filter(|role| role.verbs().has(verb));
+            assert_eq!(Vec::from_iter(granting), [BuiltIn::Administrator]);
+            assert!(BuiltIn::Operator.verbs_in_rule(true).has(verb));
+        }
+        assert!("guest.keys".parse::<Verb>().is_err());
     }
 
     #[test]

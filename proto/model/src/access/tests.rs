@@ -864,7 +864,8 @@ impl Case {
         let decides = Verb::modify(Area::Access);
         let has = |who, verb| self.allows(who, verb, "/");
         let more = |user, verb| has(OracleCaller::User(user), verb) && !has(who, verb);
-        let above = |user| !has(who, decides) && (more(user, decides) || more(user, Verb::INVITE));
+        let escalating = [decides, Verb::INVITE, Verb::NODE_SHELL];
+        let above = |user| !has(who, decides) && escalating.iter().any(|verb| more(user, *verb));
         if verb.deed != VerbAction::Audit && !is_own && whose.is_some_and(above) {
             return false;
         }
@@ -892,7 +893,7 @@ impl Case {
             let place = GRANT_PATHS[grant.place];
             let below = place == "/" || path.starts_with(&format!("{place}/"));
             !grant.ended
-                && ROLES[grant.role].verbs().has(verb)
+                && ROLES[grant.role].verbs_in_rule(grant.forbid).has(verb)
                 && (path == place || (grant.propagate && below))
         };
         let mut grants = self.grants.iter().filter(holds);
@@ -915,6 +916,10 @@ impl Case {
         };
         let by_owner = is_own && (verb == Verb::KEYS || verb == Verb::audit(Area::Access));
         if !by_default && !by_owner && !grants.any(|grant| !grant.forbid && is_for(grant)) {
+            return false;
+        }
+        // All of these roles are built in.
+        if is_token && verb.is_opt_in() {
             return false;
         }
         let in_scope = |(role, place): &(Option<usize>, usize)| match role {
@@ -1010,7 +1015,7 @@ proptest! {
             callers.push((OracleCaller::Local(rank), Caller::Forwarded(Forwarded { by: side.id(), asker })));
         }
         for (who, caller) in &callers {
-            for verb in Verb::ALL {
+            for verb in Verb::all() {
                 let mut anywhere = false;
                 for (resource, path) in CHECKED_RESOURCES {
                     let expected = case.allows(*who, verb, path);

@@ -100,7 +100,7 @@ impl fmt::Debug for ApiToken {
 pub enum Scope {
     /// Read-only access, excluding secrets.
     Read,
-    /// All of the user's rights, except inviting nodes and managing permissions.
+    /// All of the user's rights, except inviting nodes, managing permissions and opening consoles.
     All,
     /// The verbs of a role, on a path and below it.
     Role(RoleRef, ResourcePath),

@@ -40,7 +40,7 @@ impl Serve<GetSelf> for Agent {
             codes: caller
                 .user()
                 .and_then(|user| recovery_codes_left(policy.access.account(&user.id)?)),
-            rights: Verb::ALL.into_iter().filter_map(held).collect(),
+            rights: Verb::all().filter_map(held).collect(),
         })
     }
 }
