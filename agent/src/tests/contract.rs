@@ -18,7 +18,8 @@ use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
 /// checks that they return an error. The system tests cover their success.
-const NEED_CA_OR_HELPER: [&str; 12] = [
+const NEED_CA_OR_HELPER: [&str; 13] = [
+    "GET guests/{node}/{engine}/{key}/consoles",
     "POST hosts/{node}/alerts",
     "POST rollout",
     "POST rollout/pause",

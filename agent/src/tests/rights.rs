@@ -81,6 +81,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "tasks/{id}/follow", "access.audit", "any"),
     ("POST", "tasks/{id}/cancel", "access.audit", "any"),
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
+    ("GET", "guests/{node}/{engine}/{key}/consoles", "guest.console", "/nodes/x/guests/x"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),
     ("GET", "updates", "node.audit", "any"),

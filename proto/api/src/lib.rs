@@ -25,6 +25,7 @@ pub mod backup_schedule;
 pub mod certs;
 pub mod commit_confirm;
 mod compat;
+pub mod consoles;
 pub mod description;
 mod detailed;
 pub mod doctor;

@@ -53,6 +53,7 @@ macro_rules! operations {
             $crate::guests::PowerGuest,
             $crate::guests::StartPowerTask,
             $crate::guests::TagGuest,
+            $crate::consoles::ListConsoles,
             $crate::links::GetLinks,
             $crate::links::GetNodeLinks,
             $crate::links::SetLinks,
@@ -174,6 +175,10 @@ macro_rules! are_in_table {
 }
 
 crate::operations!(are_in_table);
+
+// Duplex operations have a router of their own. OpenAPI cannot describe them, and callers of the
+// released macro know only its five kinds of response.
+are_in_table!(crate::consoles::OpenGuestConsole, crate::consoles::OpenNodeShell);
 
 // These request types remain for compatibility. They are not in the table, because their routes are
 // now served by types with more fields.

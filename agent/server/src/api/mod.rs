@@ -22,7 +22,10 @@ mod certs;
 mod change_notify;
 mod commit;
 mod commit_confirm;
+mod consoles;
 mod doctor;
+mod duplex;
+pub(crate) mod duplex_forwarding;
 mod failure;
 mod fan_out;
 mod former_nodes;
@@ -78,3 +81,6 @@ pub use schema::describe_section;
 pub use serve::{
     ApiResult, FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
 };
+
+pub(crate) use calls::CallStream;
+pub(crate) use duplex::{DuplexClient, DuplexReply};

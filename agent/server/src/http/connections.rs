@@ -1,7 +1,7 @@
 //! The accept loop of the Unix socket, with connection limits and graceful shutdown.
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use axum::Router;
@@ -11,7 +11,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulConnection;
 use hyper_util::service::TowerToHyperService;
 use peerage_api::{ApiError, ErrorCode};
 use tokio::net::UnixStream;
@@ -125,8 +124,10 @@ async fn serve_connection(
         router.call(request)
     });
     let stream = TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
-    let connection = http1_builder().serve_connection(stream, with_caller);
-    if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection).await {
+    let connection = http1_builder().serve_connection(stream, with_caller).with_upgrades();
+    if let Err(error) =
+        serve_until_shutdown(shutdown.cancelled(), connection, |it| it.graceful_shutdown()).await
+    {
         debug!(%error, "a connection broke");
     }
 }
@@ -140,16 +141,17 @@ pub(super) fn http1_builder() -> http1::Builder {
 
 /// Serves a connection until it closes. After `shutdown`, accepts no new requests and gives
 /// in-flight ones up to 30 seconds.
-pub(super) async fn serve_until_shutdown<C: GracefulConnection>(
+pub(super) async fn serve_until_shutdown<C: Future<Output = hyper::Result<()>>>(
     shutdown: impl Future<Output = ()>,
     connection: C,
-) -> Result<(), C::Error> {
+    shut_down_gracefully: fn(Pin<&mut C>),
+) -> hyper::Result<()> {
     let mut connection = pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => return ended,
         () = shutdown => {}
     }
-    connection.as_mut().graceful_shutdown();
+    shut_down_gracefully(connection.as_mut());
     timeout(WRITE_TIMEOUT, connection).await.unwrap_or(Ok(()))
 }
 

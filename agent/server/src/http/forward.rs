@@ -37,7 +37,7 @@ use super::json::error_response;
 use super::peer::{Peer, agent_uid};
 use super::request::require_caller;
 use super::write_timeout::WriteTimeout;
-use crate::api::{Agent, Calls, OtherNode, Target};
+use crate::api::{Agent, Calls, Target};
 
 /// Maximum number of forwarded calls served concurrently.
 const CALLS_MAX: usize = 256;
@@ -66,8 +66,12 @@ const ALLOWED_CONTENT_TYPES: [&str; 3] = [JSON, "text/event-stream", OCTET_STREA
 const ANSWERED_BY: HeaderName = HeaderName::from_static("x-peerage-node");
 
 /// Returns the routes below `nodes/NAME/`, which forward the routes of `router` to that node.
-pub(super) fn forwarding_routes(agent: Agent, router: &Router) -> Router {
-    let forward_state = ForwardState { agent, router: router.clone(), limiters: Arc::default() };
+pub(super) fn forwarding_routes(
+    agent: Agent,
+    router: &Router,
+    limiters: ForwardLimiters,
+) -> Router {
+    let forward_state = ForwardState { agent, router: router.clone(), limiters };
     Router::new()
         .route(&format!("{ROOT}nodes/{{node}}/{{*rest}}"), any(forward_request))
         .with_state(forward_state)
@@ -78,26 +82,29 @@ struct ForwardState {
     agent: Agent,
     /// Serves requests that name this node itself.
     router: Router,
-    /// The limiter of forwarded calls for each target node.
-    limiters: Arc<Mutex<HashMap<NodeId, FairLimiter>>>,
+    limiters: ForwardLimiters,
 }
 
-impl ForwardState {
-    /// Acquires a permit for a call to `node`. It is held until the response has been read.
-    fn acquire_permit(
+/// The limiter of forwarded calls for each target node.
+#[derive(Clone, Default)]
+pub(super) struct ForwardLimiters(Arc<Mutex<HashMap<NodeId, FairLimiter>>>);
+
+impl ForwardLimiters {
+    /// Acquires a permit for a call to a node. It is held until the response has been read.
+    pub(super) fn acquire_permit(
         &self,
-        node: &OtherNode,
+        node: NodeId,
+        name: &str,
         client: LimiterKey,
     ) -> Result<LimiterPermit, ApiError> {
-        let mut all = self.limiters.lock().unwrap_or_else(PoisonError::into_inner);
-        let limiter =
-            all.entry(node.id).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let limiter = all.entry(node).or_insert_with(|| FairLimiter::new(FORWARDED, agent_uid()));
         limiter.try_acquire(client, 1).map_err(|_| {
             let message =
-                format!("this node has reached its limit of requests forwarded to {}", node.name);
+                format!("this node has reached its limit of requests forwarded to {}", name);
             ApiError::new(ErrorCode::Busy, message).hint(format!(
                 "stop some of them, try again, or run the command directly on {}",
-                node.name
+                name
             ))
         })
     }
@@ -127,7 +134,8 @@ async fn forward_request(
                 "the caller of this connection could not be identified",
             )
         })?;
-        let (permit, name) = (forward_state.acquire_permit(&node, client)?, node.name.clone());
+        let name = node.name.clone();
+        let permit = forward_state.limiters.acquire_permit(node.id, &name, client)?;
         let is_valid =
             identity_validator(context.clone(), &caller, forward_state.agent.sign_in().clone());
         let there = forward_state.agent.call(&caller, node).await?;
@@ -260,9 +268,14 @@ pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: Cancellatio
                 router.call(request)
             });
             let stream = TokioIo::new(WriteTimeout::new(taken.stream, WRITE_TIMEOUT));
-            let connection =
-                http1_builder().keep_alive(false).serve_connection(stream, with_caller);
-            if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection).await {
+            let connection = http1_builder()
+                .keep_alive(false)
+                .serve_connection(stream, with_caller)
+                .with_upgrades();
+            if let Err(error) =
+                serve_until_shutdown(shutdown.cancelled(), connection, |it| it.graceful_shutdown())
+                    .await
+            {
                 debug!(%error, "a call through another node broke off");
             }
             drop(permit);

@@ -7,6 +7,7 @@
 //! and responses is bounded, and clients that stop sending or reading time out.
 
 mod connections;
+mod duplex;
 mod fair_limiter;
 mod file;
 mod forward;
@@ -37,6 +38,6 @@ pub use json::error_response;
 #[doc(hidden)]
 pub use request::require_caller;
 pub use router::router;
-pub use security_headers::with_security_layers;
+pub use security_headers::{ConsolePage, with_security_layers};
 pub use socket::{BindError, Socket};
 pub use web::{Web, bind_web, serve_web, serve_web_with_proxy_networks};

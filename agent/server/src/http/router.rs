@@ -9,6 +9,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use axum::routing::{MethodFilter, get, on};
 use futures_util::future::BoxFuture;
+use peerage_api::consoles::{OpenGuestConsole, OpenNodeShell};
 use peerage_api::openapi::OPENAPI;
 use peerage_api::{ApiError, ErrorCode, Method, Operation, Outline, ROOT, operations};
 use serde_json::Value;
@@ -16,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 
-use super::forward::forwarding_routes;
+use super::duplex::DuplexRoutes;
+use super::forward::{ForwardLimiters, forwarding_routes};
 use super::identify::identify_caller;
 use super::json::error_response;
 use super::memory_budget::MemoryBudget;
@@ -64,12 +66,17 @@ pub fn router(agent: Agent, pages: Router, shutdown: CancellationToken) -> Route
         ($($operation:ty),*) => { $(router = router_state.add_operation_route::<$operation>(router);)* };
     }
     operations!(routes);
+    let forwarding = ForwardLimiters::default();
+    let duplex = DuplexRoutes::new(agent.clone(), router_state.limits.clone(), forwarding.clone());
+    router = duplex.add::<OpenGuestConsole>(router);
+    router = duplex.add::<OpenNodeShell>(router);
+    router = duplex.add_resumption(router);
     let router = router
         .fallback(path_not_found_response)
         .method_not_allowed_fallback(method_not_allowed_response);
     // Nest the router as a fallback service, so that all routes share one instance of the layers
     // below. Otherwise each route and method would get its own copy.
-    let router = forwarding_routes(agent, &router).fallback_service(router);
+    let router = forwarding_routes(agent, &router, forwarding).fallback_service(router);
     router.layer(from_fn_with_state(sign_in, identify_caller))
 }
 

@@ -4,14 +4,16 @@
 //! a browser send one with the user's session ticket. The headers stop the web UI from loading
 //! anything from other origins, and stop other sites from framing it.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::body::Body;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue, REFERRER_POLICY,
-    X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN,
+    REFERRER_POLICY, UPGRADE, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use peerage_api::{ApiError, ErrorCode};
 use tower_http::csrf::{ConfigError, CsrfLayer, ProtectionError};
@@ -22,6 +24,11 @@ use super::json::error_response;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
+
+/// Marks the response of a page with a console. xterm.js needs inline styles, and noVNC decodes
+/// images and cursors from `data:` URLs.
+#[derive(Debug, Clone, Copy)]
+pub struct ConsolePage;
 
 /// Headers of every response. HSTS is omitted because browsers would apply it to every port of the
 /// host.
@@ -46,12 +53,31 @@ pub fn with_security_layers(
     for origin in trusted_origins {
         csrf = csrf.add_trusted_origin(origin)?;
     }
-    let csrf =
-        csrf.with_rejection_response(cross_site_response as fn(ProtectionError) -> Response<Body>);
-    Ok(router.layer(csrf).layer(from_fn(add_security_headers)))
+    let reject: fn(ProtectionError) -> Response<Body> = |_| cross_site_response();
+    let router = router.layer(from_fn_with_state(Arc::from(trusted_origins), check_upgrade_origin));
+    Ok(router.layer(csrf.with_rejection_response(reject)).layer(from_fn(add_security_headers)))
 }
 
-fn cross_site_response(_: ProtectionError) -> Response<Body> {
+/// Rejects a WebSocket that another site opens (RFC 6455, section 10.2). Its request is a GET, which
+/// the CSRF layer lets pass. A client that is no browser sends no `Origin`.
+async fn check_upgrade_origin(
+    State(trusted): State<Arc<[String]>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let headers = request.headers();
+    let is_own = |origin: &HeaderValue| {
+        let hosts = origin.as_bytes().strip_prefix(b"https://").zip(headers.get(HOST));
+        hosts.is_some_and(|(named, own)| named.eq_ignore_ascii_case(own.as_bytes()))
+            || trusted.iter().any(|it| it == origin)
+    };
+    if headers.contains_key(UPGRADE) && !headers.get_all(ORIGIN).iter().all(is_own) {
+        return cross_site_response();
+    }
+    next.run(request).await
+}
+
+fn cross_site_response() -> Response<Body> {
     let message = "this request comes from another website";
     let hint = "open the node's web UI directly; behind a proxy that changes the host name, add \
          the public origin to web_trusted_origins";
@@ -60,9 +86,16 @@ fn cross_site_response(_: ProtectionError) -> Response<Body> {
 
 async fn add_security_headers(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
+    let has_console = response.extensions().get::<ConsolePage>().is_some();
     let headers = response.headers_mut();
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
+    }
+    if has_console {
+        let policy = POLICY
+            .replace("style-src", "style-src 'unsafe-inline'")
+            .replace("img-src", r"img-src data:");
+        headers.insert(CONTENT_SECURITY_POLICY, policy.try_into().expect("it is ASCII"));
     }
     // Responses are specific to the signed-in user, so forbid caching by default.
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));

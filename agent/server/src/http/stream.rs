@@ -123,7 +123,7 @@ struct SseState<T> {
 ///
 /// This node checks for a sign-out itself, because the forwarding node, which has the session
 /// ticket, can learn of it later.
-fn forwarded_session_generation(requester: &RequestCaller) -> Option<String> {
+pub(super) fn forwarded_session_generation(requester: &RequestCaller) -> Option<String> {
     let Caller::Forwarded(Forwarded { asker: OriginalCaller::User(user), .. }) = &*requester.caller
     else {
         return None;

@@ -24,6 +24,10 @@ impl<S> WriteTimeout<S> {
         Self { stream, timeout, stalled: None }
     }
 
+    pub(super) fn into_inner(self) -> S {
+        self.stream
+    }
+
     fn poll_timeout<T>(
         &mut self,
         written: Poll<io::Result<T>>,
