@@ -9,13 +9,16 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use peerage_api::duplex::Duplex;
 use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::{
     ApiError, ErrorCode, FiniteResponse, Item, Operation, Outline, Output, READ_TIMEOUT, Raw,
     Streamed,
 };
 use peerage_base::http::HttpConnection;
+use peerage_console::{MessageSocket, Role, handshake};
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -190,6 +193,19 @@ impl Client {
         Ok(Subscription::new(answer.into_body(), agent))
     }
 
+    /// Opens the WebSocket of a duplex operation.
+    pub(super) async fn open_duplex(
+        &self,
+        operation: &impl Operation<Answer = Duplex>,
+    ) -> Result<MessageSocket, ApiError> {
+        let mut request = self.request_for_operation(operation)?;
+        request.headers_mut().extend(handshake::request_headers());
+        let (response, _) = self.send_request(request, operation.patience()).await?;
+        let upgraded =
+            hyper::upgrade::on(response).await.map_err(|error| self.disconnect_error(&error))?;
+        Ok(MessageSocket::new(TokioIo::new(upgraded), Role::Client).await.with_timeout())
+    }
+
     /// Builds the HTTP request for an operation, following the conventions of [`peerage_api`].
     fn request_for_operation<O: Operation>(
         &self,
@@ -213,7 +229,7 @@ impl Client {
             .await
             .map_err(|_| agent.timeout_error_through(self.node.as_deref(), time_limit))?
             .map_err(|e| self.disconnect_error(&e))?;
-        if response.status().is_success() {
+        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok((response, agent));
         }
         let status = response.status();

@@ -9,6 +9,7 @@ mod alerts;
 mod allowlist;
 mod allowlist_file;
 mod api_token;
+mod attach;
 mod backup;
 mod backup_schedule;
 mod certs;

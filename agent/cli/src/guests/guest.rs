@@ -14,6 +14,7 @@ use serde_json::json;
 use super::power_task::run_power_task;
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
+use crate::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use crate::completion::guest_completer;
 use crate::logs::{LogArgs, print_guest_log};
 use crate::table::Table;
@@ -42,6 +43,16 @@ pub enum GuestCommand {
         #[command(flatten)]
         lines: LogArgs,
     },
+    /// Attach this terminal to a VM's serial port, or to a shell in a container
+    ///
+    /// Ctrl-] disconnects. Root on the guest's host must have run `peerage helper allow consoles`.
+    /// The web UI also shows a VM's screen.
+    #[command(aliases = ["terminal", "enter", "shell"])]
+    Console(ConsoleArgs),
+    /// Run a command in a container, and pass its input, output and exit code
+    ///
+    /// The exit code is 255 if peerage could not run the command, or has lost the connection to it.
+    Exec(ExecArgs),
     /// Start guests
     Start(PowerArgs),
     /// Shut down guests and wait until they have stopped
@@ -117,6 +128,14 @@ pub(crate) async fn run_guest_command(
         GuestCommand::Logs { guest, lines } => {
             let guest = selector::select_guest(&guest, client).await?;
             return print_guest_log(&guest, lines, client, console).await;
+        }
+        GuestCommand::Console(args) => {
+            let guest = selector::select_guest(&args.guest, client).await?;
+            return attach_to_guest(guest, args, client, console).await;
+        }
+        GuestCommand::Exec(args) => {
+            let guest = selector::select_guest(&args.guest, client).await;
+            return exec_in_guest(guest, args, client, console).await;
         }
         GuestCommand::Start(args) => (Action::Start, args),
         GuestCommand::Stop(args) => (Action::Stop, args),

@@ -13,6 +13,7 @@ use peerage_api::{ApiError, Detailed, ErrorCode, Span};
 use super::guest::TagArgs;
 use super::selector::usage_error;
 use crate::alerts::{AckArgs, AlertsArgs, acknowledge_alert, list_alerts};
+use crate::attach::{ShellArgs, open_node_shell};
 use crate::completion::node_completer;
 use crate::jobs::{format_bar, print_follow_hint};
 use crate::rollout::{NodePowerArgs, power_node};
@@ -30,6 +31,11 @@ pub enum NodeCommand {
         #[arg(add = node_completer())]
         node: String,
     },
+    /// Open a root shell on a node, or run a command there
+    ///
+    /// Root on that host must have run `peerage helper allow shell`. With a command, the exit code is
+    /// the command's, or 255 if peerage could not run it or has lost the connection to it.
+    Shell(ShellArgs),
     /// Print the Join Information that a new host passes to `peerage join`, like `peerage invite`
     Add(invite::NewInvitationArgs),
     /// Remove a node from the cluster permanently
@@ -111,6 +117,7 @@ pub(crate) async fn run_node_command(
     match command {
         NodeCommand::List(args) => members::list_members(args, client, console).await,
         NodeCommand::Show { node } => members::show_member(&node, client, console).await,
+        NodeCommand::Shell(args) => open_node_shell(args, client, console).await,
         NodeCommand::Add(args) => invite::create_invitation(args, client, console).await,
         NodeCommand::Remove(args) => members::remove_member(args, client, console).await,
         NodeCommand::Rename(args) => members::rename_member_or_cluster(args, client, console).await,
