@@ -29,6 +29,7 @@ topics![
     "notifications",
     "certificates",
     "guests",
+    "consoles",
     "permissions",
     "proxmox",
     "troubleshooting",
