@@ -25,7 +25,8 @@ pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
             include_str!("assets/peerage.css"),
             include_str!("assets/sections.css"),
             include_str!("assets/forms.css"),
-            include_str!("assets/charts.css")
+            include_str!("assets/charts.css"),
+            include_str!("assets/console.css")
         ),
     )
 });
@@ -33,6 +34,11 @@ pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
 /// The script.
 pub(super) static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("peerage.js", "text/javascript", include_str!("assets/peerage.js"))
+});
+
+/// The script of the Console and Shell pages.
+pub(super) static CONSOLE_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
+    Asset::new("console.js", "text/javascript", include_str!("assets/console.js"))
 });
 
 /// The favicon: three equal nodes.
@@ -57,5 +63,7 @@ pub(super) fn routes() -> Router {
         let headers = [(CONTENT_TYPE, asset.kind), (CACHE_CONTROL, "max-age=31536000, immutable")];
         router.route(&asset.path, get(move || async move { (headers, asset.text).into_response() }))
     };
-    [&STYLE, &SCRIPT, &ICON].into_iter().fold(Router::new(), |router, asset| route(router, asset))
+    [&STYLE, &SCRIPT, &CONSOLE_SCRIPT, &ICON]
+        .into_iter()
+        .fold(Router::new(), |router, asset| route(router, asset))
 }

@@ -1,8 +1,8 @@
 //! The server-rendered web UI. It calls the same operations as the API, with the same privileges.
 //!
 //! A standalone node offers to create or join a cluster. A member shows and manages its cluster.
-//! Every page works without JavaScript, using plain form posts. With the script, an open page
-//! updates live: it fetches itself again and patches the differences.
+//! Every page but the console works without JavaScript, using plain form posts. With the script, an
+//! open page updates live: it fetches itself again and patches the differences.
 
 mod account;
 mod administrator;
@@ -18,6 +18,7 @@ mod certs;
 mod change;
 mod cluster;
 mod conflicts;
+mod console;
 mod document;
 mod editor;
 mod events;
@@ -158,6 +159,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         )
         .merge(tasks::routes())
         .merge(logs::routes())
+        .merge(console::routes())
         .merge(updates::routes())
         .merge(backup::routes())
         .route("/nodes/{node}/alerts", post(resources::acknowledge_alert))

@@ -243,6 +243,12 @@ impl View {
                 is_current && self.can_open(Page::Guests),
             ),
             (
+                "shell",
+                self.messages().console.shell,
+                Icon::CONSOLE,
+                is_current && self.denial_reason(Verb::NODE_SHELL.on(Resource::Node(id))).is_none(),
+            ),
+            (
                 "disks",
                 self.messages().resources.disks,
                 Icon::STORAGE,
@@ -277,6 +283,12 @@ impl View {
             self.denial_reason(Verb::audit(Area::Access).on(guest.resource())).is_none();
         let entries = [
             ("", labels.summary, Icon::SUMMARY, true),
+            (
+                "console",
+                self.messages().console.console,
+                Icon::CONSOLE,
+                self.denial_reason(Verb::GUEST_CONSOLE.on(guest.resource())).is_none(),
+            ),
             (
                 "logs",
                 self.messages().tasks.logs,

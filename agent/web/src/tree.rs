@@ -158,9 +158,11 @@ impl Tree<'_> {
 
     fn render_guest(&self, guest: &Guest) -> Markup {
         let (view, page) = (self.view, guest_url(guest));
+        let section = view.current_path().strip_prefix(&page);
+        let is_here = section.is_some_and(|it| it.is_empty() || it.starts_with('/'));
         html! {
             li data-key=(page) {
-                a href=(page) aria-current=[(view.current_path().strip_suffix("/permissions").unwrap_or(view.current_path()) == page).then_some("true")] {
+                a href=(page) aria-current=[is_here.then_some("true")] {
                     i.g.(if guest.age_s.is_some() { "stale" } else { guest_state_class(guest.state) }) role="img" aria-label=(view.guest_state_label(guest.state)) {}
                     span { (guest.name) }
                     small { @match guest.age_s { Some(age_s) => { (view.render_age(age_s)) (view.messages().shell.ago) } None => (guest.engine) } }

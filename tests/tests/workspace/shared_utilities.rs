@@ -35,6 +35,9 @@ fn processes_are_run_only_by_the_runner() {
         "agent/base/src/process.rs",
         // The user's editor, on the terminal.
         "agent/cli/src/settings/edit.rs",
+        // A console has no timeout, and its output is a stream.
+        "agent/console/src/process.rs",
+        "agent/helper/src/console.rs",
         // A job's process outlives the helper.
         "agent/helper/src/job.rs",
         // These run for as long as the demo does.

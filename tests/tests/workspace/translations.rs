@@ -15,17 +15,19 @@ use crate::messages::collect_messages;
 const CATALOGS: &str = "agent/web/locale/zh-Hant";
 
 /// The crates whose messages can reach a page. A message belongs to the first one that has it.
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 19] = [
     "proto/types",
     "proto/swim",
     "proto/crdt",
     "proto/cluster",
     "proto/model",
+    "proto/guest",
     "proto/api",
     "agent/base",
     "agent/store",
     "agent/mesh",
     "agent/host",
+    "agent/console",
     "agent/engines",
     "agent/helper",
     "agent/node",

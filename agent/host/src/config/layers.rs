@@ -46,6 +46,7 @@ pub(super) fn defaults_layer() -> Layer {
         ("web", WebListen::DEFAULT),
         ("helper", HELPER_SOCKET),
         ("connections", "48"),
+        ("web_libraries", super::WEB_LIBRARIES),
         ("history", "on"),
         ("task_log_days", "90"),
         ("task_log_mb", "64"),

@@ -44,8 +44,11 @@ pub const SOCKET: &str = "/run/peerage/peerage.sock";
 /// be redirected.
 const HELPER_SOCKET: &str = "/run/peerage-hands.sock";
 
+/// The directory in which the packages install xterm.js and noVNC.
+pub const WEB_LIBRARIES: &str = "/usr/share/peerage/console";
+
 /// All keys, in the order in which they are shown.
-const KEYS: [&str; 26] = [
+const KEYS: [&str; 27] = [
     "data_dir",
     "socket",
     "listen",
@@ -64,6 +67,7 @@ const KEYS: [&str; 26] = [
     "web_trusted_origins",
     "web_trusted_proxies",
     "web_metrics_open",
+    "web_libraries",
     "history",
     "task_log_days",
     "task_log_mb",
@@ -126,6 +130,7 @@ pub struct Config {
     /// Environment variables with our prefix that match no key.
     unknown_variables: Vec<String>,
     trusted_proxy_networks: Vec<IpNet>,
+    web_libraries: PathBuf,
     saves_history: bool,
     sources: Sources,
     task_log_limits: (u64, u64),
@@ -408,7 +413,12 @@ impl Config {
                 format!("{origin:?} is not a valid origin, such as https://dc.example.org");
             return Err(invalid("web_trusted_origins", message));
         }
-        for (key, dir) in [("mirror", &raw.mirror), ("credentials", &raw.credentials)] {
+        let libraries = Some(raw.web_libraries.clone());
+        for (key, dir) in [
+            ("mirror", &raw.mirror),
+            ("credentials", &raw.credentials),
+            ("web_libraries", &libraries),
+        ] {
             if let Some(dir) = dir.as_ref().filter(|dir| !dir.is_absolute()) {
                 let message = format!("{dir:?} is not an absolute path");
                 return Err(invalid(key, message));
@@ -443,6 +453,7 @@ impl Config {
                     .map_err(|message| invalid("task_log_mb", message))?
                     * 1_000_000,
             ),
+            web_libraries: raw.web_libraries,
             saves_history: raw.history == Switch::On,
             sources: Sources::default(),
         })
@@ -507,6 +518,12 @@ impl Config {
             "unknown configuration keys were ignored: {names}{more}; if {first} is meant for this \
              agent, check its spelling with `peerage config show`"
         ))
+    }
+
+    /// Returns the directory of xterm.js and noVNC.
+    #[doc(hidden)]
+    pub fn web_libraries(&self) -> &Path {
+        &self.web_libraries
     }
 
     /// Returns whether the history of resource usage is saved in the data directory.
@@ -596,6 +613,7 @@ struct UnvalidatedConfig {
     #[serde(default)]
     web_trusted_proxies: Vec<String>,
     web_metrics_open: bool,
+    web_libraries: PathBuf,
     mirror: Option<PathBuf>,
     mirror_secrets: bool,
     history: Switch,

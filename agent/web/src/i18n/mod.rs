@@ -29,6 +29,7 @@ mod audit;
 mod backup_schedule;
 mod certs;
 mod cluster;
+mod console;
 mod events;
 mod forms;
 mod guests;
@@ -154,6 +155,7 @@ pub(super) struct MessageCatalog {
     pub(super) cluster: cluster::Cluster,
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
+    pub(super) console: console::Console,
     pub(super) tasks: tasks::Tasks,
     pub(super) updates: updates::Updates,
     pub(super) backup_schedule: backup_schedule::BackupSchedule,
@@ -181,6 +183,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     cluster: cluster::ENGLISH,
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
+    console: console::ENGLISH,
     tasks: tasks::ENGLISH,
     updates: updates::ENGLISH,
     backup_schedule: backup_schedule::ENGLISH,
@@ -208,6 +211,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     cluster: cluster::CHINESE,
     forms: forms::CHINESE,
     lists: lists::CHINESE,
+    console: console::CHINESE,
     tasks: tasks::CHINESE,
     updates: updates::CHINESE,
     backup_schedule: backup_schedule::CHINESE,
