@@ -16,7 +16,8 @@ Name: peerage
 Version: %{peerage_version}
 Release: 1
 Summary: Makes a fleet of Linux hosts one Data Center without a master
-License: Apache-2.0
+# The others are those of xterm.js and noVNC.
+License: Apache-2.0 AND MIT AND MPL-2.0 AND BSD-2-Clause
 # rpmbuild adds the libraries and their symbol versions.
 Requires: systemd >= 239
 Requires(post): coreutils, systemd
