@@ -203,6 +203,14 @@ impl Browser {
     /// If the sign-in fails.
     pub fn sign_in_with_password(&mut self, agent: &Agent, name: &str, password: &str) {
         self.sign_in(agent);
+        self.switch_user(name, password);
+    }
+
+    /// Signs out, and signs in with a password.
+    ///
+    /// # Panics
+    /// If the sign-in fails.
+    pub fn switch_user(&self, name: &str, password: &str) {
         self.click(".who summary");
         self.click("form[action='/sign-out'] button");
         self.type_into("#name", name);

@@ -21,6 +21,7 @@ pub struct HelperProcess {
     socket: PathBuf,
     config: PathBuf,
     host: Option<HelperHost>,
+    path: Option<String>,
     child: Option<Child>,
 }
 
@@ -57,7 +58,7 @@ impl HelperProcess {
         let (socket, file) =
             (agent.temp_file_path("helper.sock"), agent.temp_file_path("helper.toml"));
         let mut helper =
-            Self { binary: binary.to_owned(), socket, config: file, host, child: None };
+            Self { binary: binary.to_owned(), socket, config: file, host, path: None, child: None };
         helper.set_allowlist(allowlist);
         helper.start();
         helper
@@ -87,6 +88,7 @@ impl HelperProcess {
         let log =
             fs::File::options().create(true).append(true).open(self.config.with_extension("log"));
         helper.stdin(Stdio::null()).stderr(log.expect("a folder of the test can be written"));
+        helper.envs(self.path.iter().map(|path| ("PATH", path)));
         if let Some(host) = &self.host {
             host.network.enter_on_spawn(&mut helper);
             Namespace::bind_mount(&mut helper, &host.folder, &host.mount_point);
@@ -94,6 +96,13 @@ impl HelperProcess {
         kill_on_parent_exit(&mut helper);
         self.child = Some(helper.spawn().expect("it starts"));
         until("it listens", SOON, || self.socket.exists(), |exists| *exists);
+    }
+
+    /// Restarts the helper with this `PATH`.
+    pub fn restart_with_path(&mut self, path: &str) {
+        self.kill();
+        self.path = Some(path.to_owned());
+        self.start();
     }
 
     /// Kills the helper, but not the commands that it started.

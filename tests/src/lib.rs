@@ -42,6 +42,7 @@ pub mod soak;
 pub mod state_reports;
 pub mod stats;
 pub mod table;
+pub mod terminal;
 pub mod unauthenticated;
 pub mod users;
 pub mod wait;

@@ -9,6 +9,7 @@ mod audit;
 mod backup;
 mod backup_schedule;
 mod clocks;
+mod consoles;
 mod consumers;
 mod create_and_join;
 mod cut_off;

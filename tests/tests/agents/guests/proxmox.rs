@@ -238,6 +238,7 @@ mod system {
     use std::time::{Duration, Instant};
 
     use peerage_tests::acme::private_host;
+    use peerage_tests::helper::{HelperHost, HelperProcess};
 
     use super::*;
 
@@ -253,6 +254,50 @@ qm-shutdown) rm $file ;;
 qm-reboot) rm $file; (exec >/dev/null 2>&1; sleep 7; start) & ;;
 esac
 "#;
+
+    #[test]
+    fn consoles_use_qm_and_pct() {
+        let Some(network) = private_host() else { return };
+        let (pve, run) = (EtcPve::new("one"), tempfile::tempdir().unwrap());
+        // The container's init is this process, so the container is not isolated.
+        let (print, pid) =
+            ("echo \"${0##*/} $*\"; test -t 0", format!("echo {}", std::process::id()));
+        for (program, script) in [("qm", print), ("pct", print), ("lxc-info", &pid)] {
+            fs::write(run.path().join(program), format!("#!/bin/sh\n{script}\n")).unwrap();
+            fs::set_permissions(run.path().join(program), fs::Permissions::from_mode(0o755))
+                .unwrap();
+        }
+        pve.set_guests(&[
+            (100, "qemu", "running", "serial1: socket"),
+            (101, "qemu", "running", "[PENDING]\nserial0: socket"),
+            (102, "lxc", "running", ""),
+        ]);
+        let fleet = Fleet::create_from_agents(vec![pve.agent("pve-1")]);
+        wait_for_guest(&fleet[0], "g102", Value::is_object);
+        let host = HelperHost { network, folder: run.path().into(), mount_point: "/run".into() };
+        let allowlist =
+            format!("[consoles]\nengines = ['pve']\n[guests.at]\npve = {:?}\n", pve.0.path());
+        let mut helper = HelperProcess::start_on_host(Some(host), &fleet[0], &allowlist);
+        helper.restart_with_path("/run:/usr/bin:/bin");
+
+        let cli = |line: &str| run_cli_line(&fleet[0], line);
+        assert_eq!(
+            cli("guest console pve-1/g100").assert_exit(0).stdout.trim(),
+            "qm terminal 100 --escape 0"
+        );
+        cli("guest console pve-1/g101")
+            .assert_exit(4)
+            .assert_stderr_contains(&["--serial0 socket"]);
+        cli("guest console pve-1/g102")
+            .assert_exit(4)
+            .assert_stderr_contains(&["it is privileged"]);
+        helper.set_allowlist(&(allowlist + "[shell]\n"));
+        assert_eq!(cli("guest console pve-1/g102").stdout, "pct enter 102\n");
+        assert_eq!(
+            cli("guest exec pve-1/g102 ls -l").assert_exit(1).stdout,
+            "pct exec 102 -- ls -l\n"
+        );
+    }
 
     #[test]
     fn power_actions_and_a_drain_use_the_safe_commands_in_startup_order() {

@@ -48,11 +48,28 @@ macro_rules! test_with_each_release {
 }
 
 test_with_each_release!(
+    console_names_the_node_or_helper_to_upgrade,
     new_nodes_join_old_cluster,
     old_nodes_join_new_cluster,
     old_and_new_nodes_share_a_sparse_overlay,
     rolling_upgrade_under_load_loses_nothing
 );
+
+fn console_names_the_node_or_helper_to_upgrade(old: &Path) {
+    let fleet =
+        Fleet::create_from_agents(vec![Agent::new("pve-1"), Agent::new("pve-2").with_binary(old)]);
+    fleet[0].run_cli(&["role", "add", "console", "guest.console", "guest.audit"]).assert_exit(0);
+    fleet.wait_converged();
+    let roles = fleet[1].client().get("access/roles").unwrap();
+    let role = roles.as_array().unwrap().iter().find(|it| it["name"] == "console").unwrap();
+    assert_eq!(role["rights"], json!(["guest.audit"]));
+    let shell = |node| fleet[0].run_cli(&["node", "shell", node]).assert_exit(4);
+    shell("pve-2").assert_stderr_contains(&["upgrade peerage on pve-2"]);
+    if old == old_binary(RELEASE_0_2) {
+        let _helper = peerage_tests::helper::HelperProcess::start_binary(old, None, &fleet[0], "");
+        shell("pve-1").assert_stderr_contains(&["helper is older than the agent"]);
+    }
+}
 
 fn new_nodes_join_old_cluster(old: &Path) {
     let [founder, second, third] = three_agents();

@@ -2,6 +2,7 @@
 //! itself as skipped if hosts cannot be booted.
 
 mod certs;
+mod container_consoles;
 mod disk;
 mod guests;
 mod helper;
@@ -14,4 +15,5 @@ mod supervision;
 mod terminal;
 mod unit;
 mod updates;
+mod vm_consoles;
 pub(crate) mod writer;
