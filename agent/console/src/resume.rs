@@ -136,7 +136,7 @@ async fn receive(
 }
 
 impl Outbox {
-    /// Sends the stream from `position` on. `reported` is the count that the peer has been told.
+    /// Sends the stream from `position` on. `reported` is the last count sent to the peer.
     async fn send(
         &mut self,
         mut writer: impl AsyncWrite + Unpin,
@@ -171,9 +171,9 @@ impl Outbox {
                 return Ok(());
             } else {
                 self.unconfirmed.reserve(FRAME_BYTES);
-                let has_room = self.unconfirmed.len() < WINDOW_BYTES;
+                let can_read = self.unconfirmed.len() < WINDOW_BYTES;
                 tokio::select! {
-                    read = self.from_user.read_buf(&mut self.unconfirmed), if has_room => self.has_ended = read? == 0,
+                    read = self.from_user.read_buf(&mut self.unconfirmed), if can_read => self.has_ended = read? == 0,
                     () = counts.changed.notified() => {}
                 }
             }

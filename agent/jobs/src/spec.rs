@@ -19,8 +19,8 @@ pub(crate) struct CancelRules {
 }
 
 impl JobSpec {
-    /// Describes a job that a holder of `privilege` on the task's subject can cancel. `effect` tells
-    /// them what that does, and what it cannot undo.
+    /// Describes a job that a holder of `privilege` on the task's subject can cancel. `effect` says
+    /// what that does, and what it cannot undo.
     pub fn cancellable(task: TaskRecord, privilege: Verb, effect: &'static str) -> Self {
         let mut job = JobState::default();
         job.privilege = privilege.to_string();

@@ -37,7 +37,7 @@ pub struct JobState {
     pub lines: u64,
     /// The privilege, on the task's subject, that allows following and cancelling it.
     pub privilege: String,
-    /// How far it is, if it is running and can tell.
+    /// The progress, if the job is running and reports it.
     pub progress: Option<Progress>,
     /// Whether the caller can cancel it now.
     pub can_cancel: bool,
