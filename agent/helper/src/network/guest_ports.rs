@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::observe::Device;
+use super::observe::{Device, access_vlan};
 use super::pass::{Mode, Pass};
 use super::state::write_json;
 use crate::program::run_with;
@@ -19,6 +19,9 @@ struct Detached {
     bridge: String,
     name: String,
     ifindex: u32,
+    /// The VLAN of an access port, which the kernel forgets with the bridge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    vlan: Option<u64>,
 }
 
 /// Records the guests' ports on the devices that are about to be deleted.
@@ -32,6 +35,7 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
             bridge: bridge.ifname.clone(),
             name: port.ifname.clone(),
             ifindex: port.ifindex,
+            vlan: bridge.filters_vlans().then(|| access_vlan(&port.ifname)).flatten(),
         })
     });
     let mut detached = Vec::from_iter(ports);
@@ -47,15 +51,17 @@ pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
 pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
     let mut detached = load(pass.state_dir);
     let count = detached.len();
-    detached.retain(|Detached { bridge, name, ifindex }| {
+    detached.retain(|Detached { bridge, name, ifindex, vlan }| {
         let devices = &pass.host.devices;
         if !devices.get(name).is_some_and(|it| it.ifindex == *ifindex && it.master.is_none()) {
             return false;
         }
-        let is_back = devices.get(bridge).is_some_and(|it| it.is_owned() && it.kind() == "bridge");
+        let is_back = devices.get(bridge).is_some_and(|it| {
+            it.is_owned() && it.kind() == "bridge" && (vlan.is_none() || it.filters_vlans())
+        });
         let is_attached = is_back
             && pass.needs(bridge, &format!("ip link set dev {name} master {bridge}"))
-            && run_with(&["ip", "link", "set", "dev", name, "master", bridge], "", &[]).is_ok();
+            && attach(name, bridge, *vlan).is_ok();
         if !is_back {
             pass.report.detached.entry(bridge.clone()).or_default().push(name.clone());
         }
@@ -66,6 +72,17 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
         true => Ok(()),
         false => write_json(&pass.state_dir.join(FILE), &detached),
     }
+}
+
+/// An access port is down meanwhile, so that it is never in the default VLAN.
+fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, String> {
+    let set =
+        |words: &[&str]| run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[]);
+    let Some(vlan) = vlan.map(|it| it.to_string()) else { return set(&["master", bridge]) };
+    set(&["down", "master", bridge])?;
+    run_with(&["bridge", "vlan", "del", "dev", name, "vid", "1"], "", &[])?;
+    run_with(&["bridge", "vlan", "add", "dev", name, "vid", &vlan, "pvid", "untagged"], "", &[])?;
+    set(&["up"])
 }
 
 fn load(state_dir: &Path) -> Vec<Detached> {

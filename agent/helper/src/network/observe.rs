@@ -237,6 +237,14 @@ pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, String> {
     Ok(listed.filter_map(range).collect())
 }
 
+/// Returns the VLAN of a port's untagged frames, unless that is the default one.
+pub(super) fn access_vlan(port: &str) -> Option<u64> {
+    let ports: Vec<Value> =
+        query(&format!("bridge -json -compressvlans vlan show dev {port}")).ok()?;
+    let mut listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
+    listed.find(|it| it["flags"][0] == "PVID")?["vlan"].as_u64().filter(|vlan| *vlan != 1)
+}
+
 /// Returns a kernel parameter below [`SYSCTLS`].
 pub(super) fn sysctl(key: &str) -> Option<String> {
     Some(fs::read_to_string(Path::new(SYSCTLS).join(key)).ok()?.trim().to_owned())
