@@ -171,6 +171,8 @@ impl EngineSite {
                 Some(
                     files
                         .filter(|file| file.extension().is_some_and(|it| it == "xml"))
+                        // Only the directory shows a domain that came and went during a listing.
+                        .chain([folders[0].into()])
                         .map(with_mtime)
                         .collect(),
                 )
