@@ -21,6 +21,7 @@ use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltIn, RoleRef, Verbs};
 use super::token::{Scope, Token};
+use super::vm_administrator::VmAdministrator;
 use crate::guests::PveHosts;
 
 /// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
@@ -98,6 +99,19 @@ impl CustomRole {
             edit.unset.extend(had.iter().filter(|verb| !verbs.has(*verb)).map(name));
         }
         edit
+    }
+}
+
+impl VmAdministrator {
+    /// Returns the edit that defines it for older nodes.
+    pub fn record_edit(stamp: &AuditStamp) -> (Path, Edit) {
+        let edit = CustomRole::update_edit(
+            None,
+            Some(Self::NAME),
+            Some(Self::COMMENT),
+            Some(Self::verbs()),
+        );
+        (Subject::Role(Self::ID).path(), stamp.stamp_creation(edit))
     }
 }
 
@@ -194,6 +208,7 @@ impl Access {
                     record.map(|record| Group::from_record(id, record)),
                 );
             }
+            Subject::Role(VmAdministrator::ID) => {}
             Subject::Role(id) => {
                 insert_or_remove(
                     &mut self.roles,
@@ -355,13 +370,25 @@ impl Access {
             find_by_name_or_id(self.custom_roles(), |role| role.id, text)
                 .map(|role| RoleRef::Own(role.id))
         };
-        BuiltIn::named(text.trim()).map(RoleRef::BuiltIn).or_else(own)
+        let reserved = || {
+            let names = [
+                VmAdministrator::NAME,
+                VmAdministrator::UNIQUE_NAME,
+                &VmAdministrator::ID.to_string(),
+            ];
+            names.iter().any(|name| same_name(name, text.trim())).then_some(VmAdministrator::ROLE)
+        };
+        BuiltIn::named(text.trim()).map(RoleRef::BuiltIn).or_else(own).or_else(reserved)
     }
 
     /// Returns a role's name.
     pub fn name_of_role(&self, role: &RoleRef) -> String {
         match role {
             RoleRef::BuiltIn(role) => role.name().to_owned(),
+            RoleRef::Own(VmAdministrator::ID) => match self.role_named(VmAdministrator::NAME) {
+                Some(VmAdministrator::ROLE) => VmAdministrator::NAME.to_owned(),
+                _ => VmAdministrator::UNIQUE_NAME.to_owned(),
+            },
             RoleRef::Own(id) => {
                 self.roles.get(id).map_or_else(|| id.short(), |role| role.name.shown.clone())
             }
@@ -372,6 +399,7 @@ impl Access {
     pub fn verbs(&self, role: &RoleRef, forbid: bool) -> Verbs {
         match role {
             RoleRef::BuiltIn(role) => role.verbs_in_rule(forbid),
+            RoleRef::Own(VmAdministrator::ID) => VmAdministrator::verbs(),
             RoleRef::Own(id) => match self.roles.get(id) {
                 Some(role) if forbid => role.maybe,
                 Some(role) if !role.removed => role.sure,

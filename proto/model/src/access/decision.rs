@@ -15,6 +15,7 @@ use super::resource_path::{ResolvedResource, ResourcePath};
 use super::right::{Area, Resource, Right, Verb, VerbAction};
 use super::role::{BuiltIn, RoleRef};
 use super::token::{Scope, Token};
+use super::vm_administrator::VmAdministrator;
 
 /// Maximum number of users named in a denial as able to grant the missing right.
 const GRANTORS_LISTED_MAX: usize = 3;
@@ -26,6 +27,10 @@ const MANAGE_ACCESS: Verb = Verb::modify(Area::Access);
 /// granting anything to oneself. Inviting nodes allows adding one's own host, whose root user has
 /// full access, as has a root shell on a member.
 const ESCALATING_VERBS: [Verb; 3] = [MANAGE_ACCESS, Verb::INVITE, Verb::NODE_SHELL];
+
+/// The privileges with which a token must be able to follow jobs and to list images.
+const VM_VERBS: [Verb; 4] =
+    [Verb::GUEST_CREATE, Verb::GUEST_MODIFY, Verb::SETTINGS_USE, Verb::SETTINGS_IMAGES];
 
 /// Decides whether the caller has this right.
 ///
@@ -327,10 +332,18 @@ impl<'a> Evaluator<'a> {
             CheckTarget::At(target) => self.covers(resource_path, below, target),
             CheckTarget::Anywhere => true,
         };
-        // A token must not gain what an upgrade adds to Administrator.
+        // Users pass this check unless a rule denies it. Then each task or list item has its own.
+        let is_preliminary =
+            self.verb == Verb::audit(Area::Access) && matches!(on, CheckTarget::Anywhere);
         let has_verb = |role: &RoleRef| {
-            (matches!(role, RoleRef::Own(_)) || !self.verb.is_opt_in())
-                && access.verbs(role, false).has(self.verb)
+            let has = |verb| access.verbs(role, false).has(verb);
+            match role {
+                // A token must not gain what an upgrade adds to Administrator.
+                RoleRef::BuiltIn(_) => has(self.verb) && !self.verb.is_opt_in(),
+                RoleRef::Own(_) => {
+                    has(self.verb) || is_preliminary && VM_VERBS.into_iter().any(has)
+                }
+            }
         };
         let scoped = token.scopes.iter().any(|scope| match scope {
             // A stolen token must not be able to create tokens or users, or to invite a host.
@@ -513,11 +526,15 @@ impl Refusal<'_> {
             (DenyReason::Scope(_), _) if self.right.verb.area == Area::Secrets => {
                 "create a token with `--scope secrets`, in addition to the other scopes".to_owned()
             }
-            (DenyReason::Scope(_), _) if self.right.verb.is_opt_in() => format!(
-                "a token has {} only through a custom role: create one with `peerage role add`, \
+            (DenyReason::Scope(_), _)
+                if [Verb::GUEST_CONSOLE, Verb::NODE_SHELL].contains(&self.right.verb) =>
+            {
+                format!(
+                    "a token has {} only through a custom role: create one with `peerage role add`, \
                  and a token with `--scope ROLE@PATH`",
-                self.right.verb
-            ),
+                    self.right.verb
+                )
+            }
             (DenyReason::Scope(token), _) => {
                 let resource_path = self.path_to_grant();
                 let on = access.format_resource_path(&resource_path, &self.policy.roster);
@@ -612,7 +629,7 @@ impl Refusal<'_> {
         let built_in = BuiltIn::ALL.map(RoleRef::BuiltIn);
         let own = access.custom_roles().map(|role| RoleRef::Own(role.id));
         let has = |role: &RoleRef| access.verbs(role, false).has(verb);
-        let roles = built_in.into_iter().chain(own).filter(has);
+        let roles = built_in.into_iter().chain([VmAdministrator::ROLE]).chain(own).filter(has);
         let size = |role: &RoleRef| {
             let verbs = access.verbs(role, false);
             let changes = verbs.iter().any(|verb| verb.deed != VerbAction::Audit);

@@ -32,6 +32,7 @@ mod ticket;
 mod token;
 mod totp;
 mod unmatched;
+mod vm_administrator;
 mod vmid_reuse;
 
 pub use access_map::{Access, CustomRole};
@@ -60,4 +61,5 @@ pub use totp::{
     is_recovery_code, recovery_code,
 };
 pub use unmatched::{KnownObjects, unmatched_path_warning};
+pub use vm_administrator::VmAdministrator;
 pub use vmid_reuse::reused_vmid_edits;

@@ -17,6 +17,7 @@ use super::names::Name;
 use super::record::{AuditStamp, Subject};
 use super::role::RoleRef;
 use super::totp::TotpState;
+use super::vm_administrator::VmAdministrator;
 
 /// The edits that restore the RBAC configuration in the new cluster.
 #[derive(Debug, Default)]
@@ -90,6 +91,9 @@ impl Access {
             let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
             plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
         }
+        if self.grants().any(|grant| grant.role == VmAdministrator::ROLE) {
+            plan.edits.push(VmAdministrator::record_edit(stamp));
+        }
         for grant in self.all_grants() {
             match self.restore_grant_edit(grant, &replacement_of, stamp) {
                 Some(edit) => {
@@ -133,7 +137,9 @@ impl Access {
         }
         // Require the role to exist only for active grants, because the role of a revoked grant
         // might have been removed.
-        if let (RoleRef::Own(id), false) = (grant.role, grant.ended) {
+        if let (RoleRef::Own(id), false) = (grant.role, grant.ended)
+            && id != VmAdministrator::ID
+        {
             self.custom_roles().find(|role| role.id == id)?;
         }
         let place = match grant.place.node() {

@@ -113,13 +113,40 @@ impl Verb {
     #[doc(hidden)]
     pub const NODE_SHELL: Self = Self { area: Area::Node, deed: VerbAction::Keys };
 
+    /// `guest.create`: creating VMs on a node.
+    #[doc(hidden)]
+    pub const GUEST_CREATE: Self = Self { area: Area::Guest, deed: VerbAction::Invite };
+
+    /// `guest.modify`: changing and removing a VM.
+    #[doc(hidden)]
+    pub const GUEST_MODIFY: Self = Self { area: Area::Guest, deed: VerbAction::Modify };
+
+    /// `guest.clone`: copying a VM, which discloses its data.
+    #[doc(hidden)]
+    pub const GUEST_CLONE: Self = Self { area: Area::Guest, deed: VerbAction::Rollout };
+
+    /// `settings.use`: giving VMs the space and images of a storage, or a port on a network.
+    #[doc(hidden)]
+    pub const SETTINGS_USE: Self = Self { area: Area::Settings, deed: VerbAction::Power };
+
+    /// `settings.images`: adding and removing the images on a storage.
+    #[doc(hidden)]
+    pub const SETTINGS_IMAGES: Self = Self { area: Area::Settings, deed: VerbAction::Invite };
+
     /// The verbs that no token, and no built-in role but Administrator, has unless it is given
     /// them by name. Every verb since version 0.2 belongs here, so that an upgrade widens nothing.
     ///
     /// [`VerbAction`] is exhaustive and released, so each is a pair of area and action that has no
     /// other meaning, with the name of its real action.
-    pub(super) const OPT_IN: &[(Self, &str)] =
-        &[(Self::GUEST_CONSOLE, "console"), (Self::NODE_SHELL, "shell")];
+    pub(super) const OPT_IN: &[(Self, &str)] = &[
+        (Self::GUEST_CONSOLE, "console"),
+        (Self::NODE_SHELL, "shell"),
+        (Self::GUEST_CREATE, "create"),
+        (Self::GUEST_MODIFY, "modify"),
+        (Self::GUEST_CLONE, "clone"),
+        (Self::SETTINGS_USE, "use"),
+        (Self::SETTINGS_IMAGES, "images"),
+    ];
 
     /// The verbs of version 0.2. [`Verbs::ALL`](super::Verbs::ALL) also has the later ones.
     pub const ALL: [Self; 21] = [

@@ -98,8 +98,8 @@ impl BuiltIn {
             Self::SettingsEditor => "reads and writes settings",
             Self::Auditor => "views everything but secrets and logs",
             Self::Operator => {
-                "has all privileges except for secrets, logs, consoles, rollouts and permissions; \
-                 can invite nodes, like Inviter"
+                "has all privileges except for secrets, logs, consoles, rollouts, managing VMs and \
+                 permissions; can invite nodes, like Inviter"
             }
             Self::Administrator => "has all privileges",
         }
@@ -116,11 +116,11 @@ impl BuiltIn {
     }
 
     /// Returns the verbs that a grant or a deny rule covers. Whoever is denied the operation of a
-    /// guest or a node is also denied its console.
+    /// guest or a node is also denied its console, and the management of VMs.
     pub(super) fn verbs_in_rule(self, is_deny_rule: bool) -> Verbs {
         let has = |verb: &Verb| match self {
             _ if verb.is_opt_in() && !is_deny_rule => self == Self::Administrator,
-            _ if matches!(verb.deed, VerbAction::Logs | VerbAction::Rollout) => {
+            _ if [Verb::GUEST_LOGS, Verb::NODE_LOGS, Verb::ROLLOUT].contains(verb) => {
                 self == Self::Administrator
             }
             Self::Inviter => *verb == Verb::INVITE || *verb == Verb::audit(Area::Member),
@@ -199,13 +199,16 @@ mod tests {
     }
 
     #[test]
-    fn only_administrator_grants_consoles_but_operators_deny_them() {
-        for name in ["guest.console", "node.shell"] {
-            let verb: Verb = name.parse().unwrap();
+    fn only_administrator_grants_opt_in_verbs_but_operators_deny_them() {
+        for &(verb, _) in Verb::OPT_IN {
             assert!(!Verb::ALL.contains(&verb));
             let granting = BuiltIn::ALL.into_iter().filter(|role| role.verbs().has(verb));
             assert_eq!(Vec::from_iter(granting), [BuiltIn::Administrator]);
             assert!(BuiltIn::Operator.verbs_in_rule(true).has(verb));
+            assert_eq!(
+                BuiltIn::GuestOperator.verbs_in_rule(true).has(verb),
+                verb.area == Area::Guest
+            );
         }
         assert!("guest.keys".parse::<Verb>().is_err());
     }

@@ -1164,3 +1164,31 @@ fn user_caller(id: UserId) -> Caller {
     let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
     Caller::User(User { id, name: "alice".into(), by })
 }
+
+#[test]
+fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
+    let (mut side, custom) = (partition_side(1), RoleId([5; 16]));
+    side.add_user(ALICE, "alice");
+    for id in [VmAdministrator::ID, custom] {
+        let verbs = Some([WRITE.verb].into_iter().collect());
+        let edit = CustomRole::update_edit(None, Some(VmAdministrator::NAME), None, verbs);
+        side.write_edit(Subject::Role(id).path(), audit_stamp().stamp_creation(edit));
+    }
+    side.add_grant(&Grant::new(Grantee::User(ALICE), VmAdministrator::ROLE, ResourcePath::root()));
+    let access = Access::of(&side.replica);
+    assert_eq!(access.role_named("vmadministrator"), Some(RoleRef::Own(custom)));
+    assert_eq!(access.verbs(&RoleRef::Own(custom), false).count(), 1);
+    assert_eq!(
+        access.role_named(&access.name_of_role(&VmAdministrator::ROLE)),
+        Some(VmAdministrator::ROLE)
+    );
+
+    let mut restored = partition_side_with_founder(2, 2);
+    let plan = access.plan_restore(&Roster::of(&side.replica), |_| None, &audit_stamp());
+    plan.edits.into_iter().for_each(|(path, edit)| restored.write_edit(path, edit));
+    for side in [side, restored] {
+        let may = |right| decide(&policy_of(&side), &user_caller(ALICE), right).allows();
+        assert!(may(Verb::GUEST_CREATE.on(Resource::Root)) && !may(WRITE));
+        assert!(side.replica.document(&Subject::Role(VmAdministrator::ID).path()).is_some());
+    }
+}

@@ -5,7 +5,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, Subject,
+    Access, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, Subject, VmAdministrator,
 };
 use peerage_types::id::GrantId;
 
@@ -132,7 +132,12 @@ impl Serve<AddGrant> for Agent {
                 let message = format!("the permission {} already grants this", id.short());
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
             }
-            Ok(((), vec![(Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp))]))
+            let definition = (role == VmAdministrator::ROLE)
+                .then(|| VmAdministrator::record_edit(tx.audit_stamp));
+            let mut edits =
+                Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));
+            edits.push((Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp)));
+            Ok(((), edits))
         };
         let ((), policy) = commit_access_edits(self, caller, request, decide).await?;
         let grant = policy.access.grant_named(&id.to_string());

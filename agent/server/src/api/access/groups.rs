@@ -7,7 +7,7 @@ use peerage_api::access::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{
     Access, AccountUpdate, BuiltIn, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
-    ParseVerbError, Policy, RoleRef, Subject, Verb, Verbs,
+    ParseVerbError, Policy, RoleRef, Subject, Verb, Verbs, VmAdministrator,
 };
 use peerage_node::replica::Edits;
 use peerage_types::id::{GroupId, RoleId};
@@ -132,9 +132,16 @@ impl Serve<ListRoles> for Agent {
             comment: Some(role.comment().to_owned()),
             rights: verb_names(role.verbs()),
         });
+        let for_vms = api::Role {
+            name: access.name_of_role(&VmAdministrator::ROLE),
+            id: VmAdministrator::ID.to_string(),
+            built_in: true,
+            comment: Some(VmAdministrator::COMMENT.to_owned()),
+            rights: verb_names(VmAdministrator::verbs()),
+        };
         let mut own: Vec<_> = access.custom_roles().map(role_to_api).collect();
         own.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::from_vec(built_in.into_iter().chain(own).collect()))
+        Ok(List::from_vec(built_in.into_iter().chain([for_vms]).chain(own).collect()))
     }
 }
 
@@ -177,7 +184,10 @@ fn role_names<'a>(
 ) -> impl Iterator<Item = &'a str> + use<'a> {
     let own = access.custom_roles().filter(move |role| Some(role.id) != excluded);
     let own = own.map(|role| role.name.shown.as_str());
-    BuiltIn::ALL.into_iter().map(|role| -> &str { role.name() }).chain(own)
+    // A custom role from an earlier version keeps this name.
+    let is_reserved = access.role_named(VmAdministrator::NAME) == Some(VmAdministrator::ROLE);
+    let reserved = is_reserved.then_some(VmAdministrator::NAME);
+    BuiltIn::ALL.into_iter().map(|role| -> &str { role.name() }).chain(reserved).chain(own)
 }
 
 impl Serve<AddRole> for Agent {
@@ -197,12 +207,15 @@ impl Serve<AddRole> for Agent {
 /// Looks up a custom role by name. Built-in roles are rejected.
 fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomRole> {
     match access.role_named(name) {
-        Some(RoleRef::Own(id)) => access
+        Some(RoleRef::Own(id)) if id != VmAdministrator::ID => access
             .custom_roles()
             .find(|role| role.id == id)
             .ok_or_else(|| not_found_error("role", name)),
-        Some(RoleRef::BuiltIn(role)) => {
-            let message = format!("the role {} is built in, and cannot be changed", role.name());
+        Some(role) => {
+            let message = format!(
+                "the role {} is built in, and cannot be changed",
+                access.name_of_role(&role)
+            );
             Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("create a custom role with `peerage role add NAME PRIVILEGE...`"))
         }
