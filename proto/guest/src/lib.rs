@@ -9,6 +9,7 @@ pub mod domain;
 mod error;
 pub mod host_access;
 mod operation;
+pub mod vm;
 
 pub use error::GuestError;
 pub use operation::{GuestOperation, GuestOutcome, GuestRef};

@@ -1,0 +1,200 @@
+//! What users are shown of VMs, images and their hosts. None of it is secret.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::names::{ImageName, VmId};
+use super::options::{Firmware, OsType};
+use super::size::ByteSize;
+
+/// The engine's status of a template in the list of guests.
+pub const TEMPLATE_STATUS: &str = "template";
+
+/// The hardware and options with which a VM starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VmDetails {
+    /// Its UUID. In the plan of a new VM, this and the MAC addresses are examples.
+    pub id: VmId,
+    /// Its name.
+    pub name: String,
+    /// Whether it is running or paused.
+    pub running: bool,
+    /// Its memory.
+    pub memory: ByteSize,
+    /// The number of its cores.
+    pub cores: u32,
+    /// Its CPU model.
+    pub cpu: String,
+    /// Its machine type, with the version.
+    pub machine: String,
+    /// Whether it uses KVM. Otherwise it is emulated.
+    pub kvm: bool,
+    /// Its operating system.
+    pub os: OsType,
+    /// Its firmware.
+    pub firmware: Firmware,
+    /// Whether it has a TPM.
+    pub tpm: bool,
+    /// Its disks. Removing the VM deletes exactly these.
+    pub disks: Vec<DiskDetails>,
+    /// Its network cards.
+    pub nets: Vec<NicDetails>,
+    /// The image in its CD drive.
+    pub iso: Option<String>,
+    /// The devices that it boots from, in order.
+    pub boot: Vec<String>,
+    /// Whether it starts when its host boots.
+    pub onboot: bool,
+    /// Whether it and its disks are protected from removal.
+    pub protection: bool,
+    /// Whether it is a template.
+    pub template: bool,
+    /// What cloud-init sets up.
+    pub cloud_init: Option<CloudInitDetails>,
+    /// The changes that take effect once it has been stopped and started.
+    pub pending: Vec<PendingChange>,
+    /// What needs attention, such as emulation, or changes that were made with virsh.
+    pub warnings: Vec<String>,
+}
+
+/// A disk of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiskDetails {
+    /// Its name, such as `disk0`.
+    pub name: String,
+    /// The ID of its storage. Null for an adopted disk outside all storages.
+    pub storage: Option<String>,
+    /// Its file or device on the host.
+    pub path: String,
+    /// The size that the guest sees.
+    pub size: ByteSize,
+    /// The file that a linked clone depends on.
+    pub base: Option<String>,
+    /// Whether the VM starts without it. Its data is kept until it is removed again.
+    pub detached: bool,
+}
+
+/// A network card of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NicDetails {
+    /// Its name, such as `net0`.
+    pub name: String,
+    /// Its vnet or bridge.
+    pub network: String,
+    /// Its VLAN.
+    pub tag: Option<u16>,
+    /// Its MAC address.
+    pub mac: String,
+    /// The MTU that the guest is told.
+    pub mtu: Option<u32>,
+}
+
+/// The cloud-init settings of a VM, without their secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CloudInitDetails {
+    /// The host name.
+    pub hostname: String,
+    /// The user.
+    pub user: Option<String>,
+    /// The number of SSH keys.
+    pub ssh_keys: usize,
+    /// Whether a password is set.
+    pub has_password: bool,
+    /// Whether the user has supplied a user-data file.
+    pub has_user_data: bool,
+    /// The fixed addresses. Empty for DHCP.
+    pub addresses: Vec<String>,
+}
+
+/// A difference between a running VM and its next start.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PendingChange {
+    /// `memory`, `cores`, `cpu`, `boot`, `cdrom`, or a device such as `disk1`.
+    pub item: String,
+    /// The value in effect. Null if the device will be added.
+    pub current: Option<String>,
+    /// The value after the next start. Null if the device will be removed.
+    pub next: Option<String>,
+}
+
+/// The result of a job on a VM. It is small, because the task log stores it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VmResult {
+    /// The VM's UUID.
+    pub id: VmId,
+    /// Its name.
+    pub name: String,
+    /// Whether it is running.
+    pub running: bool,
+    /// The items whose change takes effect once it has been stopped and started.
+    pub pending: Vec<String>,
+}
+
+impl From<VmDetails> for VmResult {
+    fn from(VmDetails { id, name, running, pending, .. }: VmDetails) -> Self {
+        Self { id, name, running, pending: pending.into_iter().map(|it| it.item).collect() }
+    }
+}
+
+/// What a host offers to new VMs, as far as root allows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VmHost {
+    /// Whether it has KVM.
+    pub kvm: bool,
+    /// The memory that is available now.
+    pub free_memory: ByteSize,
+    /// The most memory of one VM.
+    pub max_memory: ByteSize,
+    /// The most cores of one VM.
+    pub max_cores: u32,
+    /// The CPU models that it can run.
+    pub cpus: Vec<String>,
+    /// The storages that can hold disks.
+    pub storages: Vec<String>,
+    /// The vnets and bridges.
+    pub networks: Vec<String>,
+}
+
+/// An ISO or disk image on a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Image {
+    /// Its file name.
+    pub name: ImageName,
+    /// Its format. Null if it cannot be used.
+    pub format: Option<ImageFormat>,
+    /// Why it cannot be used.
+    pub problem: Option<String>,
+    /// The size of its file.
+    pub size: ByteSize,
+    /// The size that a guest sees.
+    pub virtual_size: ByteSize,
+    /// When it was written, in milliseconds since the Unix epoch.
+    pub modified_ms: u64,
+    /// Its SHA-256 in hex, if peerage has added it and it has not changed since.
+    pub sha256: Option<String>,
+    /// How many VMs depend on it, on any node.
+    pub used_by: usize,
+}
+
+/// The format of an image or a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ImageFormat {
+    /// A CD or DVD.
+    Iso,
+    /// QEMU's format.
+    Qcow2,
+    /// The bytes of a disk.
+    Raw,
+}
+
+impl ImageFormat {
+    /// Returns the lowercase name.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Iso => "iso",
+            Self::Qcow2 => "qcow2",
+            Self::Raw => "raw",
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The VMs that peerage manages: what users ask for, what they are shown, and the protocol between
+//! the agent and the helper's worker process.
+//!
+//! No request names a file, a device or any XML. The worker derives those from a spec that only
+//! root can write.
+
+mod details;
+mod error;
+mod names;
+mod options;
+mod protocol;
+mod size;
+mod storage;
+
+pub use details::{
+    CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange, TEMPLATE_STATUS,
+    VmDetails, VmHost, VmResult,
+};
+pub use error::{VmError, VmErrorKind};
+pub use names::{ImageName, ImageRef, NameError, VmId, VmName};
+pub use options::{
+    CloneOptions, CloudInitOptions, DiskGrowth, DiskOptions, Firmware, NicChange, NicOptions,
+    OsType, VmChanges, VmOptions,
+};
+pub use protocol::{FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
+pub use size::{ByteSize, ParseSizeError};
+pub use storage::{StorageBackend, StorageUse, VmStorage};

@@ -1,0 +1,201 @@
+//! What a user asks for when creating, changing or cloning a VM.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::names::{ImageRef, VmName};
+use super::size::ByteSize;
+
+/// The hardware and contents of a new VM. Everything has a default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VmOptions {
+    /// The disk image that the first disk starts from.
+    pub image: Option<ImageRef>,
+    /// Whether the first disk is an overlay on the image instead of a copy. Both must be on the
+    /// same storage.
+    pub linked: bool,
+    /// The image in the CD drive.
+    pub iso: Option<ImageRef>,
+    /// The disks. If there are none, the VM gets one with the defaults.
+    pub disks: Vec<DiskOptions>,
+    /// The network cards. If null, the VM gets one on the first network that the caller may use.
+    pub nets: Option<Vec<NicOptions>>,
+    /// The memory. The default is 2 GiB, or 4 GiB for Windows.
+    pub memory: Option<ByteSize>,
+    /// The number of cores. The default is 1, or 2 for Windows.
+    pub cores: Option<u32>,
+    /// A CPU model of libvirt, or `host`. The default is Westmere, which is x86-64-v2 with AES.
+    pub cpu: Option<String>,
+    /// The operating system, which selects the devices.
+    pub os: OsType,
+    /// The firmware. The default is BIOS, or UEFI with Secure Boot for Windows.
+    pub firmware: Option<Firmware>,
+    /// What cloud-init sets up. A VM from a disk image always gets its host name and DHCP.
+    pub cloud_init: CloudInitOptions,
+    /// Whether it starts when its host boots.
+    pub onboot: bool,
+    /// Whether to start it now.
+    pub start: bool,
+}
+
+/// The operating system of a VM.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OsType {
+    /// Linux, or any other system with VirtIO drivers.
+    #[default]
+    Linux,
+    /// Windows: a TPM, and devices for which its installer has drivers.
+    Windows,
+}
+
+/// The firmware of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Firmware {
+    /// SeaBIOS.
+    Bios,
+    /// OVMF.
+    Uefi,
+    /// OVMF with Secure Boot and Microsoft's keys.
+    UefiSecure,
+}
+
+/// A new disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DiskOptions {
+    /// The ID of its storage. The default is that of the image or of the VM's first disk, or else
+    /// the one with the most free space.
+    pub storage: Option<String>,
+    /// Its size. The default is 32 GiB, 64 GiB for Windows, or the size of a larger image.
+    pub size: Option<ByteSize>,
+}
+
+/// A network card.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NicOptions {
+    /// The name of a vnet or a bridge.
+    pub network: String,
+    /// The VLAN, on a VLAN-aware bridge.
+    #[serde(default)]
+    pub tag: Option<u16>,
+    /// The MAC address. By default a new card gets a random one, and a changed card keeps its own.
+    #[serde(default)]
+    pub mac: Option<String>,
+}
+
+/// What cloud-init sets up at the first boot.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CloudInitOptions {
+    /// The host name. The default is the VM's name.
+    pub hostname: Option<VmName>,
+    /// The user, who may use sudo. The default is that of the image.
+    pub user: Option<String>,
+    /// The user's public SSH keys. An entry may be a whole authorized_keys file.
+    pub ssh_keys: Vec<String>,
+    /// The user's password. Only its hash is stored.
+    pub password: Option<String>,
+    /// The fixed addresses of the first network card, such as `10.0.0.5/24`. The default is DHCP.
+    pub addresses: Vec<String>,
+    /// The default gateways, at most one for IPv4 and one for IPv6.
+    pub gateways: Vec<IpAddr>,
+    /// The DNS servers.
+    pub dns: Vec<IpAddr>,
+    /// The contents of a user-data file, instead of `user`, `ssh_keys` and `password`.
+    pub user_data: Option<String>,
+}
+
+/// Omits the secrets.
+impl fmt::Debug for CloudInitOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CloudInitOptions").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Changes to a VM. Devices have names such as `disk0`, `net1` and `cdrom`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct VmChanges {
+    /// The memory.
+    pub memory: Option<ByteSize>,
+    /// The number of cores.
+    pub cores: Option<u32>,
+    /// A CPU model of libvirt, or `host`.
+    pub cpu: Option<String>,
+    /// The disks to add.
+    pub add_disks: Vec<DiskOptions>,
+    /// The disks to grow.
+    pub grow_disks: Vec<DiskGrowth>,
+    /// The disks to delete. One that the running VM uses is only detached, at the next start.
+    pub remove_disks: Vec<String>,
+    /// Whether the volumes of `remove_disks` stay on their storages.
+    pub keep_disks: bool,
+    /// The detached disks to attach again.
+    pub attach_disks: Vec<String>,
+    /// The network cards to add.
+    pub add_nets: Vec<NicOptions>,
+    /// The network cards to change.
+    pub set_nets: Vec<NicChange>,
+    /// The network cards to remove.
+    pub remove_nets: Vec<String>,
+    /// The image to put into the CD drive.
+    pub iso: Option<ImageRef>,
+    /// Whether to empty the CD drive.
+    pub eject: bool,
+    /// The devices to boot from, in order.
+    pub boot: Option<Vec<String>>,
+    /// Whether it starts when its host boots.
+    pub onboot: Option<bool>,
+    /// Whether it and its disks are protected from removal.
+    pub protection: Option<bool>,
+    /// Whether it is a template, which cannot start, and can have linked clones.
+    pub template: Option<bool>,
+    /// Whether to discard changes that were made with virsh.
+    pub force: bool,
+}
+
+/// The new size of a disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskGrowth {
+    /// The disk, such as `disk0`.
+    pub disk: String,
+    /// The size.
+    pub size: ByteSize,
+    /// Whether `size` is added to the current size.
+    #[serde(default)]
+    pub relative: bool,
+}
+
+/// The new settings of a network card.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NicChange {
+    /// The card, such as `net0`.
+    pub net: String,
+    /// Its network and VLAN.
+    pub to: NicOptions,
+}
+
+/// How a clone differs from its source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CloneOptions {
+    /// Whether its disks are overlays instead of copies. By default they are if the source is a
+    /// template, its storages allow it, and `storage` is null.
+    pub linked: Option<bool>,
+    /// The storage of a full clone. By default each disk stays on its storage.
+    pub storage: Option<String>,
+    /// What replaces the source's cloud-init settings. Its host name and fixed addresses are never
+    /// inherited.
+    pub cloud_init: CloudInitOptions,
+    /// Whether to start it now.
+    pub start: bool,
+}

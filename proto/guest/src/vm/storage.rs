@@ -1,0 +1,142 @@
+//! A storage of the Data Center, as far as VMs need to know it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::error::{VmError, VmErrorKind};
+use super::names::ImageName;
+
+/// A storage, without its secrets. The worker checks its location against the allowlist.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmStorage {
+    /// Its ID.
+    pub id: String,
+    /// Its type.
+    pub type_name: String,
+    /// Its content types.
+    pub content: Vec<String>,
+    /// Whether it has the same contents on all of its nodes.
+    pub is_shared: bool,
+    /// Where its data is.
+    pub backend: StorageBackend,
+}
+
+/// Where the data of a storage is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StorageBackend {
+    /// In files.
+    Directory {
+        /// The storage's directory.
+        path: String,
+        /// A path that must be mounted.
+        mount_point: Option<String>,
+        /// The subdirectories of content types, where they are not the usual ones.
+        content_dirs: BTreeMap<String, String>,
+    },
+    /// In logical volumes.
+    Lvm {
+        /// The volume group.
+        group: String,
+        /// The thin pool.
+        pool: Option<String>,
+    },
+    /// Somewhere that VMs cannot use.
+    Unsupported,
+}
+
+/// What is kept on a storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageUse {
+    /// The disks of VMs.
+    Disks,
+    /// The images that disks start from.
+    DiskImages,
+    /// CD images.
+    Isos,
+}
+
+impl StorageUse {
+    /// Returns the use for an image.
+    pub fn of(name: &ImageName) -> Self {
+        if name.is_iso() { Self::Isos } else { Self::DiskImages }
+    }
+
+    /// Returns its content type and the usual subdirectory, which are those of Proxmox VE.
+    pub const fn content(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Disks => ("images", "images"),
+            Self::DiskImages => ("import", "import"),
+            Self::Isos => ("iso", "template/iso"),
+        }
+    }
+}
+
+impl VmStorage {
+    /// Reads the fields of the document `storage/ID`.
+    pub fn from_fields(id: &str, fields: &Value) -> Self {
+        let text = |name: &str| fields[name].as_str().map(str::to_owned);
+        let type_name = text("type").unwrap_or_default();
+        let is_share = matches!(&*type_name, "nfs" | "cifs" | "cephfs");
+        let backend = match &*type_name {
+            "lvm" | "lvmthin" => StorageBackend::Lvm {
+                group: text("vgname").unwrap_or_default(),
+                pool: text("thinpool"),
+            },
+            name if is_share || matches!(name, "dir" | "btrfs") => {
+                let path = text("path").unwrap_or_else(|| format!("/mnt/{id}"));
+                let mount_point = match text("is_mountpoint").as_deref() {
+                    None | Some("no" | "false" | "0") => is_share.then(|| path.clone()),
+                    Some("yes" | "true" | "1") => Some(path.clone()),
+                    Some(other) => Some(other.to_owned()),
+                };
+                let content_dirs = BTreeMap::deserialize(&fields["content-dirs"]);
+                let content_dirs = content_dirs.unwrap_or_default();
+                StorageBackend::Directory { path, mount_point, content_dirs }
+            }
+            _ => StorageBackend::Unsupported,
+        };
+        Self {
+            id: id.to_owned(),
+            type_name,
+            content: Vec::deserialize(&fields["content"]).unwrap_or_default(),
+            is_shared: is_share || fields["shared"] == true,
+            backend,
+        }
+    }
+
+    /// Checks that its type and its `content` allow a use. `images` implies `import`.
+    ///
+    /// # Errors
+    /// [`VmErrorKind::Refused`].
+    pub fn check_use(&self, purpose: StorageUse) -> Result<(), VmError> {
+        let (Self { id, type_name, .. }, (content, _)) = (self, purpose.content());
+        let has = |wanted: &str| self.content.iter().any(|it| it == wanted);
+        Err(VmErrorKind::Refused.error(match self.backend {
+            StorageBackend::Unsupported => format!(
+                "the storage {id} has the type {type_name}, which VMs cannot use yet: choose one \
+                 of the type dir, btrfs, nfs, cifs, cephfs, lvm or lvmthin"
+            ),
+            StorageBackend::Lvm { .. } if purpose != StorageUse::Disks => {
+                format!("the storage {id} cannot hold files: choose a directory or a share")
+            }
+            StorageBackend::Lvm { .. } if self.is_shared => format!(
+                "the storage {id} is shared LVM, where nothing would stop two nodes from writing \
+                 to one volume: choose another storage"
+            ),
+            _ if has(content) || (purpose == StorageUse::DiskImages && has("images")) => {
+                return Ok(());
+            }
+            _ => {
+                let others = self.content.iter().map(String::as_str).filter(|it| *it != "none");
+                let list = Vec::from_iter(others.chain([content])).join(",");
+                format!(
+                    "the storage {id} does not allow the content type {content}: choose another, \
+                     or run `peerage storage set {id} content={list}`"
+                )
+            }
+        }))
+    }
+}
