@@ -1,0 +1,6 @@
+//! The cloud-init settings of a VM, and the disk that carries them.
+
+mod seed;
+mod settings;
+
+pub use settings::CloudInit;

@@ -1,0 +1,96 @@
+//! The seed of cloud-init's NoCloud data source: a FAT file system with the label CIDATA.
+//!
+//! Its files are JSON, which is also YAML, so that no value can be read as anything but a string.
+
+use std::io::{self, Cursor, Write as _};
+
+use fatfs::{FileSystem, FormatVolumeOptions, FsOptions, format_volume};
+use ipnet::IpNet;
+use peerage_guest::vm::VmId;
+use serde_json::{Value, json};
+
+use super::settings::CloudInit;
+
+const SEED_BYTES: usize = 512 * 1024;
+
+impl CloudInit {
+    /// Returns the disk for the VM with this UUID and these MAC addresses.
+    ///
+    /// # Errors
+    /// The files do not fit.
+    pub fn seed_image(&self, id: &VmId, macs: &[&str]) -> io::Result<Vec<u8>> {
+        let mut image = vec![0; SEED_BYTES];
+        format_volume(
+            Cursor::new(&mut image[..]),
+            FormatVolumeOptions::new().volume_label(*b"CIDATA     "),
+        )?;
+        let volume = FileSystem::new(Cursor::new(&mut image[..]), FsOptions::new())?;
+        let meta_data = json!({"instance-id": id, "local-hostname": self.hostname});
+        let user_data = self
+            .user_data
+            .clone()
+            .unwrap_or_else(|| format!("#cloud-config\n{:#}\n", self.config()));
+        let files = [
+            ("meta-data", format!("{meta_data:#}\n")),
+            ("user-data", user_data),
+            ("network-config", format!("{:#}\n", self.network_config(macs))),
+        ];
+        for (name, text) in files {
+            volume.root_dir().create_file(name)?.write_all(text.as_bytes())?;
+        }
+        volume.unmount()?;
+        Ok(image)
+    }
+
+    /// Renames the image's default user, which keeps its shell, groups and sudo rule.
+    fn config(&self) -> Value {
+        let mut config = json!({"manage_etc_hosts": "localhost"});
+        if let Some(user) = &self.user {
+            // Otherwise useradd fails if the image has a group of that name, such as `admin`.
+            config["user"] = json!({"name": user, "primary_group": user});
+            config["disable_root"] = json!(user != "root");
+        }
+        if !self.ssh_keys.is_empty() {
+            config["ssh_authorized_keys"] = json!(self.ssh_keys);
+        }
+        if let Some(hash) = &self.password_hash {
+            config["password"] = json!(hash);
+            config["chpasswd"] = json!({"expire": false});
+            config["ssh_pwauth"] = json!(self.ssh_keys.is_empty());
+        }
+        config
+    }
+
+    fn network_config(&self, macs: &[&str]) -> Value {
+        let mut cards = json!({});
+        for (index, mac) in macs.iter().enumerate() {
+            // Clones share a machine ID, which is systemd's default identifier for DHCP.
+            cards[format!("eth{index}")] = json!({
+                "match": {"macaddress": mac},
+                "set-name": format!("eth{index}"),
+                "dhcp4": true,
+                "dhcp-identifier": "mac",
+                "optional": index > 0,
+            });
+        }
+        let Some(first) = cards.get_mut("eth0") else { return json!({"config": "disabled"}) };
+        let nets = Vec::from_iter(self.addresses.iter().filter_map(|it| it.parse::<IpNet>().ok()));
+        if !nets.is_empty() {
+            // Older versions of cloud-init fail on `to: default`.
+            let routes = self.gateways.iter().map(|via| {
+                json!({
+                    "to": if via.is_ipv4() { "0.0.0.0/0" } else { "::/0" },
+                    "via": via,
+                    "on-link": !nets.iter().any(|net| net.contains(via)),
+                })
+            });
+            first["dhcp4"] = json!(false);
+            first["addresses"] = json!(self.addresses);
+            first["routes"] = routes.collect();
+        }
+        if !self.dns.is_empty() {
+            first["nameservers"] = json!({"addresses": self.dns});
+        }
+        json!({"version": 2, "ethernets": cards})
+    }
+}

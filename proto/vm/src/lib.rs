@@ -1,0 +1,24 @@
+//! The spec of a VM, and everything that follows from it without I/O: the plan of an operation, the
+//! domain XML for libvirt, the cloud-init disk, and the checks of image headers.
+//!
+//! Only the helper's worker uses this crate. The agent never sees a spec, and cannot supply one.
+
+pub mod capabilities;
+pub mod cloud_init;
+pub mod domain;
+mod obstacles;
+pub mod plan;
+pub mod render;
+pub mod spec;
+mod xml;
+
+/// Returns a [`VmError`](peerage_guest::vm::VmError) of a kind, with a formatted message.
+#[macro_export]
+macro_rules! fail {
+    ($kind:ident, $($message:tt)*) => {
+        return Err(::peerage_guest::vm::VmErrorKind::$kind.error(format_args!($($message)*)))
+    };
+}
+
+/// The result of an operation on a VM.
+pub type Result<T> = std::result::Result<T, peerage_guest::vm::VmError>;

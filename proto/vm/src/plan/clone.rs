@@ -1,0 +1,87 @@
+//! Plans a clone.
+
+use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
+
+use super::draft::{Draft, Plan, PlanHost};
+use crate::cloud_init::CloudInit;
+use crate::spec::{Disk, Nic, VmSpec, Volume};
+use crate::{Result, fail};
+
+/// Plans a clone of a stopped VM.
+///
+/// # Errors
+/// An option is invalid, or the host cannot or may not provide what the source has.
+pub fn plan_clone(
+    host: &dyn PlanHost,
+    source: &VmSpec,
+    name: &VmName,
+    options: &CloneOptions,
+) -> Result<Plan> {
+    let is_thick =
+        |disk: &Disk| matches!(&disk.chain.volume, Volume::Logical(it) if it.pool.is_none());
+    let can_link =
+        source.template && options.storage.is_none() && !source.attached_disks().any(is_thick);
+    let is_linked = options.linked.unwrap_or(can_link);
+    if is_linked && !source.template {
+        fail!(
+            Refused,
+            "only a template can have linked clones: make {} a template, or make a full clone",
+            source.name
+        );
+    }
+    let spec = VmSpec {
+        id: VmId::from_random(host.random()),
+        name: name.to_string(),
+        title: None,
+        disks: Vec::new(),
+        nics: Vec::new(),
+        onboot: false,
+        protection: false,
+        template: false,
+        ..source.clone()
+    };
+    let mut draft = Draft::new(host, spec);
+    draft.set_memory(source.platform.memory)?;
+    draft.set_cores(source.platform.cores)?;
+    if source.platform.firmware != Firmware::Bios {
+        draft.assign_nvram();
+    }
+    for disk in source.attached_disks() {
+        let storage = options.storage.as_deref().or(disk.chain.volume.storage());
+        let chain = draft.new_chain(
+            disk.index,
+            storage,
+            disk.chain.size.aligned(),
+            Some(&disk.chain),
+            is_linked,
+        )?;
+        draft.spec.disks.push(Disk { chain, ..disk.clone() });
+    }
+    for nic in &source.nics {
+        let to = NicOptions { network: nic.network.clone(), tag: nic.tag, mac: None };
+        let nic = Nic { mac: draft.new_mac(), ..nic.clone() };
+        draft.connect_nic(nic, &to)?;
+    }
+    if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {
+        draft.set_cloud_init(name, &options.cloud_init)?;
+    }
+    let had_address = source.cloud_init.as_ref().is_some_and(CloudInit::has_fixed_address);
+    let warnings = [
+        (
+            had_address && options.cloud_init.addresses.is_empty(),
+            "the clone uses DHCP, because it cannot share the fixed address of its source",
+        ),
+        (
+            draft.spec.cloud_init.is_none(),
+            "the source has no cloud-init settings, so the clone has the same host name, host \
+             keys and fixed addresses until you change them",
+        ),
+        (
+            source.platform.tpm,
+            "the clone has a new TPM, so a disk that BitLocker has encrypted needs its recovery \
+             key",
+        ),
+    ];
+    draft.warnings.extend(warnings.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    draft.finish()
+}

@@ -1,0 +1,376 @@
+//! A plan, and the steps that creating, changing and cloning have in common.
+
+use std::ops::Range;
+
+use peerage_guest::vm::{
+    ByteSize, CloudInitOptions, DiskOptions, ImageFormat, ImageRef, NicOptions, OsType, VmId,
+    VmName,
+};
+use peerage_model::guests::mac;
+
+use crate::capabilities::{Capabilities, Limits};
+use crate::cloud_init::CloudInit;
+use crate::spec::{
+    Base, Chain, Disk, FileRef, FirmwareFile, LogicalVolume, Nic, PciAddress, VmSpec, Volume,
+};
+use crate::{Result, fail};
+
+/// Maximum number of disks of a VM.
+pub const DISKS_MAX: u8 = 10;
+/// Maximum number of network cards of a VM.
+pub const NICS_MAX: u8 = 8;
+
+/// What is said of a VM that does not use KVM.
+pub const EMULATION_WARNING: &str =
+    "the VM is emulated and slow, because its host had no KVM when it was created";
+
+/// The slots of the root bus for cards, and then for disks. The chipset uses none of them.
+const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
+
+const MEMORY_MIN: ByteSize = ByteSize::mib(32);
+const BASES_MAX: usize = 8;
+
+/// The directory of UEFI variables, where the security policies of distributions expect them.
+pub const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
+
+/// What planning needs to know of a host. Each lookup applies the allowlist.
+pub trait PlanHost {
+    /// Returns what libvirt can run.
+    fn capabilities(&self) -> &Capabilities;
+    /// Returns root's limits.
+    fn limits(&self) -> Limits;
+    /// Returns random bits.
+    fn random(&self) -> u128;
+    /// Returns the start of new MAC addresses.
+    fn mac_prefix(&self) -> Option<&str>;
+    /// Looks up a bridge.
+    fn bridge(&self, name: &str) -> Result<Bridge>;
+    /// Returns the volume that a new disk would get. It does not exist yet.
+    fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
+    /// Looks up an image, and inspects it.
+    fn image(&self, image: &ImageRef) -> Result<Chain>;
+    /// Returns the [fingerprint](Base::fingerprint) of a file.
+    fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64>;
+}
+
+/// A bridge that VMs may use.
+#[derive(Debug, Clone, Copy)]
+pub struct Bridge {
+    /// Its MTU.
+    pub mtu: u32,
+    /// Whether it filters VLANs.
+    pub is_vlan_aware: bool,
+}
+
+/// What a new volume starts with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fill {
+    /// Nothing of its own: zeros, or the data of its bases.
+    Empty,
+    /// A copy of this data.
+    Copy(Chain),
+    /// A snapshot of this thin volume.
+    Snapshot(LogicalVolume),
+}
+
+/// The spec that an operation leads to.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// The spec.
+    pub spec: VmSpec,
+    /// The volumes to create, by the index of their disk.
+    pub fills: Vec<(u8, Fill)>,
+    /// What the user should know.
+    pub warnings: Vec<String>,
+}
+
+/// A plan in the making.
+pub(super) struct Draft<'h> {
+    pub(super) host: &'h dyn PlanHost,
+    pub(super) spec: VmSpec,
+    pub(super) warnings: Vec<String>,
+    fills: Vec<(u8, Fill)>,
+}
+
+impl<'h> Draft<'h> {
+    pub(super) fn new(host: &'h dyn PlanHost, spec: VmSpec) -> Self {
+        Self { host, spec, fills: Vec::new(), warnings: Vec::new() }
+    }
+
+    pub(super) fn finish(self) -> Result<Plan> {
+        let Self { mut spec, fills, warnings, .. } = self;
+        spec.disks.sort_by_key(|disk| disk.index);
+        spec.nics.sort_by_key(|nic| nic.index);
+        let is_repeated = |nic: &&Nic| spec.nics.iter().filter(|it| it.mac == nic.mac).count() > 1;
+        if let Some(nic) = spec.nics.iter().find(is_repeated) {
+            fail!(Invalid, "two network cards have the MAC address {}", nic.mac);
+        }
+        Ok(Plan { spec, fills, warnings })
+    }
+
+    pub(super) fn set_memory(&mut self, memory: ByteSize) -> Result<()> {
+        let (memory, limit) = (memory.aligned(), self.host.limits().memory);
+        if !(MEMORY_MIN..=limit).contains(&memory) {
+            fail!(
+                Invalid,
+                "the memory must be between {MEMORY_MIN} and {limit} on this node, and is {memory}"
+            );
+        }
+        self.spec.platform.memory = memory;
+        Ok(())
+    }
+
+    pub(super) fn set_cores(&mut self, cores: u32) -> Result<()> {
+        let limit = self.host.limits().cores;
+        if !(1..=limit).contains(&cores) {
+            fail!(
+                Invalid,
+                "the number of cores must be between 1 and {limit} on this node, and is {cores}"
+            );
+        }
+        self.spec.platform.cores = cores;
+        Ok(())
+    }
+
+    /// Also accepts Proxmox VE's names for the levels of x86-64.
+    pub(super) fn set_cpu(&mut self, name: &str) -> Result<()> {
+        let model = match name.to_ascii_lowercase().as_str() {
+            "x86-64-v2" => "Nehalem",
+            "x86-64-v2-aes" => "Westmere",
+            _ => name,
+        };
+        if model == "host" && !self.spec.platform.kvm {
+            fail!(Invalid, "the CPU model host needs KVM, and this VM is emulated");
+        }
+        let usable = &self.host.capabilities().cpus;
+        let Some(model) = usable.iter().find(|it| it.eq_ignore_ascii_case(model)) else {
+            fail!(
+                Invalid,
+                "this node cannot run the CPU model {name:?}; it can run: {}",
+                usable.join(", ")
+            );
+        };
+        self.spec.platform.cpu.clone_from(model);
+        Ok(())
+    }
+
+    /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
+    pub(super) fn assign_nvram(&mut self) {
+        let format = self.spec.platform.nvram.take().and_then(|it| it.format);
+        let path = format!("{NVRAM_DIR}/{}_VARS.fd", self.spec.id);
+        self.spec.platform.nvram = Some(FirmwareFile { path, format });
+    }
+
+    pub(super) fn insert_cd(&mut self, image: &ImageRef) -> Result<()> {
+        if !image.name().is_iso() {
+            fail!(
+                Invalid,
+                "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
+            );
+        }
+        self.spec.cd = self.host.image(image)?.volume.as_file().cloned();
+        Ok(())
+    }
+
+    pub(super) fn set_cloud_init(
+        &mut self,
+        name: &VmName,
+        options: &CloudInitOptions,
+    ) -> Result<()> {
+        let settings =
+            CloudInit::new(name, options, self.spec.cloud_init.as_ref(), self.host.random())?;
+        if settings.has_fixed_address() && self.spec.nics.is_empty() {
+            fail!(Invalid, "a fixed address needs a network card: add one with --net");
+        }
+        if !settings.has_login() {
+            self.warnings.push(
+                "cloud-init sets neither an SSH key nor a password, so nobody can \
+                log in unless the image has one"
+                    .to_owned(),
+            );
+        }
+        self.spec.cloud_init = Some(settings);
+        Ok(())
+    }
+
+    pub(super) fn check_disk_size(&self, size: ByteSize) -> Result<()> {
+        let limit = self.host.limits().disk;
+        if size.0 == 0 || size > limit {
+            fail!(
+                Invalid,
+                "the size of a disk must be between 1 MiB and {limit} on this node, and is {size}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds a disk that is empty, a copy of `source`, or linked to it.
+    pub(super) fn add_disk(
+        &mut self,
+        options: &DiskOptions,
+        source: Option<&Chain>,
+        is_linked: bool,
+    ) -> Result<()> {
+        let Some(index) =
+            (0..DISKS_MAX).find(|it| self.spec.disks.iter().all(|disk| disk.index != *it))
+        else {
+            fail!(Invalid, "a VM can have at most {DISKS_MAX} disks");
+        };
+        let is_windows = self.spec.platform.os == OsType::Windows;
+        let least = source.map(|it| it.size.aligned()).unwrap_or_default();
+        let usual = ByteSize::gib(if is_windows { 64 } else { 32 }).min(self.host.limits().disk);
+        let size = options.size.unwrap_or(usual.max(least)).aligned();
+        if size < least {
+            fail!(Invalid, "a disk of {size} would cut off the image: make it at least {least}");
+        }
+        let chain = self.new_chain(index, options.storage.as_deref(), size, source, is_linked)?;
+        // The guest has a driver for the bus of its first disk.
+        let usual = if is_windows { "sata" } else { "virtio" };
+        let bus = self.spec.disks.first().map_or(usual, |it| &it.bus).to_owned();
+        let address = self.free_address(NICS_MAX + index).filter(|_| bus == "virtio");
+        self.spec.disks.push(Disk {
+            index,
+            chain,
+            bus,
+            address,
+            is_direct: true,
+            is_detached: false,
+        });
+        Ok(())
+    }
+
+    /// Plans the volume of the disk `index`.
+    pub(super) fn new_chain(
+        &mut self,
+        index: u8,
+        storage: Option<&str>,
+        size: ByteSize,
+        source: Option<&Chain>,
+        is_linked: bool,
+    ) -> Result<Chain> {
+        self.check_disk_size(size)?;
+        let Some(storage) = storage else {
+            fail!(Invalid, "disk{index} is on no storage: choose one with --storage");
+        };
+        let volume = self.host.new_volume(storage, &self.spec.id, index)?;
+        let (fill, bases) = match source {
+            None => (Fill::Empty, Vec::new()),
+            Some(source) if is_linked => self.link(&volume, source)?,
+            Some(source) => (Fill::Copy(source.clone()), Vec::new()),
+        };
+        self.fills.push((index, fill));
+        let format = if volume.as_file().is_some() { ImageFormat::Qcow2 } else { ImageFormat::Raw };
+        Ok(Chain { volume, format, size, bases })
+    }
+
+    fn link(&self, volume: &Volume, source: &Chain) -> Result<(Fill, Vec<Base>)> {
+        match (volume, &source.volume) {
+            _ if source.bases.len() >= BASES_MAX => {
+                fail!(
+                    Refused,
+                    "a disk can have at most {BASES_MAX} backing files: make a full clone"
+                )
+            }
+            (Volume::File(own), Volume::File(file)) if own.dir.root == file.dir.root => {
+                let base = Base {
+                    file: file.clone(),
+                    format: source.format,
+                    fingerprint: self.host.fingerprint(file, source.format)?,
+                };
+                Ok((Fill::Empty, [base].into_iter().chain(source.bases.clone()).collect()))
+            }
+            (Volume::Logical(own), Volume::Logical(origin))
+                if own.pool.is_some()
+                    && (&own.group, &own.pool) == (&origin.group, &origin.pool) =>
+            {
+                Ok((Fill::Snapshot(origin.clone()), Vec::new()))
+            }
+            _ => fail!(
+                Refused,
+                "a linked disk must be on the storage of its source, which cannot have the type \
+                 lvm: make a full copy instead"
+            ),
+        }
+    }
+
+    pub(super) fn add_nic(&mut self, options: &NicOptions) -> Result<()> {
+        let Some(index) =
+            (0..NICS_MAX).find(|it| self.spec.nics.iter().all(|nic| nic.index != *it))
+        else {
+            fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
+        };
+        let is_windows = self.spec.platform.os == OsType::Windows;
+        let nic = Nic {
+            index,
+            network: String::new(),
+            is_libvirt_network: false,
+            tag: None,
+            mac: self.new_mac(),
+            mtu: None,
+            model: if is_windows { "e1000e" } else { "virtio" }.to_owned(),
+            address: self.free_address(index),
+        };
+        self.connect_nic(nic, options)
+    }
+
+    /// Connects a card that is not in the spec, and adds it.
+    pub(super) fn connect_nic(&mut self, nic: Nic, options: &NicOptions) -> Result<()> {
+        let NicOptions { network, tag, mac: text } = options.clone();
+        let Bridge { mtu, is_vlan_aware } = self.host.bridge(&network)?;
+        if tag.is_some_and(|tag| !(1..=4094).contains(&tag)) {
+            fail!(Invalid, "a VLAN tag must be between 1 and 4094");
+        }
+        if tag.is_some() && !is_vlan_aware {
+            fail!(
+                Refused,
+                "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
+                 use a vnet in a VLAN zone"
+            );
+        }
+        let text = text.unwrap_or(nic.mac);
+        let Some(mac) = mac(&text).filter(|it| is_usable_prefix(it)) else {
+            fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56");
+        };
+        if mtu < 1500 && nic.model != "virtio" {
+            self.warnings.push(format!(
+                "set the MTU of net{} to {mtu} inside the guest, because \
+                only a VirtIO card passes it on",
+                nic.index
+            ));
+        }
+        self.spec.nics.push(Nic {
+            network,
+            is_libvirt_network: false,
+            tag,
+            mac,
+            mtu: Some(mtu),
+            ..nic
+        });
+        Ok(())
+    }
+
+    pub(super) fn new_mac(&self) -> String {
+        let prefix = self.host.mac_prefix().filter(|it| is_usable_prefix(it)).unwrap_or("52:54:00");
+        let prefix = prefix.split(':').map_while(|it| u8::from_str_radix(it, 16).ok()).take(3);
+        let bytes = prefix.chain(self.host.random().to_le_bytes()).take(6);
+        Vec::from_iter(bytes.map(|byte| format!("{byte:02x}"))).join(":")
+    }
+
+    /// Returns the slot at this position, or the next free one if an adopted device is there.
+    fn free_address(&self, position: u8) -> Option<PciAddress> {
+        let used = self
+            .spec
+            .disks
+            .iter()
+            .map(|it| it.address)
+            .chain(self.spec.nics.iter().map(|it| it.address));
+        let mut slots = SLOTS.skip(position.into()).chain(SLOTS).map(|slot| [0, slot, 0]);
+        slots.find(|slot| !used.clone().any(|it| it == Some(*slot)))
+    }
+}
+
+/// libvirt gives the host's side of a card the same address with `fe` as its first byte.
+fn is_usable_prefix(mac: &str) -> bool {
+    let first = mac.get(..2).and_then(|it| u8::from_str_radix(it, 16).ok());
+    first.is_some_and(|byte| byte & 1 == 0 && byte != 0xfe)
+}

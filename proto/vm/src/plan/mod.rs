@@ -1,0 +1,12 @@
+//! Turns a user's request into a spec and the volumes to create. Nothing is changed meanwhile, so a
+//! dry run is a plan that is not carried out.
+
+mod change;
+mod clone;
+mod create;
+mod draft;
+
+pub use change::plan_change;
+pub use clone::plan_clone;
+pub use create::plan_creation;
+pub use draft::{Bridge, DISKS_MAX, EMULATION_WARNING, Fill, NICS_MAX, NVRAM_DIR, Plan, PlanHost};

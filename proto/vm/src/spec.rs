@@ -1,0 +1,346 @@
+//! The spec: everything from which a VM's definition is built. Its JSON is a stored format.
+
+use peerage_guest::vm::{
+    ByteSize, DiskDetails, Firmware, ImageFormat, NicDetails, OsType, VmDetails, VmId,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::cloud_init::CloudInit;
+
+/// The name of the CD drive in a boot order.
+pub const CDROM: &str = "cdrom";
+
+/// A VM that peerage manages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmSpec {
+    /// Its UUID.
+    pub id: VmId,
+    /// Its name. That of an adopted VM can be any text.
+    pub name: String,
+    /// Its title in libvirt.
+    pub title: Option<String>,
+    /// Its description in libvirt.
+    pub description: Option<String>,
+    /// Its memory, processor and firmware.
+    pub platform: Platform,
+    /// Its disks, by index.
+    pub disks: Vec<Disk>,
+    /// Its network cards, by index.
+    pub nics: Vec<Nic>,
+    /// The image in its CD drive.
+    pub cd: Option<FileRef>,
+    /// The names of the devices that it boots from.
+    pub boot: Vec<String>,
+    /// Whether libvirt starts it at boot.
+    pub onboot: bool,
+    /// Whether it and its disks cannot be removed.
+    pub protection: bool,
+    /// Whether it is a template, whose disks never change.
+    pub template: bool,
+    /// The contents of its cloud-init disk.
+    pub cloud_init: Option<CloudInit>,
+}
+
+/// The memory, processor and firmware of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Platform {
+    /// The memory.
+    pub memory: ByteSize,
+    /// The number of cores.
+    pub cores: u32,
+    /// A CPU model, `host` or `host-model`.
+    pub cpu: String,
+    /// The machine type, with its version.
+    pub machine: String,
+    /// Whether it uses KVM.
+    pub kvm: bool,
+    /// The operating system.
+    pub os: OsType,
+    /// The kind of firmware.
+    pub firmware: Firmware,
+    /// The file with the UEFI variables.
+    pub nvram: Option<FirmwareFile>,
+    /// The firmware that libvirt has chosen. The variables fit only this build.
+    pub loader: Option<FirmwareFile>,
+    /// The file that the variables start from.
+    pub nvram_template: Option<String>,
+    /// Whether it has a TPM 2.0.
+    pub tpm: bool,
+}
+
+/// A flash image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirmwareFile {
+    /// Its path.
+    pub path: String,
+    /// Its format, if libvirt states one.
+    pub format: Option<String>,
+}
+
+/// A directory below which no symbolic link is followed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StorageDir {
+    /// The ID of its storage. `None` for the directory of an adopted disk.
+    pub storage: Option<String>,
+    /// Its path, without symbolic links.
+    pub root: String,
+    /// A path that must be mounted.
+    pub mount_point: Option<String>,
+}
+
+/// A file on a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileRef {
+    /// The storage's directory.
+    pub dir: StorageDir,
+    /// The path below it.
+    pub file: String,
+}
+
+/// A logical volume of LVM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogicalVolume {
+    /// The ID of its storage, if it is on one.
+    pub storage: Option<String>,
+    /// Its volume group.
+    pub group: String,
+    /// Its thin pool.
+    pub pool: Option<String>,
+    /// Its name.
+    pub name: String,
+}
+
+/// Where the data of a disk is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Volume {
+    /// In a file.
+    File(FileRef),
+    /// In a logical volume.
+    Logical(LogicalVolume),
+}
+
+/// A backing file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    /// The file.
+    pub file: FileRef,
+    /// Its format.
+    pub format: ImageFormat,
+    /// A digest of its layout, by which a replacement or a reverted snapshot is noticed.
+    pub fingerprint: u64,
+}
+
+/// A volume with its backing chain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chain {
+    /// The volume on top.
+    pub volume: Volume,
+    /// Its format, which is never probed.
+    pub format: ImageFormat,
+    /// The size that a guest sees.
+    pub size: ByteSize,
+    /// The backing files, from the top down.
+    pub bases: Vec<Base>,
+}
+
+/// A disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    /// The number in its name.
+    pub index: u8,
+    /// Its data.
+    pub chain: Chain,
+    /// `virtio`, `sata` or `scsi`.
+    pub bus: String,
+    /// The address of a VirtIO disk.
+    pub address: Option<PciAddress>,
+    /// Whether it bypasses the host's page cache, which not every file system allows.
+    pub is_direct: bool,
+    /// Whether the VM starts without it.
+    pub is_detached: bool,
+}
+
+/// A network card.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nic {
+    /// The number in its name.
+    pub index: u8,
+    /// Its bridge.
+    pub network: String,
+    /// Whether `network` is one of libvirt's own, as in an adopted VM.
+    pub is_libvirt_network: bool,
+    /// Its VLAN.
+    pub tag: Option<u16>,
+    /// Its MAC address.
+    pub mac: String,
+    /// Its MTU.
+    pub mtu: Option<u32>,
+    /// QEMU's model.
+    pub model: String,
+    /// Its address, from which Linux derives the name of the interface.
+    pub address: Option<PciAddress>,
+}
+
+/// The bus, slot and function of a PCI device.
+pub type PciAddress = [u8; 3];
+
+impl Platform {
+    /// Keeps the firmware that libvirt has chosen, so that an upgrade of OVMF cannot select a build
+    /// that the variables do not fit.
+    pub fn pin_firmware(&mut self, chosen: &Self) {
+        if self.firmware == chosen.firmware && chosen.loader.is_some() && chosen.nvram.is_some() {
+            self.loader.clone_from(&chosen.loader);
+            self.nvram.clone_from(&chosen.nvram);
+            self.nvram_template.clone_from(&chosen.nvram_template);
+        }
+    }
+}
+
+impl StorageDir {
+    /// Returns a file below this directory.
+    pub fn file(&self, file: impl Into<String>) -> FileRef {
+        FileRef { dir: self.clone(), file: file.into() }
+    }
+}
+
+impl FileRef {
+    /// Returns the absolute path.
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.dir.root.trim_end_matches('/'), self.file)
+    }
+
+    /// Returns its subdirectory and its name.
+    pub fn split(&self) -> (&str, &str) {
+        self.file.rsplit_once('/').unwrap_or(("", &self.file))
+    }
+
+    /// Returns a file in the same subdirectory.
+    #[must_use]
+    pub fn sibling(&self, name: &str) -> Self {
+        self.dir.file(format!("{}/{name}", self.split().0).trim_start_matches('/'))
+    }
+
+    /// Returns the name of `base` in this overlay's header. It is relative, so that the storage can
+    /// be mounted elsewhere.
+    pub fn backing_name(&self, base: &Self) -> String {
+        "../".repeat(self.file.matches('/').count()) + &base.file
+    }
+
+    /// Returns how users name it as an image.
+    pub fn label(&self) -> String {
+        self.dir.storage.as_ref().map_or(self.path(), |id| format!("{id}/{}", self.split().1))
+    }
+}
+
+impl Volume {
+    /// Returns the path of the file or device.
+    pub fn path(&self) -> String {
+        match self {
+            Self::File(file) => file.path(),
+            Self::Logical(volume) => format!("/dev/{}/{}", volume.group, volume.name),
+        }
+    }
+
+    /// Returns the ID of its storage.
+    pub fn storage(&self) -> Option<&str> {
+        match self {
+            Self::File(file) => file.dir.storage.as_deref(),
+            Self::Logical(volume) => volume.storage.as_deref(),
+        }
+    }
+
+    /// Returns the file, if it is one.
+    pub fn as_file(&self) -> Option<&FileRef> {
+        if let Self::File(file) = self { Some(file) } else { None }
+    }
+}
+
+impl Disk {
+    /// Returns its name, such as `disk0`.
+    pub fn name(&self) -> String {
+        format!("disk{}", self.index)
+    }
+
+    /// Returns the path of its volume.
+    pub fn path(&self) -> String {
+        self.chain.volume.path()
+    }
+}
+
+impl Nic {
+    /// Returns its name, such as `net0`.
+    pub fn name(&self) -> String {
+        format!("net{}", self.index)
+    }
+}
+
+impl VmSpec {
+    /// Returns the disks with which it starts.
+    pub fn attached_disks(&self) -> impl Iterator<Item = &Disk> {
+        self.disks.iter().filter(|disk| !disk.is_detached)
+    }
+
+    /// Returns the disk whose volume has this path.
+    pub fn disk_at(&self, path: &str) -> Option<&Disk> {
+        self.disks.iter().find(|disk| disk.path() == path)
+    }
+
+    /// Returns the backing files of its disks.
+    pub fn bases(&self) -> impl Iterator<Item = &FileRef> {
+        self.disks.iter().flat_map(|disk| &disk.chain.bases).map(|base| &base.file)
+    }
+
+    /// Returns the copy that is kept on storages, which has no secrets.
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        Self {
+            cloud_init: self.cloud_init.as_ref().map(CloudInit::without_secrets),
+            ..self.clone()
+        }
+    }
+
+    /// Returns what users see of it while it is stopped.
+    pub fn to_details(&self) -> VmDetails {
+        let Platform { memory, cores, cpu, machine, kvm, os, firmware, tpm, .. } =
+            self.platform.clone();
+        let disks = self.disks.iter().map(|disk| DiskDetails {
+            name: disk.name(),
+            storage: disk.chain.volume.storage().map(str::to_owned),
+            path: disk.path(),
+            size: disk.chain.size,
+            base: disk.chain.bases.first().map(|base| base.file.path()),
+            detached: disk.is_detached,
+        });
+        let nets = self.nics.iter().map(|nic| NicDetails {
+            name: nic.name(),
+            network: nic.network.clone(),
+            tag: nic.tag,
+            mac: nic.mac.clone(),
+            mtu: nic.mtu,
+        });
+        VmDetails {
+            id: self.id.clone(),
+            name: self.name.clone(),
+            running: false,
+            memory,
+            cores,
+            cpu,
+            machine,
+            kvm,
+            os,
+            firmware,
+            tpm,
+            disks: disks.collect(),
+            nets: nets.collect(),
+            iso: self.cd.as_ref().map(FileRef::label),
+            boot: self.boot.clone(),
+            onboot: self.onboot,
+            protection: self.protection,
+            template: self.template,
+            cloud_init: self.cloud_init.as_ref().map(CloudInit::to_details),
+            pending: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Reads and writes libvirt's XML.
+
+use std::fmt::{self, Display};
+
+use roxmltree::{Document, Node};
+
+use crate::{Result, fail};
+
+pub(crate) fn parse(xml: &str) -> Result<Document<'_>> {
+    Document::parse(xml).or_else(|error| fail!(Failed, "libvirt's XML cannot be parsed: {error}"))
+}
+
+/// Returns the elements at a path such as `devices/disk`.
+pub(crate) fn select<'a, 'x>(from: Node<'a, 'x>, path: &str) -> Vec<Node<'a, 'x>> {
+    path.split_terminator('/').fold(vec![from], |nodes, name| {
+        nodes.iter().flat_map(Node::children).filter(|it| it.has_tag_name(name)).collect()
+    })
+}
+
+/// Returns the first text at a path such as `os/type`, or attribute at one such as `os/type@arch`.
+pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
+    match path.split_once('@') {
+        Some((path, name)) => select(from, path).iter().find_map(|it| it.attribute(name)),
+        None => select(from, path).iter().find_map(Node::text),
+    }
+}
+
+/// An element under construction. Names are constants, and every value is escaped.
+pub(crate) struct Element {
+    name: &'static str,
+    attributes: String,
+    content: String,
+}
+
+pub(crate) fn element(name: &'static str) -> Element {
+    Element { name, attributes: String::new(), content: String::new() }
+}
+
+impl Element {
+    pub(crate) fn set(mut self, name: &'static str, value: impl Display) -> Self {
+        self.attributes += &format!(" {name}='{}'", escape(value));
+        self
+    }
+
+    pub(crate) fn set_some(self, name: &'static str, value: Option<impl Display>) -> Self {
+        value.into_iter().fold(self, |element, value| element.set(name, value))
+    }
+
+    pub(crate) fn text(mut self, text: impl Display) -> Self {
+        self.content += &escape(text);
+        self
+    }
+
+    /// Appends constant markup.
+    pub(crate) fn markup(mut self, markup: &'static str) -> Self {
+        self.content += markup;
+        self
+    }
+
+    pub(crate) fn markup_if(self, condition: bool, markup: &'static str) -> Self {
+        self.markup(if condition { markup } else { "" })
+    }
+
+    pub(crate) fn child(self, child: Self) -> Self {
+        self.children([child])
+    }
+
+    pub(crate) fn children(mut self, children: impl IntoIterator<Item = Self>) -> Self {
+        self.content.extend(children.into_iter().map(|child| child.to_string()));
+        self
+    }
+}
+
+impl Display for Element {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "<{0}{1}>{2}</{0}>", self.name, self.attributes, self.content)
+    }
+}
+
+fn escape(value: impl Display) -> String {
+    let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('\'', "&apos;")];
+    entities.iter().fold(value.to_string(), |text, (from, to)| text.replace(*from, to))
+}
