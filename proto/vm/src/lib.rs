@@ -6,10 +6,14 @@
 pub mod capabilities;
 pub mod cloud_init;
 pub mod domain;
+pub mod image_header;
+pub mod mounts;
 mod obstacles;
 pub mod plan;
 pub mod render;
 pub mod spec;
+#[cfg(test)]
+mod tests;
 mod xml;
 
 /// Returns a [`VmError`](peerage_guest::vm::VmError) of a kind, with a formatted message.

@@ -1,0 +1,91 @@
+use std::io::{Cursor, read_to_string};
+
+use fatfs::{FileSystem, FsOptions};
+use serde_json::{Value, json};
+use sha_crypt::{PasswordVerifier as _, ShaCrypt};
+
+use super::fixtures::{TestHost, assert_refused};
+use crate::spec::VmSpec;
+
+const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+
+fn seed_file(spec: &VmSpec, name: &str) -> String {
+    let image =
+        spec.cloud_init.as_ref().unwrap().seed_image(&spec.id, &["52:54:00:12:34:56"]).unwrap();
+    let volume = FileSystem::new(Cursor::new(image), FsOptions::new()).unwrap();
+    assert_eq!(volume.read_volume_label_from_root_dir().unwrap().unwrap(), "CIDATA");
+    read_to_string(volume.root_dir().open_file(name).unwrap()).unwrap()
+}
+
+fn seed_json(spec: &VmSpec, name: &str) -> Value {
+    seed_file(spec, name).trim_start_matches("#cloud-config\n").parse().unwrap()
+}
+
+/// cloud-init 3703: YAML read a MAC address as a number. lima 678: the instance ID changed.
+#[test]
+fn values_stay_strings_and_the_password_is_hashed() {
+    let keys = format!("\u{feff}# mine\r\n{KEY} a: \"b\r\n\r\nno-pty {KEY}");
+    let spec = TestHost::new()
+        .spec(json!({"cloud_init": {"hostname": "no", "password": "#a: 'b", "ssh_keys": [keys]}}));
+    assert_eq!(
+        seed_json(&spec, "meta-data"),
+        json!({"instance-id": spec.id, "local-hostname": "no"})
+    );
+    let (config, network) = (seed_json(&spec, "user-data"), seed_json(&spec, "network-config"));
+    assert_eq!(
+        config["ssh_authorized_keys"],
+        json!([format!("{KEY} a: \"b"), format!("no-pty {KEY}")])
+    );
+    assert_eq!(network["ethernets"]["eth0"]["match"]["macaddress"], "52:54:00:12:34:56");
+    assert_eq!(network["ethernets"]["eth0"]["dhcp-identifier"], "mac");
+    let hash = config["password"].as_str().unwrap();
+    ShaCrypt::SHA512.verify_password(b"#a: 'b", hash).unwrap();
+    assert!(!json!(spec).to_string().contains("#a: 'b"));
+    assert!(
+        !json!([json!(spec.without_secrets()), json!(spec.to_details())])
+            .to_string()
+            .contains(hash)
+    );
+}
+
+/// cloud-init 5523, and cluster-api-provider-proxmox 34.
+#[test]
+fn gateway_outside_the_subnet_is_on_link() {
+    let settings =
+        json!({"addresses": ["192.0.2.5/32", "fd00::5/64"], "gateways": ["10.0.0.1", "fd00::1"]});
+    let network =
+        seed_json(&TestHost::new().spec(json!({"cloud_init": settings})), "network-config");
+    assert_eq!(
+        network["ethernets"]["eth0"]["routes"],
+        json!([
+            {"to": "0.0.0.0/0", "via": "10.0.0.1", "on-link": true},
+            {"to": "::/0", "via": "fd00::1", "on-link": false},
+        ])
+    );
+}
+
+#[test]
+fn user_data_from_a_windows_editor_works() {
+    let spec = TestHost::new()
+        .spec(json!({"cloud_init": {"user_data": "\u{feff}#!/bin/sh\r\necho 你好\r\n"}}));
+    assert_eq!(seed_file(&spec, "user-data"), "#!/bin/sh\necho 你好\n");
+}
+
+#[test]
+fn settings_that_would_lock_the_user_out_are_refused() {
+    for (settings, text) in [
+        (json!({"user": "a b"}), "user name"),
+        (json!({"password": ""}), "one line"),
+        (json!({"ssh_keys": [KEY, &KEY[..KEY.len() - 4]]}), "SSH key 2"),
+        (json!({"ssh_keys": ["\n"]}), "SSH key 1"),
+        (json!({"user_data": "users: []"}), "#cloud-config"),
+        (json!({"user_data": "#cloud-config\na: [b"}), "not valid YAML"),
+        (json!({"user_data": "#cloud-config", "user": "ada"}), "replaces the user"),
+        (json!({"addresses": ["10.0.0.5"]}), "prefix length"),
+        (json!({"addresses": ["10.0.0.0/24"]}), "host's address"),
+        (json!({"gateways": ["10.0.0.1"]}), "needs a fixed address"),
+    ] {
+        assert_refused(TestHost::new().create(json!({"cloud_init": settings})), text);
+    }
+}

@@ -1,0 +1,135 @@
+use peerage_guest::vm::{StorageBackend, StorageUse, VmStorage};
+use serde_json::json;
+
+use super::fixtures::{TestHost, assert_refused, domain};
+use crate::domain::Domain;
+use crate::mounts::Mount;
+use crate::render::domain_xml;
+use crate::xml::{parse, select, value};
+
+#[track_caller]
+fn assert_values(xml: &str, expected: &[(&str, &str)]) {
+    let document = parse(xml).unwrap();
+    for (path, expected) in expected {
+        assert_eq!(value(document.root_element(), path), Some(*expected), "{path}");
+    }
+}
+
+/// cockpit 14330: the installer must not boot again.
+#[test]
+fn defaults_are_those_of_a_migratable_vm() {
+    let xml = domain_xml(&TestHost::new().spec(json!({"iso": "nas/a.iso"})), "");
+    assert_values(
+        &xml,
+        &[
+            ("cpu/model", "Westmere"),
+            ("os/type@machine", "pc-q35-7.2"),
+            ("devices/disk/target@bus", "virtio"),
+            ("devices/disk/driver@cache", "none"),
+            ("devices/disk/boot@order", "1"),
+            ("devices/interface/mtu@size", "1450"),
+            ("devices/serial@type", "pty"),
+            ("devices/graphics/listen@type", "none"),
+        ],
+    );
+}
+
+#[test]
+fn windows_preset_meets_the_requirements_of_windows_11() {
+    let plan = TestHost::new().create(json!({"os": "windows"})).unwrap();
+    assert_values(
+        &domain_xml(&plan.spec, ""),
+        &[
+            ("memory", "4194304"),
+            ("cpu/topology@cores", "2"),
+            ("os/firmware/feature@enabled", "yes"),
+            ("clock@offset", "localtime"),
+            ("features/hyperv/relaxed@state", "on"),
+            ("devices/tpm/backend@version", "2.0"),
+            ("devices/disk/target@bus", "sata"),
+            ("devices/interface/model@type", "e1000e"),
+        ],
+    );
+    assert!(plan.warnings[0].contains("1450"));
+}
+
+/// terraform-provider-libvirt 1354: AppArmor permits only the files that the XML names.
+#[test]
+fn backing_chain_is_explicit_and_terminated() {
+    let xml =
+        domain_xml(&TestHost::new().spec(json!({"image": "nas/a.qcow2", "linked": true})), "");
+    assert_values(
+        &xml,
+        &[
+            ("devices/disk@type", "file"),
+            ("devices/disk/backingStore/source@file", "/mnt/nas/import/a.qcow2"),
+            ("devices/disk/backingStore/source/seclabel@relabel", "no"),
+        ],
+    );
+    assert!(
+        !select(parse(&xml).unwrap().root_element(), "devices/disk/backingStore/backingStore")[0]
+            .has_children()
+    );
+}
+
+#[test]
+fn text_stays_text() {
+    let mut spec = TestHost::new().spec(json!({}));
+    spec.name = "a'\"&</name><hostdev/>".to_owned();
+    spec.nics[0].network = "x'/><script path='/bin/sh".to_owned();
+    let domain = domain(&spec);
+    assert_eq!(
+        (&domain.name, &domain.ports[0].nic, domain.obstacles.len()),
+        (&spec.name, &spec.nics[0], 0)
+    );
+}
+
+#[test]
+fn pending_changes_are_the_differences_from_the_running_domain() {
+    let host = TestHost::new();
+    let spec = host.spec(json!({"nets": [{"network": "trunk", "tag": 5}]}));
+    let changes = json!({"cores": 2, "onboot": true, "add_disks": [{"storage": "thin"}], "set_nets": [{"net": "net0", "to": {"network": "trunk", "tag": 6}}]});
+    let pending =
+        domain(&spec).differences(&host.change(&spec, true, changes).unwrap().spec).unwrap();
+    assert_eq!(Vec::from_iter(pending.iter().map(|it| &it.item)), ["cores", "disk1", "net0"]);
+}
+
+#[test]
+fn what_a_spec_cannot_express_is_listed() {
+    let xml = "<domain xmlns:q='q'><os><kernel>/k</kernel></os><devices><hostdev/><graphics type='spice'/>
+        <disk type='file' device='disk'><target dev='hda' bus='ide'/><shareable/></disk>
+        <interface type='direct'/></devices><q:commandline/></domain>";
+    assert_eq!(
+        Domain::parse(xml).unwrap().obstacles.join(" "),
+        "<os><kernel> <hostdev> <graphics>[spice] <disk><shareable> <interface>[direct] <commandline> <disk>[hda,bus=ide]"
+    );
+}
+
+#[test]
+fn storages_that_cannot_stop_a_second_writer_are_recognized() {
+    let storage = |kind| {
+        VmStorage::from_fields("s", &json!({"type": kind, "shared": true, "content": ["images"]}))
+    };
+    assert_refused(storage("lvm").check_use(StorageUse::Disks), "shared LVM");
+    assert_refused(storage("rbd").check_use(StorageUse::Disks), "cannot use yet");
+    assert_refused(storage("nfs").check_use(StorageUse::Isos), "content=images,iso");
+    assert_eq!(storage("cephfs").check_use(StorageUse::Disks), Ok(()));
+    assert!(
+        matches!(storage("cephfs").backend, StorageBackend::Directory { mount_point: Some(at), .. } if at == "/mnt/s")
+    );
+
+    let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:9 / /mnt/a rw - nfs h:/a rw,nolock,local_lock=all\n\
+        3 1 0:8 / /mnt/ab rw - nfs4 h:/b rw,local_lock=none";
+    let option = |path| Mount::containing(table, path).unwrap().local_lock_option();
+    assert_eq!(["/mnt/a/x", "/mnt/ab/x", "/mnt/ac"].map(option), [Some("nolock"), None, None]);
+    let is_mandatory = |options| {
+        Mount::containing(&format!("1 0 0:9 / / rw - cifs //h/s {options}"), "/x")
+            .unwrap()
+            .has_mandatory_locks()
+    };
+    assert_eq!(["rw", "rw,nobrl"].map(is_mandatory), [true, false]);
+    assert_eq!(
+        ["/mnt/ab/x", "/x"].map(|it| Mount::containing(table, it).unwrap().is_remote()),
+        [true, false]
+    );
+}

@@ -1,0 +1,120 @@
+//! A host with the storages `nas`, `other`, `thick` and `thin`, and the bridges `lan` and `trunk`.
+
+use std::cell::Cell;
+use std::fmt::Debug;
+
+use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
+use serde_json::{Value, from_value, json};
+
+use crate::capabilities::{Capabilities, Limits};
+use crate::domain::Domain;
+use crate::plan::{Bridge, Plan, PlanHost, plan_change, plan_clone, plan_creation};
+use crate::render::domain_xml;
+use crate::spec::{Chain, FileRef, LogicalVolume, StorageDir, VmSpec, Volume};
+use crate::{Result, fail};
+
+pub(super) struct TestHost(pub(super) Capabilities, Cell<u128>);
+
+impl TestHost {
+    pub(super) fn new() -> Self {
+        let (machine, cpus) =
+            ("pc-q35-7.2".to_owned(), vec!["Westmere".to_owned(), "host".to_owned()]);
+        Self(
+            Capabilities { kvm: true, qemu_user: (1, 1), machine, cpus, uefi: true, tpm: true },
+            Cell::new(1),
+        )
+    }
+
+    /// Plans a VM with one disk and one card, unless `options` says otherwise.
+    pub(super) fn create(&self, options: Value) -> Result<Plan> {
+        let mut all = json!({"disks": [{"storage": "nas"}], "nets": [{"network": "lan"}]});
+        all.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
+        plan_creation(self, &"web".parse().unwrap(), &from_value(all).unwrap())
+    }
+
+    pub(super) fn spec(&self, options: Value) -> VmSpec {
+        self.create(options).unwrap().spec
+    }
+
+    pub(super) fn change(&self, spec: &VmSpec, is_running: bool, changes: Value) -> Result<Plan> {
+        plan_change(
+            self,
+            spec,
+            is_running.then(|| domain(spec)).as_ref(),
+            &from_value(changes).unwrap(),
+        )
+    }
+
+    pub(super) fn clone_vm(&self, spec: &VmSpec, options: Value) -> Result<Plan> {
+        plan_clone(self, spec, &"copy".parse().unwrap(), &from_value(options).unwrap())
+    }
+}
+
+impl PlanHost for TestHost {
+    fn capabilities(&self) -> &Capabilities {
+        &self.0
+    }
+
+    fn limits(&self) -> Limits {
+        Limits { memory: ByteSize::gib(8), cores: 4, disk: ByteSize::gib(100) }
+    }
+
+    fn random(&self) -> u128 {
+        self.1.replace(self.1.get() + 1)
+    }
+
+    fn mac_prefix(&self) -> Option<&str> {
+        Some("BC:24:11")
+    }
+
+    fn bridge(&self, name: &str) -> Result<Bridge> {
+        match name {
+            "lan" | "trunk" => Ok(Bridge { mtu: 1450, is_vlan_aware: name == "trunk" }),
+            _ => fail!(Refused, "no bridge"),
+        }
+    }
+
+    fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
+        let (pool, name) =
+            ((storage == "thin").then(|| "pool".to_owned()), format!("{vm}-{index}"));
+        Ok(match storage {
+            "thick" | "thin" => Volume::Logical(LogicalVolume {
+                storage: Some(storage.into()),
+                group: "vg".into(),
+                pool,
+                name,
+            }),
+            _ => file(storage, &format!("images/{vm}/disk{index}.qcow2")),
+        })
+    }
+
+    fn image(&self, image: &ImageRef) -> Result<Chain> {
+        let volume = file(image.storage(), &format!("import/{}", image.name()));
+        Ok(Chain { volume, format: ImageFormat::Qcow2, size: ByteSize::gib(40), bases: Vec::new() })
+    }
+
+    fn fingerprint(&self, _: &FileRef, _: ImageFormat) -> Result<u64> {
+        Ok(7)
+    }
+}
+
+fn file(storage: &str, file: &str) -> Volume {
+    Volume::File(
+        StorageDir {
+            storage: Some(storage.into()),
+            root: format!("/mnt/{storage}"),
+            mount_point: None,
+        }
+        .file(file),
+    )
+}
+
+pub(super) fn domain(spec: &VmSpec) -> Domain {
+    Domain::parse(&domain_xml(spec, "/seed")).unwrap()
+}
+
+#[track_caller]
+pub(super) fn assert_refused(result: Result<impl Debug>, text: &str) {
+    let message = result.expect_err(text).message;
+    assert!(message.contains(text), "{message:?} lacks {text:?}");
+}

@@ -1,0 +1,159 @@
+use peerage_guest::vm::ByteSize;
+use serde_json::json;
+
+use super::fixtures::{TestHost, assert_refused, domain};
+use crate::plan::{EMULATION_WARNING, Fill};
+
+#[test]
+fn wrong_options_are_refused() {
+    let mac = |mac| json!({"network": "lan", "mac": mac});
+    for (options, text) in [
+        (json!({"memory": 2048}), "between 32 MiB and 8 GiB"),
+        (json!({"memory": u64::MAX}), "between 32 MiB and 8 GiB"),
+        (json!({"cores": 0}), "between 1 and 4"),
+        (json!({"cpu": "x'/><emulator>"}), "it can run: Westmere, host"),
+        (json!({"image": "nas/a.iso"}), "--iso"),
+        (json!({"iso": "nas/a.qcow2"}), "needs an ISO"),
+        (json!({"linked": true}), "needs an image"),
+        (json!({"image": "other/a.qcow2", "linked": true}), "storage of its source"),
+        (json!({"disks": [{"storage": "nas", "size": 0}]}), "between 1 MiB and 100 GiB"),
+        (json!({"disks": vec![json!({"storage": "nas"}); 11]}), "at most 10"),
+        (json!({"nets": vec![json!({"network": "lan"}); 9]}), "at most 8"),
+        (json!({"nets": [{"network": "lan", "tag": 5}]}), "not VLAN-aware"),
+        (json!({"nets": [{"network": "trunk", "tag": 4095}]}), "1 and 4094"),
+        (json!({"nets": [mac("01:00:5e:00:00:01")]}), "unicast"),
+        (
+            json!({"nets": [mac("52:54:00:00:00:0a"), mac("52-54-00-00-00-0A")]}),
+            "two network cards",
+        ),
+    ] {
+        assert_refused(TestHost::new().create(options), text);
+    }
+}
+
+/// harvester 4905.
+#[test]
+fn disk_never_cuts_off_its_image() {
+    for linked in [false, true] {
+        let (host, mut options) =
+            (TestHost::new(), json!({"image": "nas/a.qcow2", "linked": linked}));
+        assert_eq!(host.spec(options.clone()).disks[0].chain.size, ByteSize::gib(40));
+        options["disks"] = json!([{"storage": "nas", "size": ByteSize::gib(10)}]);
+        assert_refused(host.create(options), "at least 40 GiB");
+    }
+}
+
+#[test]
+fn host_without_kvm_warns_and_one_without_a_package_names_it() {
+    let mut host = TestHost::new();
+    assert!(host.create(json!({})).unwrap().warnings.is_empty());
+    (host.0.kvm, host.0.tpm) = (false, false);
+    assert_eq!(host.create(json!({})).unwrap().warnings, [EMULATION_WARNING]);
+    assert_refused(host.create(json!({"os": "windows"})), "swtpm-tools");
+    host.0.uefi = false;
+    assert_refused(host.create(json!({"firmware": "uefi"})), "ovmf");
+}
+
+#[test]
+fn changes_that_lose_data_or_name_no_device_are_refused() {
+    let host = TestHost::new();
+    let spec = host.change(&host.spec(json!({})), false, json!({"protection": true})).unwrap().spec;
+    for (changes, text) in [
+        (json!({"grow_disks": [{"disk": "disk0", "size": ByteSize::gib(10)}]}), "shrinking"),
+        (json!({"grow_disks": [{"disk": "disk0", "size": u64::MAX, "relative": true}]}), "100 GiB"),
+        (json!({"remove_disks": ["disk0"], "protection": false}), "protected"),
+        (json!({"remove_nets": ["eth0"]}), "choose from net0"),
+        (json!({"boot": ["scsi0"]}), "disk0, cdrom, net0"),
+        (json!({"boot": ["disk0", "disk0"]}), "only once"),
+        (json!({"template": true}), "stop it"),
+    ] {
+        assert_refused(host.change(&spec, true, changes), text);
+    }
+}
+
+/// vm-bhyve 478: a moved card gets another name in the guest. OpenNebula 4045: q35 runs out of ports.
+#[test]
+fn devices_keep_their_addresses_and_all_of_them_fit() {
+    let host = TestHost::new();
+    let all = json!({"add_disks": vec![json!({"storage": "nas"}); 9], "add_nets": vec![json!({"network": "lan"}); 7]});
+    let full = host.change(&host.spec(json!({})), true, all).unwrap().spec;
+    let addresses = |spec| {
+        let domain = domain(spec);
+        Vec::from_iter(
+            domain
+                .ports
+                .iter()
+                .map(|it| it.nic.address)
+                .chain(domain.disks.iter().map(|it| it.address))
+                .flatten(),
+        )
+    };
+    let mut before = addresses(&full);
+    assert!(before.len() == 18 && before.is_sorted_by(|a, b| a < b));
+    let fewer = host
+        .change(&full, false, json!({"remove_disks": ["disk0"], "remove_nets": ["net0"]}))
+        .unwrap()
+        .spec;
+    before.remove(8);
+    assert_eq!(addresses(&fewer), before[1..]);
+    assert_eq!(fewer.boot, ["disk1", "cdrom"]);
+}
+
+/// cockpit 11790.
+#[test]
+fn disk_in_use_is_only_detached_and_its_volume_is_never_reused() {
+    let host = TestHost::new();
+    let (spec, swap) = (
+        host.spec(json!({})),
+        json!({"remove_disks": ["disk0"], "add_disks": [{"storage": "nas"}]}),
+    );
+    let disks = |is_running| {
+        let spec = host.change(&spec, is_running, swap.clone()).unwrap().spec;
+        Vec::from_iter(spec.disks.iter().map(|it| (it.index, it.is_detached)))
+    };
+    assert_eq!(disks(true), [(0, true), (1, false)]);
+    assert_eq!(disks(false), [(1, false)]);
+}
+
+#[test]
+fn clone_shares_no_identity_with_its_source() {
+    let host = TestHost::new();
+    let cloud_init = json!({"user": "ada", "password": "x", "addresses": ["10.0.0.5/24"]});
+    let source = host.spec(json!({"image": "nas/a.qcow2", "firmware": "uefi", "onboot": true, "cloud_init": cloud_init}));
+    let plan = host.clone_vm(&source, json!({})).unwrap();
+    let (clone, settings) = (&plan.spec, plan.spec.to_details().cloud_init.unwrap());
+    assert!(!json!(clone).to_string().contains(source.id.as_str()));
+    assert!(clone.nics[0].mac != source.nics[0].mac && clone.nics[0].mac.starts_with("bc:24:11:"));
+    assert_eq!(
+        (&*settings.hostname, settings.user.as_deref(), settings.addresses.len()),
+        ("copy", Some("ada"), 0)
+    );
+    assert!(plan.warnings[0].contains("DHCP") && !clone.onboot);
+    let for_bob = host.clone_vm(&source, json!({"cloud_init": {"user": "bob"}})).unwrap().spec;
+    assert!(settings.has_password && !for_bob.to_details().cloud_init.unwrap().has_password);
+}
+
+#[test]
+fn only_a_template_has_linked_clones_and_only_where_its_storage_allows() {
+    let host = TestHost::new();
+    let template =
+        |options| host.change(&host.spec(options), false, json!({"template": true})).unwrap().spec;
+    let on = |storage| template(json!({"disks": [{"storage": storage}]}));
+    let fill = |storage, options| host.clone_vm(&on(storage), options).unwrap().fills.remove(0).1;
+    assert_refused(
+        host.clone_vm(&host.spec(json!({})), json!({"linked": true})),
+        "only a template",
+    );
+    assert_refused(host.clone_vm(&on("thick"), json!({"linked": true})), "full copy");
+    assert_refused(host.change(&on("nas"), false, json!({"remove_disks": ["disk0"]})), "template");
+    assert!(matches!(fill("thin", json!({})), Fill::Snapshot(_)));
+    assert!(matches!(fill("thick", json!({})), Fill::Copy(_)));
+    assert!(matches!(fill("nas", json!({"storage": "other"})), Fill::Copy(_)));
+
+    let source = template(json!({"image": "nas/a.qcow2", "linked": true}));
+    let clone = host.clone_vm(&source, json!({})).unwrap().spec;
+    assert_eq!(
+        Vec::from_iter(clone.bases().map(|it| it.path())),
+        [&source.disks[0].path(), "/mnt/nas/import/a.qcow2"]
+    );
+}
