@@ -1,5 +1,7 @@
 //! The trait through which each engine carries out operations on its guests.
 
+use std::net::IpAddr;
+
 use async_trait::async_trait;
 use peerage_console::Attachment;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest, UnsupportedError};
@@ -35,6 +37,11 @@ pub(super) trait GuestEngine: Send + Sync {
     ) -> Result<Vec<ConsoleAvailability>, GuestError> {
         let offered = ConsoleKind::offered_by(guest.source.engine, guest.kind);
         Ok(offered.iter().map(|kind| (*kind, Ok(()))).collect())
+    }
+
+    /// Asks the agent in a guest for its addresses. The default is for engines that have none.
+    async fn list_addresses(&self, _guest: &GuestRef) -> Result<Vec<IpAddr>, EngineError> {
+        Ok(Vec::new())
     }
 
     /// Returns how a console of the guest gives access to the host, if it does.

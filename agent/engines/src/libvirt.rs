@@ -1,7 +1,9 @@
 //! Driver for libvirt. Any user may list domains on its read-only socket. No call here waits for a
 //! QEMU process, so a hung VM does not hide the others.
 
+pub(super) mod admin;
 mod console;
+pub(super) mod guest_agent;
 mod operations;
 
 use std::collections::BTreeMap;
@@ -9,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use peerage_guest::vm::TEMPLATE_STATUS;
 use peerage_model::guests::{
     ASLEEP, Action, Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, PowerOrder,
     PowerOutcome, State, machine_id_hash,
@@ -59,10 +62,13 @@ const PID_DIR: &str = "/run/libvirt/qemu";
 pub(super) struct Libvirt {
     socket: PathBuf,
     rpc: Option<LibvirtRpc>,
-    /// The MAC addresses and first disk of each domain. The key changes when a domain starts or
-    /// stops.
-    devices: BTreeMap<Domain, (Vec<String>, Option<String>)>,
+    /// The devices of each domain, and whether it is a template. The key changes when a domain starts
+    /// or stops.
+    devices: BTreeMap<Domain, (Devices, bool)>,
 }
+
+/// The MAC addresses and the first disk of a domain.
+type Devices = (Vec<String>, Option<String>);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Domain {
@@ -111,6 +117,9 @@ impl Driver for Libvirt {
     async fn list_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
         let rpc = require_connection(&mut self.rpc)?;
         rpc.has_event = false;
+        // A new definition can have other devices.
+        let changed = std::mem::take(&mut rpc.changed_domains);
+        self.devices.retain(|domain, _| !changed.contains(&domain.name));
         let all = list_domains(rpc, 0).await?;
         let (transient, autostart) =
             (list_domains(rpc, TRANSIENT).await?, list_domains(rpc, AUTOSTART).await?);
@@ -127,9 +136,15 @@ impl Driver for Libvirt {
                 && let Ok(mut reply) =
                     rpc.call_procedure(GET_XML, domain.encode().put_u32(INACTIVE)).await?
             {
-                self.devices.insert(domain.clone(), parse_devices(&reply.read_string()?));
+                let xml = reply.read_string()?;
+                self.devices.insert(
+                    domain.clone(),
+                    (parse_devices(&xml), xml.contains("<peerage:template ")),
+                );
             }
-            let (macs, image) = self.devices.get(&domain).cloned().unwrap_or_default();
+            let ((macs, image), is_template) =
+                self.devices.get(&domain).cloned().unwrap_or_default();
+            let word = if is_template && state.is_off() { TEMPLATE_STATUS } else { word };
             let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
             let pid = pid.ok().and_then(|pid| pid.trim().parse().ok()).filter(|_| !state.is_off());
             guests.push(Guest {
@@ -245,7 +260,7 @@ async fn list_domains(rpc: &mut LibvirtRpc, flags: u32) -> Result<Vec<Domain>, E
 
 /// Extracts the MAC addresses and the first disk from domain XML. libvirt writes each element on
 /// its own line, in a fixed format.
-fn parse_devices(xml: &str) -> (Vec<String>, Option<String>) {
+fn parse_devices(xml: &str) -> Devices {
     let value = |line: &str, start: &str| {
         Some(line.trim().strip_prefix(start)?.split('\'').next()?.to_owned())
     };

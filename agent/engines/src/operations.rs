@@ -38,6 +38,9 @@ pub async fn perform(
         Ok(match operation {
             GuestOperation::Power(order) => GuestOutcome::Power(engine.power(order).await?),
             GuestOperation::ReadLog(query) => GuestOutcome::ReadLog(engine.read_log(query).await?),
+            GuestOperation::ListAddresses(guest) => {
+                GuestOutcome::ListAddresses(engine.list_addresses(guest).await?)
+            }
             GuestOperation::ListConsoles(guest) => {
                 GuestOutcome::ListConsoles(engine.list_consoles(guest).await?)
             }

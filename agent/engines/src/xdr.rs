@@ -3,13 +3,14 @@
 //! A packet consists of a length, then program, version, procedure, type, serial and status, then
 //! the arguments or the result.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use peerage_base::descriptor::receive_fd;
-use peerage_model::guests::Health;
+use peerage_model::guests::{GUESTS_MAX, Health};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -87,6 +88,8 @@ pub(super) struct LibvirtRpc {
     pub(super) error_code: u32,
     /// Whether an event arrived while waiting for a reply.
     pub(super) has_event: bool,
+    /// The names of the domains that events were about.
+    pub(super) changed_domains: BTreeSet<String>,
 }
 
 impl LibvirtRpc {
@@ -96,7 +99,14 @@ impl LibvirtRpc {
             .map_err(|error| EngineError::from_io(socket, &error))?;
         let (stream, writer) = stream.into_split();
         let reader = PacketReader { stream, buffer: BytesMut::new() };
-        Ok(Self { reader, writer, serial: 0, error_code: 0, has_event: false })
+        Ok(Self {
+            reader,
+            writer,
+            serial: 0,
+            error_code: 0,
+            has_event: false,
+            changed_domains: BTreeSet::new(),
+        })
     }
 
     /// Calls a procedure.
@@ -113,7 +123,10 @@ impl LibvirtRpc {
         self.writer.write_all(&packet).await.map_err(|_| closed_error())?;
         loop {
             let (kind, serial, status, mut body) = self.reader.read_packet().await?;
-            self.has_event |= kind == MESSAGE;
+            if kind == MESSAGE {
+                self.has_event = true;
+                self.note_changed_domain(&mut body);
+            }
             if !matches!(kind, REPLY | REPLY_WITH_FDS) || serial != self.serial {
                 continue;
             }
@@ -125,13 +138,26 @@ impl LibvirtRpc {
             let message = if has_message { body.read_string()? } else { format!("error {code}") };
             self.error_code = code;
             let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };
-            return Ok(Err(EngineError::new(health, message)));
+            return Ok(Err(EngineError::new(health, without_command_line(&message))));
         }
     }
 
     /// Waits for an event. Returns `false` if the connection has ended. Cancel-safe.
     pub(super) async fn wait_for_event(&mut self) -> bool {
-        self.has_event || self.reader.read_packet().await.is_ok()
+        self.has_event
+            || self
+                .reader
+                .read_packet()
+                .await
+                .map(|(.., mut body)| self.note_changed_domain(&mut body))
+                .is_ok()
+    }
+
+    /// Reads the start of a `remote_domain_event_callback_lifecycle_msg`.
+    fn note_changed_domain(&mut self, event: &mut XdrReader) {
+        if self.changed_domains.len() < GUESTS_MAX {
+            self.changed_domains.extend(event.read_u32().and_then(|_callback| event.read_string()));
+        }
     }
 
     /// Receives the descriptor that follows the last reply.
@@ -227,6 +253,17 @@ impl PacketReader {
             }
         }
     }
+}
+
+/// Returns only the reason if peerage's hook has refused a start, or QEMU cannot open a disk. The
+/// command line before it would use up the length of a message.
+fn without_command_line(message: &str) -> &str {
+    let after_path = message.split_once("/qemu.d/peerage").map(|(_, rest)| rest);
+    let after_disk = message.split_once(" -blockdev {").and_then(|(_, it)| it.split_once("}: "));
+    after_path
+        .and_then(|it| it.split_once(": "))
+        .or(after_disk)
+        .map_or(message, |(_, reason)| reason)
 }
 
 fn closed_error() -> EngineError {

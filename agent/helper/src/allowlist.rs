@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use peerage_engines::EngineSite;
+use peerage_guest::GuestError;
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
-use peerage_model::helper::HostConfigKind;
+use peerage_model::helper::{HostConfigKind, Storage};
 use serde::Deserialize;
 
 use super::allowlist_file::{legacy_path, merge_toml, read_root_owned_file};
@@ -16,6 +17,7 @@ use super::guests::{AllowedEngines, EngineAccess, EngineList};
 use super::host_config::SectionTarget;
 use super::listen::Http01Port;
 use super::mount::AllowedStorage;
+use super::vm_policy::{AllowedVms, VmPolicy};
 use super::webroot::Webroots;
 
 /// Default path of the allowlist.
@@ -54,6 +56,8 @@ pub(super) struct Allowlist {
     consoles: EngineList,
     /// `None` if no root shell may be opened on this host.
     pub(super) shell: Option<EmptyTable>,
+    /// `None` if no VMs may be created or changed on this host.
+    pub(super) vms: Option<AllowedVms>,
     /// The port on which the agent is allowed to listen for ACME http-01 challenges. `None` forbids
     /// listening.
     #[serde(rename = "http-01")]
@@ -240,6 +244,13 @@ impl Allowlist {
         source: Source,
         configured_path: Option<&Path>,
     ) -> Result<EngineSite, String> {
+        if self.vms.is_some()
+            && matches!(access, EngineAccess::ManagedPower)
+            && configured_path.is_none()
+            && let Some(site) = EngineSite::detect(source)
+        {
+            return Ok(site);
+        }
         self.engines.authorize_engine(
             access,
             [&self.logs, &self.consoles],
@@ -247,6 +258,17 @@ impl Allowlist {
             configured_path,
             &self.source,
         )
+    }
+
+    /// Returns what VMs may use.
+    pub(super) fn into_vm_policy(self) -> Result<VmPolicy, GuestError> {
+        let vms = self.vms.ok_or_else(|| {
+            let remedy = "the host does not allow VMs and images: run `peerage helper allow vms` there as root";
+            GuestError::NotAllowed(remedy.to_owned())
+        })?;
+        let (folders, types) = self.storage.map(|it| (it.folders, it.types)).unwrap_or_default();
+        let types = types.unwrap_or_else(|| Storage::TYPES.map(str::to_owned).into());
+        Ok(VmPolicy { vms, folders, types })
     }
 
     /// Returns an allowlisted webroot, or a message that says how to allow it.

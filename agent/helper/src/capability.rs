@@ -9,6 +9,7 @@ use peerage_model::updates::{REBOOT, SHUTDOWN};
 use toml::{Table, Value};
 
 use super::updates::{DefaultCommand, PackageManager};
+use super::vm_policy::missing_packages;
 
 /// The storage types that a `[storage]` table without `types` allows.
 const LEGACY_STORAGE_TYPES: [&str; 3] = ["nfs", "cifs", "dir"];
@@ -43,6 +44,9 @@ pub enum Capability {
     /// `[shell]`.
     #[doc(hidden)]
     Shell,
+    /// `[vms]`.
+    #[doc(hidden)]
+    Vms,
 }
 
 /// What the allowlist permits of one capability.
@@ -79,7 +83,7 @@ impl Capability {
     /// Returns all capabilities, in the order in which they are listed.
     #[doc(hidden)]
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().chain([Self::Consoles, Self::Shell])
+        Self::ALL.into_iter().chain([Self::Consoles, Self::Shell, Self::Vms])
     }
 
     /// Returns the name used on the command line.
@@ -108,6 +112,7 @@ impl Capability {
             Self::Updates => &["updates"],
             Self::Consoles => &["consoles"],
             Self::Shell => &["shell"],
+            Self::Vms => &["vms"],
         }
     }
 
@@ -129,6 +134,9 @@ impl Capability {
             Self::Network | Self::Http01 | Self::Disks | Self::Shell => Vec::new(),
             Self::Guests => vec![("list", list(&engines())), ("power", list(&engines()))],
             Self::Logs | Self::Consoles => vec![("engines", list(&engines()))],
+            Self::Vms => {
+                vec![("storages", list(&["*"])), ("networks", list(&["*"])), ("bridges", list(&[]))]
+            }
             Self::Updates => {
                 let script = |manager: PackageManager| {
                     DefaultCommand::ALL
@@ -162,6 +170,9 @@ impl Capability {
 
     /// Returns what root must still do on the host at `root` before the defaults have an effect.
     pub(super) fn manual_step(self, root: &Path) -> Option<&'static str> {
+        if self == Self::Vms {
+            return missing_packages(root);
+        }
         // Debian's /etc/chrony/chrony.conf reads the directory. Fedora's /etc/chrony.conf does not.
         let config = root.join("etc/chrony.conf");
         let config = (self == Self::Time).then(|| std::fs::read_to_string(config).ok())??;

@@ -1,6 +1,7 @@
 //! The agent's client for the privileged helper.
 
 mod guest_requests;
+pub(crate) mod vm_worker;
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -8,7 +8,6 @@ use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
@@ -20,7 +19,6 @@ use peerage_engines::EngineSite;
 use peerage_guest::GuestError;
 use peerage_guest::console::{ConsoleKind, ConsoleRequest};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt as _;
 use tokio::process::Child;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -28,7 +26,7 @@ use tokio::time::{sleep, timeout};
 use super::allowlist::Allowlist;
 use super::guest_protocol::ConsoleTarget;
 use super::guests::EngineAccess;
-use super::unconfined::unconfined_command;
+use super::unconfined::{spawn_with_socket, unconfined_command};
 
 /// The first argument that selects the process.
 pub const CONSOLE: &str = "@console";
@@ -73,17 +71,9 @@ impl ConsoleSpec {
 
     /// Starts the process, and returns it with the agent's end of its socket.
     pub(super) async fn spawn_process(&self) -> io::Result<(Child, OwnedFd)> {
-        let (agent_end, process_end) = UnixStream::pair()?;
         // As with sshd, what a shell has started with nohup or tmux outlives it.
-        let mut command = unconfined_command("peerage console", &["KillMode=process"])?;
-        let mut child = command
-            .arg(CONSOLE)
-            .stdin(Stdio::piped())
-            .stdout(OwnedFd::from(process_end))
-            .spawn()?;
-        // The command is not an argument, since systemd would expand and log it.
-        child.stdin.take().expect("it is piped").write_all(&serde_json::to_vec(self)?).await?;
-        Ok((child, agent_end.into()))
+        let command = unconfined_command("peerage console", &["KillMode=process"])?;
+        spawn_with_socket(command, CONSOLE, self).await
     }
 
     async fn open(&self) -> Result<(Box<dyn Attachment>, bool), GuestError> {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use peerage_guest::console::ConsoleRequest;
+use peerage_guest::vm::{VmContext, VmRequest};
 use peerage_guest::{GuestOperation, GuestRef};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,8 @@ pub(super) enum GuestRequest {
     GuestOperation { operation: GuestOperation, configured_path: Option<PathBuf> },
     /// Its result comes with a socket, which carries the console's messages.
     Console { target: ConsoleTarget, request: ConsoleRequest },
+    /// Its result comes with a socket to the worker.
+    Vm { request: VmRequest, context: VmContext },
 }
 
 /// Where a console is opened.

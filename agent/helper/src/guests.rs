@@ -38,6 +38,8 @@ pub(super) struct EngineList {
 pub(super) enum EngineAccess {
     List,
     Power,
+    /// Starting, stopping and querying a VM that peerage manages, which `[vms]` permits too.
+    ManagedPower,
     Logs,
     Consoles,
 }
@@ -73,7 +75,9 @@ impl AllowedEngines {
             EngineAccess::List => {
                 (self.list.contains(&engine) || self.power.contains(&engine), "guests", "list")
             }
-            EngineAccess::Power => (self.power.contains(&engine), "guests", "power"),
+            EngineAccess::Power | EngineAccess::ManagedPower => {
+                (self.power.contains(&engine), "guests", "power")
+            }
             EngineAccess::Logs => (logs.engines.contains(&engine), "logs", "engines"),
             EngineAccess::Consoles => (consoles.engines.contains(&engine), "consoles", "engines"),
         };

@@ -24,7 +24,7 @@ const LINKS_MAX: usize = 40;
 const ENTRIES_MAX: usize = 10_000;
 
 /// Returns an `O_PATH` descriptor for an existing directory, given its absolute path.
-pub(super) fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
     open_descendant_dir(
         open_component(CWD, Path::new("/"), false)?,
         path.strip_prefix("/").map_err(io::Error::other)?,
@@ -35,7 +35,7 @@ pub(super) fn open_dir_path(path: &Path) -> io::Result<OwnedFd> {
 /// Resolves the symlinks in a path that root has configured, such as `/var/www` on another disk.
 /// A symlink is followed only if no other user could have created or replaced it. The end of the
 /// path need not exist.
-pub(super) fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
+pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
     let is_trusted = |uid: u32| uid == 0 || uid == geteuid().as_raw();
     let is_protected = |directory: &Path| {
         // In a sticky directory, only an entry's owner can replace it.
@@ -74,13 +74,13 @@ pub(super) fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns an `O_PATH` descriptor for a directory that the allowlist names.
-pub(super) fn open_allowlisted_dir(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_allowlisted_dir(path: &Path) -> io::Result<OwnedFd> {
     open_dir_path(&resolve_configured_path(path)?)
 }
 
 /// Returns an `O_PATH` descriptor for a directory below `from`. With `create_missing`, missing
 /// directories are created.
-pub(super) fn open_descendant_dir(
+pub fn open_descendant_dir(
     from: OwnedFd,
     below: &Path,
     create_missing: bool,
@@ -92,12 +92,12 @@ pub(super) fn open_descendant_dir(
 }
 
 /// Reopens an `O_PATH` descriptor so that the directory can be read, modified and synced.
-pub(super) fn reopen_readable(path_fd: OwnedFd) -> io::Result<OwnedFd> {
+pub fn reopen_readable(path_fd: OwnedFd) -> io::Result<OwnedFd> {
     Ok(openat(path_fd, ".", OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// Lists the names in an open directory. Fails if there are more than [`ENTRIES_MAX`].
-pub(super) fn list_names(folder: &OwnedFd) -> io::Result<Vec<String>> {
+/// Lists the names in an open directory. Fails if there are more than `ENTRIES_MAX`.
+pub fn list_names(folder: &OwnedFd) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {
         if names.len() == ENTRIES_MAX {
@@ -111,7 +111,7 @@ pub(super) fn list_names(folder: &OwnedFd) -> io::Result<Vec<String>> {
 }
 
 /// Removes a file or symlink. Returns whether it existed.
-pub(super) fn unlink_if_exists(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
+pub fn unlink_if_exists(folder: &OwnedFd, name: impl AsRef<Path>) -> io::Result<bool> {
     match unlinkat(folder, name.as_ref(), AtFlags::empty()) {
         Ok(()) => Ok(true),
         Err(Errno::NOENT) => Ok(false),

@@ -1,5 +1,5 @@
 //! Runs the host's administration programs and returns their output. For use in the subprocess of
-//! [`unconfined`](super::unconfined), whose parent enforces the timeout.
+//! `unconfined`, whose parent enforces the timeout, and in the workers for VMs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,15 +19,16 @@ const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 const MESSAGE_CHARS_MAX: usize = 400;
 
 /// The Debian package of each program.
-const PACKAGES: [(&str, &str); 11] = [
+const PACKAGES: [(&str, &str); 12] = [
     ("bridge ip", "iproute2"),
     ("ceph mount.ceph", "ceph-common"),
     ("dnsmasq", "dnsmasq-base (dnsmasq)"),
     ("iscsiadm", "open-iscsi (iscsi-initiator-utils)"),
-    ("lvchange lvs vgchange vgs", "lvm2"),
+    ("lvchange lvcreate lvextend lvremove lvs vgchange vgs", "lvm2"),
     ("mount.cifs", "cifs-utils"),
     ("mount.nfs", "nfs-common (nfs-utils)"),
     ("nft", "nftables"),
+    ("qemu-img", "qemu-utils (qemu-img)"),
     ("smartctl", "smartmontools"),
     ("virsh", "libvirt-clients"),
     ("zfs zpool", "zfsutils-linux"),
@@ -38,7 +39,7 @@ pub(super) fn is_installed(program: &str) -> bool {
 }
 
 /// Fails with the name of the package if a program is not installed.
-pub(super) fn require_installed(program: &str) -> Result<(), String> {
+pub fn require_installed(program: &str) -> Result<(), String> {
     if is_installed(program) {
         return Ok(());
     }
@@ -59,11 +60,7 @@ pub(super) fn run(line: &str) -> Result<String, String> {
 }
 
 /// Runs a program with standard input and environment variables. Returns its standard output.
-pub(super) fn run_with(
-    argv: &[&str],
-    input: &str,
-    variables: &[(&str, &str)],
-) -> Result<String, String> {
+pub fn run_with(argv: &[&str], input: &str, variables: &[(&str, &str)]) -> Result<String, String> {
     let [program, args @ ..] = argv else { return Err("no program is configured".to_owned()) };
     require_installed(program)?;
     let mut command = clean_command(program);
@@ -81,7 +78,7 @@ pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<Strin
 }
 
 /// Returns a command that inherits no environment, and prints in English.
-pub(super) fn clean_command(program: &str) -> Command {
+pub fn clean_command(program: &str) -> Command {
     let mut command = Command::new(program);
     command.env_clear().envs([("PATH", PATH), ("LC_ALL", "C")]).current_dir("/");
     command

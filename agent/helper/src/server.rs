@@ -2,6 +2,7 @@
 
 mod guest_requests;
 mod host_requests;
+mod vm_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -153,12 +154,15 @@ pub(super) struct HelperServer {
     locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// One permit for each open console.
     consoles: Semaphore,
+    /// One permit for each worker for VMs.
+    vm_workers: Semaphore,
 }
 
 impl HelperServer {
     pub(super) fn new(file: PathBuf) -> Arc<Self> {
         let consoles = Semaphore::new(guest_requests::CONSOLES_MAX);
-        Arc::new(Self { allowlist_path: file, locks: Mutex::default(), consoles })
+        let vm_workers = Semaphore::new(vm_requests::WORKERS_MAX);
+        Arc::new(Self { allowlist_path: file, locks: Mutex::default(), consoles, vm_workers })
     }
 
     /// Handles one connection, which carries one request.

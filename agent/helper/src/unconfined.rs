@@ -3,6 +3,8 @@
 //! The helper's sandbox has no access to devices and may not change the network. It stays that way on
 //! hosts that allow neither: the subprocess gets a transient systemd unit of its own.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use peerage_model::network::{NetworkRequest, Plan};
 use rustix::process::geteuid;
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
-use tokio::process::Command;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::{Child, Command};
 
 use super::allowlist::{Allowlist, FILE};
 use super::disks;
@@ -110,7 +113,7 @@ pub(super) fn is_confined() -> io::Result<bool> {
 
 /// Returns the path of the helper's binary. An upgrade that has not restarted the helper, as when
 /// another package fails, has put a newer one there.
-pub(super) fn installed_binary() -> io::Result<PathBuf> {
+pub fn installed_binary() -> io::Result<PathBuf> {
     let path = env::current_exe()?;
     Ok(path
         .to_str()
@@ -129,6 +132,21 @@ pub(super) fn unconfined_command(description: &str, properties: &[&str]) -> io::
     command.args(properties.iter().map(|property| format!("--property={property}")));
     command.arg(installed_binary()?);
     Ok(command)
+}
+
+/// Starts a process that gets `input` as JSON, and whose standard output is a socket. Returns it
+/// with the other end of that socket.
+pub(super) async fn spawn_with_socket(
+    mut command: Command,
+    argument: &str,
+    input: &(impl Serialize + Sync),
+) -> io::Result<(Child, OwnedFd)> {
+    let (agent_end, process_end) = UnixStream::pair()?;
+    let mut child =
+        command.arg(argument).stdin(Stdio::piped()).stdout(OwnedFd::from(process_end)).spawn()?;
+    // The input is not an argument, since systemd would expand and log it.
+    child.stdin.take().expect("it is piped").write_all(&serde_json::to_vec(input)?).await?;
+    Ok((child, agent_end.into()))
 }
 
 fn subprocess_command() -> io::Result<Command> {

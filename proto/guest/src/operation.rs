@@ -1,5 +1,6 @@
 //! The operations on a guest, and their results.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use peerage_model::guests::{Engine, Guest, Kind, PowerOrder, PowerOutcome, Source};
@@ -52,6 +53,8 @@ pub enum GuestOperation {
     ReadLog(GuestLogQuery),
     /// Lists its consoles.
     ListConsoles(GuestRef),
+    /// Asks its guest agent for its addresses.
+    ListAddresses(GuestRef),
 }
 
 /// The result of the [`GuestOperation`] of the same name.
@@ -64,6 +67,8 @@ pub enum GuestOutcome {
     ReadLog(LogPage),
     /// The consoles, in order of preference.
     ListConsoles(Vec<ConsoleAvailability>),
+    /// The addresses of its own network cards.
+    ListAddresses(Vec<IpAddr>),
 }
 
 impl GuestOperation {
@@ -72,14 +77,14 @@ impl GuestOperation {
         match self {
             Self::Power(order) => order.source,
             Self::ReadLog(query) => query.source,
-            Self::ListConsoles(guest) => guest.source,
+            Self::ListConsoles(guest) | Self::ListAddresses(guest) => guest.source,
         }
     }
 
     /// Returns the name with which `peerage helper allow` permits the operation.
     pub fn capability(&self) -> &'static str {
         match self {
-            Self::Power(_) => "guests",
+            Self::Power(_) | Self::ListAddresses(_) => "guests",
             Self::ReadLog(_) => "logs",
             Self::ListConsoles(_) => "consoles",
         }
@@ -95,7 +100,7 @@ impl GuestOperation {
     pub fn timeout(&self) -> Duration {
         match self {
             Self::Power(order) => order.response_timeout() + POWER_GRACE,
-            Self::ReadLog(_) | Self::ListConsoles(_) => READ_TIMEOUT,
+            Self::ReadLog(_) | Self::ListConsoles(_) | Self::ListAddresses(_) => READ_TIMEOUT,
         }
     }
 
@@ -111,7 +116,7 @@ impl GuestOperation {
             }
             Self::Power(order) => check_argument(&order.name).and(check_argument(&order.id)),
             Self::ReadLog(query) => check_file_name(&query.name).and(check_file_name(&query.id)),
-            Self::ListConsoles(guest) => guest.validate(),
+            Self::ListConsoles(guest) | Self::ListAddresses(guest) => guest.validate(),
         }
     }
 }

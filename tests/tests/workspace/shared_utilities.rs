@@ -37,7 +37,8 @@ fn processes_are_run_only_by_the_runner() {
         "agent/cli/src/settings/edit.rs",
         // A console has no timeout, and its output is a stream.
         "agent/console/src/process.rs",
-        "agent/helper/src/console.rs",
+        // Consoles and the workers for VMs talk to the agent, and outlive the helper.
+        "agent/helper/src/unconfined.rs",
         // A job's process outlives the helper.
         "agent/helper/src/job.rs",
         // These run for as long as the demo does.

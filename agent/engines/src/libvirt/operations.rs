@@ -1,5 +1,7 @@
 //! The operations on libvirt domains.
 
+use std::net::IpAddr;
+
 use async_trait::async_trait;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest};
 use peerage_guest::host_access::HostAccess;
@@ -7,7 +9,7 @@ use peerage_guest::{GuestError, GuestRef};
 use peerage_model::guests::{PowerOrder, PowerOutcome};
 use peerage_model::logs::{GuestLogQuery, LogPage};
 
-use super::{apply_power_action, console};
+use super::{apply_power_action, console, guest_agent};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
@@ -34,6 +36,10 @@ impl GuestEngine for LibvirtEngine<'_> {
             (ConsoleKind::Screen, devices.vnc.map(drop)),
             (ConsoleKind::Serial, devices.serial.map(drop)),
         ])
+    }
+
+    async fn list_addresses(&self, guest: &GuestRef) -> Result<Vec<IpAddr>, EngineError> {
+        guest_agent::list_addresses(self.0, &guest.id).await
     }
 
     async fn host_access(&self, guest: &GuestRef) -> Result<Option<HostAccess>, GuestError> {

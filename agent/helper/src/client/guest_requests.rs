@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use super::{HelperClient, helper_absent_message, with_response_timeout};
 use crate::guest_protocol::{ConsoleTarget, GuestRequest};
 
-/// How long the helper may take to start a console's process.
-const CONSOLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the helper may take to start a process.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The part of serde's error with which the helpers of all releases refuse an unknown request.
 const UNKNOWN_REQUEST: &str = r"unknown variant";
@@ -63,8 +63,16 @@ impl HelperClient {
         request: ConsoleRequest,
     ) -> Result<UnixStream, GuestError> {
         let capability = if matches!(target, ConsoleTarget::Host) { "shell" } else { "consoles" };
-        let request = GuestRequest::Console { target, request };
-        let response = timeout(CONSOLE_TIMEOUT, self.exchange_guest(&request, capability)).await;
+        self.request_socket(&GuestRequest::Console { target, request }, capability).await
+    }
+
+    /// Has the helper start a process, and returns the socket to it.
+    pub(super) async fn request_socket(
+        &self,
+        request: &GuestRequest,
+        capability: &str,
+    ) -> Result<UnixStream, GuestError> {
+        let response = timeout(START_TIMEOUT, self.exchange_guest(request, capability)).await;
         let ((), socket) = response
             .map_err(|_| GuestError::failed("the privileged helper does not respond"))??;
         let socket = net::UnixStream::from(socket.ok_or_else(|| {

@@ -14,6 +14,7 @@ use super::{HelperServer, respond};
 use crate::console::ConsoleSpec;
 use crate::guest_protocol::{ConsoleTarget, GuestRequest};
 use crate::guests::EngineAccess;
+use crate::vms::is_managed;
 
 /// Maximum number of open consoles. Their windows together fit that of one mesh connection.
 pub(super) const CONSOLES_MAX: usize = 48;
@@ -23,6 +24,9 @@ impl HelperServer {
         match request {
             GuestRequest::GuestOperation { operation, configured_path } => {
                 respond(&mut stream, &self.perform(&operation, configured_path).await).await;
+            }
+            GuestRequest::Vm { request, context } => {
+                self.serve_vm_request(request, context, stream).await
             }
             GuestRequest::Console { target, request } => {
                 let spec =
@@ -45,9 +49,23 @@ impl HelperServer {
         configured_path: Option<PathBuf>,
     ) -> Result<GuestOutcome, GuestError> {
         let access = match operation {
+            GuestOperation::Power(order)
+                if is_managed(&self.allowlist_path, order.source, &order.id) =>
+            {
+                EngineAccess::ManagedPower
+            }
             GuestOperation::Power(_) => EngineAccess::Power,
             GuestOperation::ReadLog(_) => EngineAccess::Logs,
             GuestOperation::ListConsoles(_) => EngineAccess::Consoles,
+            GuestOperation::ListAddresses(guest)
+                if is_managed(&self.allowlist_path, guest.source, &guest.id) =>
+            {
+                EngineAccess::ManagedPower
+            }
+            // The query changes libvirt's timeout for the guest agent.
+            GuestOperation::ListAddresses(_) => {
+                return Err(GuestError::NotAllowed("peerage does not manage this VM".to_owned()));
+            }
         };
         let site = self.authorize_engine(access, operation.source(), configured_path).await;
         if let GuestOperation::Power(order) = operation {

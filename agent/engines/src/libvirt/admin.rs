@@ -1,0 +1,160 @@
+//! The calls with which the helper's worker defines and changes domains.
+
+use peerage_guest::vm::VmId;
+
+use super::{CLOSE, CREATE, Domain, GET_XML, INACTIVE, list_domains, open_connection};
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+use crate::xdr::{LibvirtRpc, XdrReader, XdrWriter};
+
+/// Procedure numbers from libvirt's remote_protocol.x.
+const GET_CAPABILITIES: u32 = 7;
+const GET_AUTOSTART: u32 = 15;
+const LOOKUP_BY_UUID: u32 = 24;
+const SET_AUTOSTART: u32 = 29;
+const IS_PERSISTENT: u32 = 151;
+const UPDATE_DEVICE: u32 = 174;
+const HAS_MANAGED_SAVE: u32 = 183;
+const COUNT_SNAPSHOTS: u32 = 187;
+const UNDEFINE: u32 = 231;
+const BLOCK_RESIZE: u32 = 251;
+const GET_DOMAIN_CAPABILITIES: u32 = 342;
+const DEFINE: u32 = 350;
+
+/// `VIR_ERR_NO_DOMAIN`.
+const NO_DOMAIN: u32 = 42;
+
+/// The flags that also remove a managed save, the records of snapshots, the UEFI variables and the
+/// records of checkpoints.
+const UNDEFINE_ALL: u32 = 1 | 2 | 4 | 16;
+
+/// The flags that change the running domain, even if its guest has locked the tray.
+const UPDATE_LIVE_FORCED: u32 = 1 | 4;
+
+/// The flag for a size in bytes.
+const RESIZE_BYTES: u32 = 1;
+
+/// A read-write connection to libvirt. The caller limits the time of each call.
+pub struct LibvirtAdmin(LibvirtRpc);
+
+/// What libvirt knows of a domain.
+#[derive(Debug, Clone)]
+pub struct DomainState {
+    /// Its definition.
+    pub xml: String,
+    /// Its state while it runs.
+    pub live_xml: Option<String>,
+    /// Whether it starts at boot.
+    pub autostart: bool,
+    /// Whether its definition outlasts its process.
+    pub is_persistent: bool,
+    /// Whether its next start restores its memory from a file.
+    pub is_saved: bool,
+    /// The number of its snapshots.
+    pub snapshots: u32,
+}
+
+type Result<T> = std::result::Result<T, EngineError>;
+
+impl LibvirtAdmin {
+    /// Connects to the QEMU driver.
+    pub async fn connect(site: &EngineSite) -> Result<Self> {
+        let place = site.place.to_string_lossy();
+        open_connection(place.trim_end_matches("-ro").as_ref(), false).await.map(Self)
+    }
+
+    /// Closes the connection, as libvirt logs an error otherwise.
+    pub async fn close(&mut self) -> Result<()> {
+        self.call(CLOSE, XdrWriter::default()).await.map(drop)
+    }
+
+    /// Returns the XML of the host's capabilities.
+    pub async fn capabilities(&mut self) -> Result<String> {
+        self.call(GET_CAPABILITIES, XdrWriter::default()).await?.read_string()
+    }
+
+    /// Returns the XML of what a q35 machine of this domain type can have.
+    pub async fn domain_capabilities(&mut self, kind: &str) -> Result<String> {
+        let no_emulator = XdrWriter::default().put_u32(0);
+        let arguments = ["x86_64", "q35", kind]
+            .into_iter()
+            .fold(no_emulator, |to, it| to.put_u32(1).put_string(it));
+        self.call(GET_DOMAIN_CAPABILITIES, arguments.put_u32(0)).await?.read_string()
+    }
+
+    /// Returns the UUID and the name of each domain.
+    pub async fn list(&mut self) -> Result<Vec<(VmId, String)>> {
+        let domains = list_domains(&mut self.0, 0).await?.into_iter();
+        Ok(domains.filter_map(|it| Some((it.uuid_string().parse().ok()?, it.name))).collect())
+    }
+
+    /// Returns the state of a domain, if it exists.
+    pub async fn state(&mut self, id: &VmId) -> Result<Option<DomainState>> {
+        self.0.error_code = 0;
+        match self.read_state(id).await {
+            Err(_) if self.0.error_code == NO_DOMAIN => Ok(None),
+            state => state.map(Some),
+        }
+    }
+
+    /// Creates or replaces a definition.
+    pub async fn define(&mut self, xml: &str) -> Result<()> {
+        self.call(DEFINE, XdrWriter::default().put_string(xml).put_u32(0)).await.map(drop)
+    }
+
+    /// Removes a definition, with everything of it but its disks.
+    pub async fn undefine(&mut self, id: &VmId) -> Result<()> {
+        self.call(UNDEFINE, domain(id).put_u32(UNDEFINE_ALL)).await.map(drop)
+    }
+
+    /// Sets whether a domain starts at boot.
+    pub async fn set_autostart(&mut self, id: &VmId, is_on: bool) -> Result<()> {
+        self.call(SET_AUTOSTART, domain(id).put_u32(is_on.into())).await.map(drop)
+    }
+
+    /// Starts a domain.
+    pub async fn start(&mut self, id: &VmId) -> Result<()> {
+        self.call(CREATE, domain(id).put_u32(0)).await.map(drop)
+    }
+
+    /// Changes a device of a running domain.
+    pub async fn update_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(UPDATE_DEVICE, domain(id).put_string(xml).put_u32(UPDATE_LIVE_FORCED))
+            .await
+            .map(drop)
+    }
+
+    /// Sets the size of a running domain's disk. libvirt would also shrink it.
+    pub async fn resize_disk(&mut self, id: &VmId, path: &str, bytes: u64) -> Result<()> {
+        let arguments = domain(id).put_string(path).put_opaque(&bytes.to_be_bytes());
+        self.call(BLOCK_RESIZE, arguments.put_u32(RESIZE_BYTES)).await.map(drop)
+    }
+
+    async fn read_state(&mut self, id: &VmId) -> Result<DomainState> {
+        let uuid = XdrWriter::default().put_opaque(&id.to_bits().to_be_bytes());
+        let mut found = self.call(LOOKUP_BY_UUID, uuid).await?;
+        let (_name, _uuid, number) =
+            (found.read_string()?, found.read_opaque(16)?, found.read_u32()?);
+        let with_flags = |flags| domain(id).put_u32(flags);
+        Ok(DomainState {
+            xml: self.call(GET_XML, with_flags(INACTIVE)).await?.read_string()?,
+            live_xml: match number {
+                u32::MAX => None,
+                _ => Some(self.call(GET_XML, with_flags(0)).await?.read_string()?),
+            },
+            autostart: self.call(GET_AUTOSTART, domain(id)).await?.read_u32()? != 0,
+            is_persistent: self.call(IS_PERSISTENT, domain(id)).await?.read_u32()? != 0,
+            is_saved: self.call(HAS_MANAGED_SAVE, with_flags(0)).await?.read_u32()? != 0,
+            snapshots: self.call(COUNT_SNAPSHOTS, with_flags(0)).await?.read_u32()?,
+        })
+    }
+
+    async fn call(&mut self, procedure: u32, arguments: XdrWriter) -> Result<XdrReader> {
+        self.0.call_procedure(procedure, arguments).await?
+    }
+}
+
+/// libvirt finds a domain by its UUID, and uses the name only in messages.
+fn domain(id: &VmId) -> XdrWriter {
+    Domain { name: id.to_string(), uuid: id.to_bits().to_be_bytes().into(), number: 0 }.encode()
+}

@@ -1,0 +1,97 @@
+//! Asks the QEMU guest agent in a domain for its addresses. The guest controls that agent, so its
+//! response is only a claim, and may never come.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use peerage_model::guests::mac;
+use tokio::time::timeout;
+
+use super::{CLOSE, GET_XML, list_domains, open_connection, open_domain, parse_devices};
+use crate::discovery::EngineSite;
+use crate::driver::EngineError;
+use crate::xdr::{XdrReader, XdrWriter};
+
+/// Procedure numbers from libvirt's remote_protocol.x.
+const INTERFACE_ADDRESSES: u32 = 353;
+const SET_AGENT_TIMEOUT: u32 = 420;
+
+/// `VIR_DOMAIN_INTERFACE_ADDRESSES_SRC_AGENT`.
+const FROM_AGENT: u32 = 1;
+
+/// How long libvirt waits for each response of the guest agent. Its default is [`NO_TIMEOUT`], with
+/// which a silent agent would keep one of libvirt's threads, and block the domain's shutdown.
+const AGENT_TIMEOUT_SECONDS: i32 = 2;
+const NO_TIMEOUT: i32 = -2;
+
+/// Timeout for the call, which also waits for other clients of the guest agent.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of addresses. It leaves room in a guest's list for those that the host has seen.
+const ADDRESSES_MAX: usize = 6;
+
+const CONNECTED_CHANNEL: &str = r"name='org.qemu.guest_agent.0' state='connected'";
+
+/// Returns those of the domains with these UUIDs in which a guest agent runs. It needs no
+/// privileges. The caller must apply a timeout.
+///
+/// # Errors
+/// libvirt cannot be reached.
+pub async fn domains_with_guest_agent(
+    site: &EngineSite,
+    ids: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, EngineError> {
+    let (mut rpc, mut found) = (open_connection(&site.place, true).await?, BTreeSet::new());
+    for domain in list_domains(&mut rpc, 0).await? {
+        if ids.contains(&domain.uuid_string())
+            && let Ok(mut reply) = rpc.call_procedure(GET_XML, domain.encode().put_u32(0)).await?
+            && reply.read_string()?.contains(CONNECTED_CHANNEL)
+        {
+            found.insert(domain.uuid_string());
+        }
+    }
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    Ok(found)
+}
+
+pub(super) async fn list_addresses(
+    site: &EngineSite,
+    id: &str,
+) -> Result<Vec<IpAddr>, EngineError> {
+    let (mut rpc, domain) = open_domain(site, id).await?;
+    let xml = rpc.call_procedure(GET_XML, domain.encode().put_u32(0)).await??.read_string()?;
+    let limit = |seconds: i32| domain.encode().put_u32(seconds as u32).put_u32(0);
+    rpc.call_procedure(SET_AGENT_TIMEOUT, limit(AGENT_TIMEOUT_SECONDS)).await??;
+    let arguments = domain.encode().put_u32(FROM_AGENT).put_u32(0);
+    let reply = timeout(CALL_TIMEOUT, rpc.call_procedure(INTERFACE_ADDRESSES, arguments)).await;
+    // Other clients need longer, for example to freeze the file systems.
+    let _ = rpc.call_procedure(SET_AGENT_TIMEOUT, limit(NO_TIMEOUT)).await;
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    let reply = reply.map_err(|_| EngineError::failed("it does not answer"))?;
+    decode_addresses(reply??, &parse_devices(&xml).0)
+}
+
+/// Decodes a list of `remote_domain_interface`, and keeps those with one of these MAC addresses.
+fn decode_addresses(mut reply: XdrReader, macs: &[String]) -> Result<Vec<IpAddr>, EngineError> {
+    let mut addresses = BTreeSet::new();
+    for _ in 0..reply.read_u32()? {
+        let (_name, has_mac) = (reply.read_string()?, reply.read_u32()? != 0);
+        let is_own = has_mac && mac(&reply.read_string()?).is_some_and(|it| macs.contains(&it));
+        for _ in 0..reply.read_u32()? {
+            let (_family, text, _prefix) =
+                (reply.read_u32()?, reply.read_string()?, reply.read_u32()?);
+            let address = text.parse().ok().map(|it: IpAddr| it.to_canonical());
+            addresses.extend(address.filter(|it| is_own && is_routable(it)));
+        }
+    }
+    Ok(addresses.into_iter().take(ADDRESSES_MAX).collect())
+}
+
+fn is_routable(address: &IpAddr) -> bool {
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast())
+}

@@ -1,0 +1,69 @@
+//! The `[vms]` table of the allowlist: the storages, bridges and limits of VMs.
+
+use std::path::{Path, PathBuf};
+
+use peerage_guest::vm::ByteSize;
+use serde::{Deserialize, Deserializer};
+
+/// The `[vms]` table. In its lists, `*` matches any text.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AllowedVms {
+    /// The directories and volume groups of storages. Not their IDs, which any member can assign.
+    pub storages: Vec<String>,
+    /// The vnets and bridges that peerage has created.
+    pub networks: Vec<String>,
+    /// The host's other bridges.
+    pub bridges: Vec<String>,
+    /// The most memory of one VM.
+    #[serde(deserialize_with = "deserialize_size")]
+    pub max_memory: Option<ByteSize>,
+    /// The most cores of one VM.
+    pub max_cores: Option<u32>,
+    /// The largest disk or image.
+    #[serde(deserialize_with = "deserialize_size")]
+    pub max_disk: Option<ByteSize>,
+    /// The most VMs.
+    pub max_vms: Option<usize>,
+    /// Whether images may be downloaded from loopback and link-local addresses.
+    pub local_downloads: bool,
+}
+
+/// All that the allowlist says about VMs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VmPolicy {
+    /// The `[vms]` table.
+    pub vms: AllowedVms,
+    /// The directories in which `[storage]` allows storages.
+    pub folders: Vec<PathBuf>,
+    /// The storage types that it allows.
+    pub types: Vec<String>,
+}
+
+fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D::Error> {
+    String::deserialize(from)?.parse().map(Some).map_err(serde::de::Error::custom)
+}
+
+/// Returns what root must install on the host at `root` before it can run VMs.
+pub(crate) fn missing_packages(root: &Path) -> Option<&'static str> {
+    let has = |paths: &[&str]| paths.iter().any(|path| root.join(path).exists());
+    let can_run = has(&["usr/sbin/libvirtd", "usr/sbin/virtqemud"])
+        && has(&["usr/bin/qemu-system-x86_64", "usr/libexec/qemu-kvm"])
+        && has(&["usr/bin/qemu-img"]);
+    let can_run_windows =
+        has(&["usr/share/OVMF", "usr/share/edk2"]) && has(&["usr/bin/swtpm_setup"]);
+    match (can_run, has(&["usr/bin/dnf"])) {
+        (false, false) => Some(
+            "install libvirt and QEMU with `apt install libvirt-daemon-system qemu-system-x86 \
+             qemu-utils ovmf swtpm-tools`",
+        ),
+        (false, true) => Some(
+            "install libvirt and QEMU with `dnf install libvirt-daemon-kvm qemu-img edk2-ovmf \
+             swtpm-tools`",
+        ),
+        _ if can_run_windows => None,
+        _ => Some(
+            "for UEFI and Windows guests, install the packages ovmf (edk2-ovmf) and swtpm-tools",
+        ),
+    }
+}

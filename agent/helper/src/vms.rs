@@ -1,0 +1,93 @@
+//! What the helper shares with its workers for VMs, whose code is in the crate `peerage-vms`.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use peerage_guest::GuestError;
+use peerage_guest::vm::{VmContext, VmId, VmRequest};
+use peerage_model::guests::{Engine, Source};
+use serde::{Deserialize, Serialize};
+
+use super::allowlist::{Allowlist, FILE};
+pub use super::unconfined::installed_binary;
+pub use super::vm_policy::{AllowedVms, VmPolicy};
+
+/// The first argument that selects a worker.
+pub const WORKER: &str = "@vm-worker";
+
+/// The extension of a VM's record in the state directory.
+pub const RECORD_EXTENSION: &str = "json";
+
+/// The extension of the file with which root permits an adoption.
+pub const PERMIT_EXTENSION: &str = "adopt";
+
+const STATE_DIR: &str = "/var/lib/peerage-vms";
+
+/// The input of a worker.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WorkerInput {
+    /// The path of the allowlist.
+    pub allowlist_path: PathBuf,
+    /// The agent's request.
+    pub request: VmRequest,
+    /// The agent's view of the settings.
+    pub context: VmContext,
+}
+
+/// Reads what the allowlist permits of VMs.
+///
+/// # Errors
+/// It permits none, or cannot be read.
+pub fn read_policy(allowlist_path: &Path) -> Result<VmPolicy, GuestError> {
+    Allowlist::read(allowlist_path).map_err(GuestError::NotAllowed)?.into_vm_policy()
+}
+
+/// Returns the directory with the specs of this host's VMs.
+pub fn state_dir(allowlist_path: &Path) -> PathBuf {
+    match allowlist_path == Path::new(FILE) {
+        true => STATE_DIR.into(),
+        false => std::path::absolute(allowlist_path).unwrap_or_default().with_file_name("vms"),
+    }
+}
+
+/// Creates the state directory. QEMU must be able to reach the cloud-init disks in it.
+///
+/// # Errors
+/// The caller is not root.
+pub fn create_state_dir(allowlist_path: &Path) -> io::Result<PathBuf> {
+    let directory = state_dir(allowlist_path);
+    DirBuilder::new().recursive(true).mode(0o711).create(&directory)?;
+    // The umask may have removed bits.
+    rustix::fs::chmod(&directory, 0o711.into())?;
+    Ok(directory)
+}
+
+/// Root's permission to adopt one domain. It ends when it is dropped, or after a few minutes.
+#[derive(Debug)]
+pub struct AdoptionPermit(PathBuf);
+
+impl AdoptionPermit {
+    /// Permits the agent to adopt the domain with this UUID.
+    ///
+    /// # Errors
+    /// The caller is not root.
+    pub fn create(allowlist_path: &Path, id: &VmId) -> io::Result<Self> {
+        let path = create_state_dir(allowlist_path)?.join(format!("{id}.{PERMIT_EXTENSION}"));
+        fs::write(&path, "\n").map(|()| Self(path))
+    }
+}
+
+impl Drop for AdoptionPermit {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Returns whether peerage has created or adopted this guest.
+pub(crate) fn is_managed(allowlist_path: &Path, source: Source, id: &str) -> bool {
+    source.engine == Engine::Libvirt
+        && id.parse::<VmId>().is_ok()
+        && state_dir(allowlist_path).join(format!("{id}.{RECORD_EXTENSION}")).exists()
+}
