@@ -1,0 +1,99 @@
+//! The worker's end of its socket to the agent.
+
+use std::fmt::Display;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{process, thread};
+
+use peerage_guest::vm::{FRAME_BYTES_MAX, VmError, VmErrorKind, VmEvent};
+use peerage_vm::Result;
+use rustix::net::{SendFlags, send};
+
+/// How many frames are read ahead.
+const FRAMES_MAX: usize = 8;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long an event waits for an agent that does not read.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Channel {
+    socket: UnixStream,
+    is_cancelled: AtomicBool,
+    next_progress: Mutex<Instant>,
+}
+
+impl Channel {
+    /// Starts reading, and returns the frames. After a cancellation the process has `grace` to end,
+    /// which it exceeds only if a storage or libvirt hangs.
+    pub(crate) fn start(
+        socket: UnixStream,
+        grace: Duration,
+    ) -> io::Result<(Arc<Self>, Receiver<Vec<u8>>)> {
+        socket.set_nonblocking(false)?;
+        socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
+        let channel = Arc::new(Self {
+            socket,
+            is_cancelled: false.into(),
+            next_progress: Instant::now().into(),
+        });
+        let (reader, (sender, frames)) = (channel.clone(), sync_channel(FRAMES_MAX));
+        thread::spawn(move || {
+            while reader.forward_frame(&sender).is_some() {}
+            reader.is_cancelled.store(true, Ordering::Relaxed);
+            drop(sender);
+            thread::sleep(grace);
+            process::exit(0);
+        });
+        Ok((channel, frames))
+    }
+
+    /// Sends an event. The work goes on if the agent is gone.
+    pub(crate) fn send(&self, event: &VmEvent) {
+        let _ = (&self.socket).write_all(&encode(event));
+    }
+
+    pub(crate) fn report(&self, line: impl Display) {
+        self.send(&VmEvent::Output(line.to_string()));
+    }
+
+    pub(crate) fn warn(&self, warning: impl Display) {
+        self.report(format_args!("warning: {warning}"));
+    }
+
+    /// Sends the progress, unless that would block. A line this short is sent whole or not at all.
+    pub(crate) fn progress(&self, done: u64, total: u64) {
+        let mut next = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if Instant::now() >= *next {
+            *next = Instant::now() + PROGRESS_INTERVAL;
+            let _ =
+                send(&self.socket, &encode(&VmEvent::Progress(done, total)), SendFlags::DONTWAIT);
+        }
+    }
+
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
+        if self.is_cancelled.load(Ordering::Relaxed) { Err(cancelled()) } else { Ok(()) }
+    }
+
+    fn forward_frame(&self, sender: &SyncSender<Vec<u8>>) -> Option<()> {
+        let mut length = [0; 4];
+        (&self.socket).read_exact(&mut length).ok()?;
+        let length =
+            Some(u32::from_be_bytes(length) as usize).filter(|it| *it <= FRAME_BYTES_MAX)?;
+        let mut frame = vec![0; length];
+        (&self.socket).read_exact(&mut frame).ok()?;
+        sender.send(frame).ok()
+    }
+}
+
+pub(crate) fn cancelled() -> VmError {
+    VmErrorKind::Cancelled.error("the operation was cancelled")
+}
+
+fn encode(event: &VmEvent) -> Vec<u8> {
+    (serde_json::to_string(event).unwrap_or_default() + "\n").into_bytes()
+}

@@ -1,0 +1,44 @@
+//! Converts the errors of system calls and of other programs.
+
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
+
+use peerage_guest::vm::VmErrorKind;
+use peerage_helper::program::run_with;
+use peerage_vm::{Result, fail};
+
+pub(crate) trait AtPath<T> {
+    /// Adds the path to an error.
+    fn at(self, path: impl Display) -> Result<T>;
+}
+
+impl<T, E: Into<io::Error>> AtPath<T> for std::result::Result<T, E> {
+    fn at(self, path: impl Display) -> Result<T> {
+        self.map_err(E::into).or_else(|error| match error.kind() {
+            ErrorKind::NotFound => fail!(NotFound, "{path} does not exist"),
+            ErrorKind::AlreadyExists => fail!(Exists, "{path} already exists"),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                fail!(Failed, "{path} cannot be written, because its storage is full")
+            }
+            ErrorKind::PermissionDenied => fail!(
+                Failed,
+                "access to {path} is denied: check its \
+                permissions; an NFS export needs no_root_squash"
+            ),
+            _ => fail!(Failed, "{path}: {error}"),
+        })
+    }
+}
+
+/// Turns the error that something does not exist into `None`.
+pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind == VmErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Runs a program, and returns its output.
+pub(crate) fn run(argv: &[&str]) -> Result<String> {
+    run_with(argv, "", &[]).map_err(|why| VmErrorKind::Failed.error(why))
+}

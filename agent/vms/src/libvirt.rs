@@ -1,0 +1,84 @@
+//! A blocking connection to libvirt, which is opened when it is needed.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use peerage_engines::{DomainState, EngineError, EngineSite, LibvirtAdmin};
+use peerage_guest::vm::VmId;
+use peerage_model::guests::{Engine, Health, Source};
+use peerage_vm::{Result, fail};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
+
+use crate::error::AtPath as _;
+
+/// The first start of a VM with a TPM generates keys, which can take a minute.
+const CALL_TIMEOUT: Duration = Duration::from_secs(180);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Libvirt {
+    connection: Cell<Option<LibvirtAdmin>>,
+    site: Option<EngineSite>,
+    runtime: Runtime,
+}
+
+impl Libvirt {
+    pub(crate) fn new() -> Result<Self> {
+        Ok(Self {
+            connection: Cell::new(None),
+            site: EngineSite::detect(Source { engine: Engine::Libvirt, user: None }),
+            runtime: Builder::new_current_thread().enable_all().build().at("libvirt")?,
+        })
+    }
+
+    pub(crate) fn is_installed(&self) -> bool {
+        self.site.is_some()
+    }
+
+    pub(crate) fn call<T>(
+        &self,
+        call: impl AsyncFnOnce(&mut LibvirtAdmin) -> std::result::Result<T, EngineError>,
+    ) -> Result<T> {
+        let Some(site) = &self.site else {
+            fail!(
+                Refused,
+                "libvirt is not running on this node: `peerage helper allow vms` says what to \
+                 install"
+            );
+        };
+        let exchange = async {
+            let mut connection = match self.connection.take() {
+                Some(connection) => connection,
+                None => LibvirtAdmin::connect(site).await?,
+            };
+            let result = call(&mut connection).await;
+            if !result.as_ref().is_err_and(|error| error.health == Health::Absent) {
+                self.connection.set(Some(connection));
+            }
+            result
+        };
+        match self.runtime.block_on(async { timeout(CALL_TIMEOUT, exchange).await }) {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(error)) => fail!(Failed, "libvirt: {error}"),
+            Err(_) => fail!(Failed, "libvirt did not answer within {} s", CALL_TIMEOUT.as_secs()),
+        }
+    }
+
+    pub(crate) fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
+        self.call(async |it| it.state(id).await)
+    }
+
+    /// Closes the connection. libvirt may restart during a long copy.
+    pub(crate) fn disconnect(&self) {
+        if let Some(mut connection) = self.connection.take() {
+            let _ =
+                self.runtime.block_on(async { timeout(CLOSE_TIMEOUT, connection.close()).await });
+        }
+    }
+}
+
+impl Drop for Libvirt {
+    fn drop(&mut self) {
+        self.disconnect();
+    }
+}

@@ -1,0 +1,149 @@
+//! The state directory, which only root can write: a record, a lock and a cloud-init disk for each
+//! VM, and a journal for each upload.
+
+use std::fmt::Display;
+use std::fs::{self, File, TryLockError};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_base::atomic_file::Replacement;
+use peerage_guest::vm::VmId;
+use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_vm::spec::VmSpec;
+use peerage_vm::{Result, fail};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{AtPath as _, optional};
+
+/// The extensions of the files, whose names are UUIDs.
+pub(crate) const LOCK: &str = "lock";
+pub(crate) const SEED: &str = "seed.img";
+pub(crate) const ORIGINAL_XML: &str = "xml";
+pub(crate) const TOMBSTONE: &str = "removed";
+pub(crate) const UPLOAD: &str = "upload";
+
+/// The number of the format of records, and of their copies on storages.
+pub(crate) const FORMAT: u32 = 1;
+
+/// How long an operation waits for another on the same VM.
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The spec of a VM, and the write-ahead log of its current transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) format: u32,
+    /// The user and group that run QEMU on this host. The hook must not ask libvirt for them.
+    pub(crate) qemu_user: (u32, u32),
+    /// The committed spec. `None` before the VM is whole, and once its removal is decided.
+    pub(crate) spec: Option<VmSpec>,
+    /// The new spec before the commit, and the old one after it. What only it has is garbage if
+    /// the worker dies.
+    pub(crate) other: Option<VmSpec>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockMode {
+    Shared,
+    Exclusive,
+}
+
+pub(crate) struct StateDir(pub(crate) PathBuf);
+
+impl Record {
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
+        self.spec.iter().chain(&self.other)
+    }
+}
+
+impl StateDir {
+    pub(crate) fn path(&self, name: impl Display, extension: &str) -> String {
+        format!("{}/{name}.{extension}", self.0.display())
+    }
+
+    pub(crate) fn read(&self, id: &VmId) -> Result<Option<Record>> {
+        let path = self.path(id, RECORD_EXTENSION);
+        let Some(bytes) = optional(fs::read(&path).at(&path))? else { return Ok(None) };
+        let value: serde_json::Value = serde_json::from_slice(&bytes).at(&path)?;
+        if value["format"] != FORMAT {
+            fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
+        }
+        serde_json::from_value(value).at(&path)
+    }
+
+    pub(crate) fn write(&self, id: &VmId, record: &Record) -> Result<()> {
+        self.write_file(id, RECORD_EXTENSION, &serde_json::to_vec_pretty(record).at(id)?)
+    }
+
+    pub(crate) fn write_file(&self, id: &VmId, extension: &str, bytes: &[u8]) -> Result<()> {
+        let path = self.path(id, extension);
+        Replacement::new(&path).temp_path(self.path(id, "new")).write(bytes).at(&path)
+    }
+
+    /// Removes all files of a VM or an upload but its tombstone. The journals go last.
+    pub(crate) fn remove(&self, id: &VmId) -> Result<()> {
+        for extension in [SEED, ORIGINAL_XML, "new", RECORD_EXTENSION, UPLOAD, LOCK] {
+            let path = self.path(id, extension);
+            optional(fs::remove_file(&path).at(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the UUIDs that have a file with this extension.
+    pub(crate) fn list(&self, extension: &str) -> Result<Vec<VmId>> {
+        let entries = optional(fs::read_dir(&self.0).at(self.0.display()))?.into_iter().flatten();
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        Ok(names
+            .filter_map(|it| it.strip_suffix(extension)?.strip_suffix('.')?.parse().ok())
+            .collect())
+    }
+
+    /// Returns the time since a file was written, if it exists.
+    pub(crate) fn age(&self, id: &VmId, extension: &str) -> Option<Duration> {
+        Some(
+            fs::metadata(self.path(id, extension))
+                .ok()?
+                .modified()
+                .ok()?
+                .elapsed()
+                .unwrap_or_default(),
+        )
+    }
+
+    /// Takes a lock, which ends with the returned file or with the process.
+    pub(crate) fn lock(&self, name: impl Display, mode: LockMode, wait: Duration) -> Result<File> {
+        let (path, deadline) = (self.path(name, LOCK), Instant::now() + wait);
+        let open = || File::options().create(true).append(true).mode(0o600).open(&path).at(&path);
+        let mut file = open()?;
+        loop {
+            match if mode == LockMode::Shared { file.try_lock_shared() } else { file.try_lock() } {
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                    thread::sleep(LOCK_INTERVAL)
+                }
+                Err(TryLockError::WouldBlock) => fail!(
+                    Busy,
+                    "another operation on the VM is in progress: see `peerage task list --status \
+                     running`"
+                ),
+                // Its last holder has removed the file, so this lock would exclude nobody.
+                Ok(()) if file.metadata().at(&path)?.nlink() == 0 => file = open()?,
+                locked => return locked.at(&path).map(|()| file),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_of_format_1_is_read_whole() {
+        let golden: serde_json::Value =
+            serde_json::from_str(include_str!("golden/record-1.json")).unwrap();
+        let record = Record::deserialize(&golden).unwrap();
+        assert_eq!(serde_json::to_value(record).unwrap(), golden);
+    }
+}

@@ -1,0 +1,186 @@
+//! Opens the files on a storage without following symbolic links.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::fs::{MetadataExt as _, fchown};
+
+use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_helper::nofollow::{
+    list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
+};
+use peerage_vm::mounts::Mount;
+use peerage_vm::spec::{FileRef, StorageDir};
+use peerage_vm::{Result, fail};
+use rustix::fs::{AtFlags, OFlags, fchmod, fcntl_setfl, fsync, openat, unlinkat};
+use rustix::io::Errno;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{AtPath as _, optional};
+
+/// Maximum size of peerage's own records on a storage, in bytes.
+const RECORD_BYTES_MAX: u64 = 1 << 20;
+
+pub(crate) fn mount_table() -> Result<String> {
+    let path = "/proc/self/mountinfo";
+    Ok(String::from_utf8_lossy(&fs::read(path).at(path)?).into_owned())
+}
+
+/// Opens a subdirectory. A storage that is unavailable is never reported as "not found", so that
+/// nobody concludes that its files are gone.
+pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<OwnedFd> {
+    let root = open_dir_path(dir.root.as_ref());
+    // The open descriptor keeps the storage from being unmounted after this check.
+    if let Some(at) = &dir.mount_point
+        && Mount::containing(&mount_table()?, at).is_none_or(|mount| mount.path != at)
+    {
+        fail!(Refused, "nothing is mounted at {at}: see `peerage storage list`");
+    }
+    let root = root.or_else(|error| fail!(Refused, "{} is unavailable: {error}", dir.root))?;
+    open_descendant_dir(root, below.as_ref(), creates)
+        .and_then(reopen_readable)
+        .at(dir.file(below).path())
+}
+
+/// Opens a regular file. With `O_CREAT`, its directory is created too.
+pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
+    let ((below, name), path) = (file.split(), file.path());
+    let dir = open_dir(&file.dir, below, flags.contains(OFlags::CREATE))?;
+    // Opening a FIFO would block.
+    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let opened = match openat(dir, name, flags, 0o600.into()) {
+        Err(Errno::LOOP) => fail!(Refused, "{path} is a symbolic link, which is not followed"),
+        opened => File::from(opened.at(&path)?),
+    };
+    if !opened.metadata().at(&path)?.is_file() {
+        fail!(Refused, "{path} is not a regular file");
+    }
+    fcntl_setfl(&opened, OFlags::empty()).at(&path)?;
+    Ok(opened)
+}
+
+pub(crate) fn exists(file: &FileRef) -> Result<bool> {
+    Ok(optional(open(file, OFlags::RDONLY))?.is_some())
+}
+
+/// Returns the sorted names in a subdirectory, which need not exist.
+pub(crate) fn list(dir: &StorageDir, below: &str) -> Result<Vec<String>> {
+    let Some(opened) = optional(open_dir(dir, below, false))? else { return Ok(Vec::new()) };
+    let mut names = list_names(&opened).at(dir.file(below).path())?;
+    names.sort();
+    Ok(names)
+}
+
+/// Removes a file, if it exists.
+pub(crate) fn remove(file: &FileRef) -> Result<()> {
+    let (below, name) = file.split();
+    if let Some(dir) = optional(open_dir(&file.dir, below, false))?
+        && unlink_if_exists(&dir, name).at(file.path())?
+    {
+        let _ = fsync(dir);
+    }
+    Ok(())
+}
+
+/// Removes the directory that contained a file, if it is empty.
+pub(crate) fn remove_parent(file: &FileRef) {
+    let parent = file.dir.file(file.split().0);
+    if let Ok(above) = open_dir(&parent.dir, parent.split().0, false) {
+        let _ = unlinkat(above, parent.split().1, AtFlags::REMOVEDIR);
+    }
+}
+
+/// Makes the name of a new file and of its directory durable. Not every share can sync a directory.
+pub(crate) fn sync_parents(file: &FileRef) {
+    for (end, _) in file.file.rmatch_indices('/') {
+        let _ = open_dir(&file.dir, &file.file[..end], false).map(fsync);
+    }
+}
+
+pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
+    let mut bytes = Vec::new();
+    open(file, OFlags::RDONLY)?.take(RECORD_BYTES_MAX).read_to_end(&mut bytes).at(file.path())?;
+    serde_json::from_slice(&bytes).or_else(|_| fail!(Failed, "{} is damaged", file.path()))
+}
+
+/// Replaces a record, unless it is unchanged.
+pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
+    let ((below, name), value) = (file.split(), serde_json::json!(value));
+    if read_json(file).as_ref() == Ok(&value) {
+        return Ok(());
+    }
+    let dir = open_dir(&file.dir, below, true)?;
+    let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
+    replacement
+        .durability(Durability::BestEffort)
+        .write(format!("{value:#}\n").as_bytes())
+        .at(file.path())
+}
+
+/// Removes a record, and what an interrupted write has left of it.
+pub(crate) fn remove_json(file: &FileRef) -> Result<()> {
+    remove(&file.dir.file(format!("{}.new", file.file))).and_then(|()| remove(file))
+}
+
+/// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.
+pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
+    let table = mount_table()?;
+    let Some(mount) = Mount::containing(&table, &file.path()) else { return Ok(()) };
+    if mount.has_mandatory_locks() {
+        fail!(
+            Refused,
+            "the locks of SMB keep QEMU from writing to {}: use NFS, or add the mount option nobrl, \
+             with which no lock stops another host from writing to a disk",
+            mount.path
+        );
+    }
+    if let Some(option) = mount.local_lock_option() {
+        fail!(
+            Refused,
+            "{} is mounted with {option}, so nothing would stop two nodes from writing to one \
+             disk: mount it without that option",
+            mount.path
+        );
+    }
+    Ok(())
+}
+
+/// Gives a disk to QEMU's user. libvirt does so for the disks outside of storages.
+pub(crate) fn give_to_qemu(
+    file: &FileRef,
+    (user, group): (u32, u32),
+    is_writable: bool,
+) -> Result<()> {
+    if file.dir.storage.is_none() {
+        return Ok(());
+    }
+    let opened = open(file, OFlags::RDONLY)?;
+    // A share may ignore or refuse these, so only the result counts.
+    let _ = fchown(&opened, Some(user), Some(group));
+    let _ = fchmod(&opened, if is_writable { 0o600 } else { 0o400 }.into());
+    if !is_accessible(file, (user, group), if is_writable { 0o6 } else { 0o4 })? {
+        fail!(
+            Refused,
+            "QEMU runs as the user {user}, who cannot write to {}: export an NFS share with \
+             no_root_squash, or mount an SMB share with the option uid={user}",
+            file.dir.root
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the mode of a file gives a user these permission bits.
+pub(crate) fn is_accessible(file: &FileRef, (user, group): (u32, u32), bits: u32) -> Result<bool> {
+    let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
+    let shift = if metadata.uid() == user {
+        6
+    } else if metadata.gid() == group {
+        3
+    } else {
+        0
+    };
+    Ok(user == 0
+        || (metadata.mode() >> shift) & bits == bits
+        || Mount::containing(&mount_table()?, &file.path()).is_some_and(|it| it.has("noperm")))
+}

@@ -1,0 +1,39 @@
+//! What every operation has at hand.
+
+use std::sync::Arc;
+
+use peerage_guest::vm::{ByteSize, VmContext};
+use peerage_helper::vms::VmPolicy;
+use wildmatch::WildMatch;
+
+use crate::channel::Channel;
+use crate::libvirt::Libvirt;
+use crate::state::StateDir;
+
+/// The default of `max_disk`.
+const DISK_MAX: ByteSize = ByteSize::gib(16 * 1024);
+
+pub(crate) struct Worker {
+    pub(crate) policy: VmPolicy,
+    pub(crate) context: VmContext,
+    pub(crate) channel: Arc<Channel>,
+    pub(crate) state: StateDir,
+    pub(crate) libvirt: Libvirt,
+}
+
+impl Worker {
+    pub(crate) fn max_disk(&self) -> ByteSize {
+        self.policy.vms.max_disk.unwrap_or(DISK_MAX)
+    }
+}
+
+/// Returns whether a list of `[vms]` has a name.
+pub(crate) fn is_listed(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| WildMatch::new(pattern.trim_end_matches('/')).matches(name))
+}
+
+/// Returns whether a name can be one component of a path, and cannot be an option.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|it: char| it.is_ascii_alphanumeric() || it == '_')
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-+".contains(it))
+}
