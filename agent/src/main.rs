@@ -20,33 +20,8 @@ use serde_json::Value;
 const VERSION: &str = env!("PEERAGE_BUILD_VERSION");
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == apply::RENDER) {
-        return if apply::render_main().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == helper::PROBE) {
-        helper::probe_main();
-        return ExitCode::SUCCESS;
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == helper::HOST_TASK) {
-        helper::host_task_main();
-        return ExitCode::SUCCESS;
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == helper::JOB) {
-        let ended = helper::job_main(std::env::args_os().nth(2).unwrap_or_default().as_ref());
-        let ended = ended.inspect_err(|error| eprintln!("{error}"));
-        return if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == helper::RESTORE_NETWORK) {
-        let restored = helper::restore_network_main().inspect_err(|why| eprintln!("{why}"));
-        return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == peerage_helper::RESTORE_STORAGE) {
-        let restored = peerage_helper::restore_storage_main().inspect_err(|why| eprintln!("{why}"));
-        return if restored.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    }
-    if std::env::args_os().nth(1).is_some_and(|word| word == peerage_helper::CONSOLE) {
-        let ended = peerage_helper::console_main().inspect_err(|error| eprintln!("{error}"));
-        return if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    if let Some(exit) = run_subprocess() {
+        return exit;
     }
     let topics = TOPICS.iter().map(|topic| topic.name).collect();
     peerage_cli::complete_with_topics(config::client_socket(None, &read_environment()), topics);
@@ -55,6 +30,36 @@ fn main() -> ExitCode {
         Err(exit) => exit,
     };
     ExitCode::from(exit as u8)
+}
+
+/// Runs the internal subprocess that the first argument names, if it names one.
+fn run_subprocess() -> Option<ExitCode> {
+    fn report(result: Result<(), impl std::fmt::Display>) -> bool {
+        result.inspect_err(|error| eprintln!("{error}")).is_ok()
+    }
+    let mut arguments = std::env::args_os().skip(1);
+    let has_succeeded = match arguments.next()?.to_str()? {
+        apply::RENDER => apply::render_main().is_ok(),
+        helper::PROBE => {
+            helper::probe_main();
+            true
+        }
+        helper::HOST_TASK => {
+            helper::host_task_main();
+            true
+        }
+        helper::JOB => report(helper::job_main(arguments.next().unwrap_or_default().as_ref())),
+        helper::RESTORE_NETWORK => report(helper::restore_network_main()),
+        peerage_helper::RESTORE_STORAGE => report(peerage_helper::restore_storage_main()),
+        peerage_helper::CONSOLE => report(peerage_helper::console_main()),
+        peerage_helper::vms::WORKER => report(peerage_vms::worker_main()),
+        peerage_vms::HOOK => {
+            let arguments = Vec::from_iter(arguments.filter_map(|it| it.into_string().ok()));
+            report(peerage_vms::hook_main(&arguments))
+        }
+        _ => return None,
+    };
+    Some(if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn run_command(line: CommandLine) -> Exit {

@@ -1,0 +1,54 @@
+//! The host's bridges, and the VLANs of their ports.
+
+use peerage_model::network::{HOST_GROUP, VNET_GROUP};
+use peerage_vm::{Result, fail};
+use serde_json::Value;
+
+use crate::error::{AtPath as _, run};
+
+pub(crate) struct HostBridge {
+    pub(crate) name: String,
+    pub(crate) mtu: u32,
+    pub(crate) is_vlan_aware: bool,
+    /// Whether peerage has created it.
+    pub(crate) is_ours: bool,
+    /// The VLAN of a new port, or 0.
+    default_vlan: u64,
+}
+
+pub(crate) fn list_bridges() -> Result<Vec<HostBridge>> {
+    let output = run(&["ip", "-json", "-details", "link", "show", "type", "bridge"])?;
+    let devices: Vec<Value> = serde_json::from_str(&output).at("ip")?;
+    let bridges = devices.iter().filter_map(|device| {
+        let parameters = &device["linkinfo"]["info_data"];
+        Some(HostBridge {
+            name: device["ifname"].as_str()?.to_owned(),
+            mtu: device["mtu"].as_u64()? as u32,
+            is_vlan_aware: parameters["vlan_filtering"] == 1,
+            is_ours: matches!(device["group"].as_str()?.parse(), Ok(HOST_GROUP | VNET_GROUP)),
+            default_vlan: parameters["vlan_default_pvid"].as_u64().unwrap_or(1),
+        })
+    });
+    Ok(bridges.collect())
+}
+
+pub(crate) fn find_bridge(name: &str) -> Result<HostBridge> {
+    match list_bridges()?.into_iter().find(|bridge| bridge.name == name) {
+        Some(bridge) => Ok(bridge),
+        None => fail!(
+            Refused,
+            "the bridge {name:?} does not exist on this node: see `peerage network list`"
+        ),
+    }
+}
+
+impl HostBridge {
+    /// Makes a port an access port of one VLAN.
+    pub(crate) fn set_vlan(&self, port: &str, tag: u16) -> Result<()> {
+        if self.default_vlan != 0 {
+            run(&["bridge", "vlan", "del", "dev", port, "vid", &self.default_vlan.to_string()])?;
+        }
+        run(&["bridge", "vlan", "add", "dev", port, "vid", &tag.to_string(), "pvid", "untagged"])
+            .map(drop)
+    }
+}

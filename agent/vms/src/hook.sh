@@ -1,0 +1,16 @@
+#!/bin/sh
+# peerage writes this hook. It checks the disks of peerage's VMs at each start, and sets their VLANs.
+binary=@BINARY@ state=@STATE@
+
+xml=$(cat)
+case $2 in prepare | started) ;; *) exit 0 ;; esac
+uuid=${xml#*<uuid>}
+uuid=${uuid%%<*}
+[ -e "$state/$uuid.json" ] || exit 0
+
+if [ -x "$binary" ]; then
+    printf %s "$xml" | "$binary" @vm-hook "$state" "$uuid" "$2"
+else
+    # Without peerage a VM still starts, unless it would end up in the wrong VLAN.
+    case $xml in *"'ua-net"?-vlan*) echo "its VLAN tags need $binary" >&2 && exit 1 ;; esac
+fi

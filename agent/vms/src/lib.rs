@@ -1,0 +1,24 @@
+//! The helper's worker: a root process that carries out one request about VMs or images. The hook
+//! that libvirt runs at each start of such a VM is here too.
+//!
+//! Neither the agent nor the contents of a storage are trusted. Every operation is a transaction,
+//! which the next worker finishes or undoes if this one dies. All code blocks, since the process
+//! has one job.
+
+mod bridges;
+mod channel;
+mod error;
+mod hook;
+mod hook_script;
+mod host;
+mod libvirt;
+mod operations;
+mod process;
+mod state;
+mod storage;
+mod transaction;
+mod worker;
+
+pub use hook::hook_main;
+pub use hook_script::HOOK;
+pub use process::worker_main;

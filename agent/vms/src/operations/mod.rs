@@ -1,0 +1,10 @@
+//! The operations that the agent can request.
+
+pub(crate) mod adopt;
+pub(crate) mod change;
+pub(crate) mod create;
+pub(crate) mod images;
+pub(crate) mod recover;
+pub(crate) mod remove;
+pub(crate) mod upload;
+pub(crate) mod vm;

@@ -1,0 +1,202 @@
+//! Receives an image into a hidden file, which gets its name once it has passed all checks.
+
+use std::fs::{self, File};
+use std::num::NonZeroU64;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileExt as _;
+use std::sync::mpsc::Receiver;
+
+use data_encoding::HEXLOWER;
+use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_guest::vm::{Image, ImageFormat, ImageRef, VmEvent, VmId};
+use peerage_vm::image_header::HEADER_BYTES;
+use peerage_vm::spec::{Chain, FileRef, Volume};
+use peerage_vm::{Result, fail};
+use ring::digest::{Context, SHA256};
+use rustix::fs::{Advice, OFlags, fadvise, fchmod};
+
+use super::images::uninspected;
+use crate::channel::cancelled;
+use crate::error::{AtPath as _, optional};
+use crate::state::{LOCK_TIMEOUT, LockMode, UPLOAD};
+use crate::storage::qemu_img::QemuImg;
+use crate::storage::{chain, dependents, files, image_files, locations, space};
+use crate::worker::Worker;
+
+/// After this many bytes, their writeback starts and the free space is checked.
+const BATCH_BYTES: u64 = 8 << 20;
+
+struct Upload<'a> {
+    worker: &'a Worker,
+    image: &'a ImageRef,
+    partial: FileRef,
+    size: Option<u64>,
+}
+
+pub(crate) fn receive(
+    worker: &Worker,
+    image: &ImageRef,
+    size: Option<u64>,
+    sha256: Option<&str>,
+    frames: &Receiver<Vec<u8>>,
+) -> Result<Image> {
+    let expected = sha256.map(|it| it.trim().to_ascii_lowercase());
+    if expected.as_ref().is_some_and(|it| !image_files::is_sha256(it)) {
+        fail!(
+            Invalid,
+            "a SHA-256 checksum has 64 hexadecimal digits: an MD5 or SHA-512 checksum cannot be \
+             used"
+        );
+    }
+    let (file, id) = (locations::image_file(worker, image)?, VmId::from_random(rand::random()));
+    let upload = Upload { worker, image, partial: partial_file(&file, &id), size };
+    upload.check_name_is_free(&file)?;
+    upload.check_limit(size.unwrap_or_default())?;
+    upload.check_space(size.unwrap_or(1))?;
+    if worker.context.is_dry_run {
+        return Ok(uninspected(image.name()));
+    }
+    let _lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+    worker.state.write_file(&id, UPLOAD, &serde_json::to_vec(&file).at(&id)?)?;
+    let stored = upload.write(frames).and_then(|actual| match expected {
+        Some(expected) if expected != actual => fail!(
+            Invalid,
+            "the SHA-256 of {image} is \
+            {actual}, but should be {expected}: the file is damaged, or is another version"
+        ),
+        _ => upload.publish(&file, actual),
+    });
+    match (stored, clean_up(worker, &id)) {
+        (Err(cause), Err(why)) => fail!(
+            Interrupted,
+            "{cause}; undoing the operation has failed too, and will be retried: {why}"
+        ),
+        (stored, _) => stored,
+    }
+}
+
+/// Removes what an upload has left. The caller holds its lock.
+pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
+    let journal = worker.state.path(id, UPLOAD);
+    if let Some(bytes) = optional(fs::read(&journal).at(&journal))? {
+        let file = serde_json::from_slice(&bytes).at(&journal)?;
+        let (partial, checksum) = (partial_file(&file, id), image_files::checksum_file(&file));
+        if files::exists(&partial)? {
+            files::remove(&partial)?;
+        }
+        if files::exists(&checksum)? && !files::exists(&file)? {
+            files::remove_json(&checksum)?;
+        }
+    }
+    worker.state.remove(id)
+}
+
+impl Upload<'_> {
+    /// Writes the frames, and returns their checksum.
+    fn write(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
+        let (channel, image) = (&self.worker.channel, self.image);
+        let file = files::open(&self.partial, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+        channel.send(&VmEvent::Ready {
+            allows_local_downloads: self.worker.policy.vms.local_downloads,
+        });
+        let (mut hash, mut length, mut flushed) = (Context::new(&SHA256), 0, 0);
+        while let Some(frame) =
+            Some(frames.recv().map_err(|_| cancelled())?).filter(|it| !it.is_empty())
+        {
+            self.check_limit(length + frame.len() as u64)?;
+            hash.update(&frame);
+            // The holes of a raw image stay holes.
+            if length < HEADER_BYTES as u64
+                || frame[0] != 0
+                || frame[1..] != frame[..frame.len() - 1]
+            {
+                file.write_all_at(&frame, length).at(image)?;
+            }
+            length += frame.len() as u64;
+            self.size.inspect(|size| channel.progress(length, *size));
+            if length - flushed >= BATCH_BYTES {
+                self.end_batch(&file, flushed, length)?;
+                flushed = length;
+            }
+        }
+        if let Some(size) = self.size.filter(|size| *size != length) {
+            fail!(Failed, "{image} should have {size} bytes, but {length} have arrived");
+        }
+        file.set_len(length).and_then(|()| file.sync_all()).at(image)?;
+        // QEMU's user differs between hosts. An SMB share has fixed modes.
+        let _ = fchmod(&file, 0o644.into());
+        Ok(HEXLOWER.encode(hash.finish().as_ref()))
+    }
+
+    fn end_batch(&self, file: &File, start: u64, end: u64) -> Result<()> {
+        // A wrong file is refused before gigabytes of it have been sent.
+        if start == 0 {
+            self.inspect()?;
+        }
+        let _ = fadvise(file, start, NonZeroU64::new(end - start), Advice::DontNeed);
+        self.check_space(self.size.map_or(BATCH_BYTES, |size| size.saturating_sub(end)))
+    }
+
+    fn publish(&self, file: &FileRef, sha256: String) -> Result<Image> {
+        let image = self.inspect()?;
+        if let Some(format @ ImageFormat::Qcow2) = image.format {
+            let chain = Chain {
+                volume: Volume::File(self.partial.clone()),
+                format,
+                size: image.virtual_size,
+                bases: Vec::new(),
+            };
+            QemuImg::new(&self.worker.channel, self.image.as_str())?
+                .check(&chain::open_verified(&chain)?)?;
+        }
+        let _lock = dependents::lock(&file.dir)?;
+        self.worker.channel.check_cancelled()?;
+        self.check_name_is_free(file)?;
+        image_files::write_checksum(file, &image, &sha256)?;
+        let dir = files::open_dir(&file.dir, file.split().0, false)?;
+        let rename =
+            Replacement::in_dir(dir.as_fd(), file.split().1).temp_path(self.partial.split().1);
+        rename.overwrite(false).durability(Durability::BestEffort).commit().at(self.image)?;
+        Ok(Image { sha256: Some(sha256), ..image })
+    }
+
+    fn inspect(&self) -> Result<Image> {
+        let image = image_files::read(&self.partial, &self.image.name())?;
+        if let Some(why) = &image.problem {
+            fail!(Invalid, "{path} cannot be used: {why}", path = self.image);
+        }
+        self.check_limit(image.virtual_size.0).map(|()| image)
+    }
+
+    fn check_name_is_free(&self, file: &FileRef) -> Result<()> {
+        if files::exists(file)? {
+            fail!(
+                Exists,
+                "the image {} already exists: choose another name, or remove it first",
+                self.image
+            );
+        }
+        Ok(())
+    }
+
+    fn check_limit(&self, bytes: u64) -> Result<()> {
+        let limit = self.worker.max_disk();
+        if bytes > limit.0 {
+            fail!(
+                NotAllowed,
+                "{} exceeds this node's limit of {limit}: as root, raise `max_disk` of [vms] in \
+                 helper.toml",
+                self.image
+            );
+        }
+        Ok(())
+    }
+
+    fn check_space(&self, bytes: u64) -> Result<()> {
+        space::require(self.image.storage(), space::free_bytes(&self.partial.dir)?, bytes)
+    }
+}
+
+fn partial_file(image: &FileRef, upload: &VmId) -> FileRef {
+    image.sibling(&format!(".{upload}.part"))
+}

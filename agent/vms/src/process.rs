@@ -1,0 +1,74 @@
+//! The entry point of a worker.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use peerage_guest::vm::{VmErrorKind, VmEvent, VmOutcome, VmRequest};
+use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
+use peerage_vm::Result;
+
+use crate::channel::Channel;
+use crate::error::AtPath as _;
+use crate::host::Host;
+use crate::libvirt::Libvirt;
+use crate::operations::{adopt, change, create, images, recover, remove, upload, vm::Vm};
+use crate::state::StateDir;
+use crate::worker::Worker;
+
+/// How long a cancelled operation may take to undo its work. A recovery does the rest.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Carries out the request on standard input, for the agent whose socket is standard output.
+///
+/// # Errors
+/// The helper has not started this process.
+pub fn worker_main() -> io::Result<()> {
+    let input: WorkerInput = serde_json::from_reader(io::stdin().lock())?;
+    // QEMU's user must be able to enter new directories.
+    rustix::process::umask(0o022.into());
+    let is_read_only = input.request.is_read_only() || input.context.is_dry_run;
+    let socket = io::stdout().as_fd().try_clone_to_owned()?.into();
+    let (channel, frames) =
+        Channel::start(socket, if is_read_only { Duration::ZERO } else { UNDO_TIMEOUT })?;
+    channel.send(&VmEvent::Done(serve(input, channel.clone(), &frames)));
+    Ok(())
+}
+
+fn serve(
+    input: WorkerInput,
+    channel: Arc<Channel>,
+    frames: &Receiver<Vec<u8>>,
+) -> Result<VmOutcome> {
+    let WorkerInput { allowlist_path, request, context } = input;
+    let policy = read_policy(&allowlist_path).map_err(|it| VmErrorKind::NotAllowed.error(it))?;
+    let state = StateDir(state_dir(&allowlist_path));
+    if !request.is_read_only() && request != VmRequest::Recover {
+        create_state_dir(&allowlist_path).at(state.0.display())?;
+    }
+    let worker = &Worker { policy, context, channel, state, libvirt: Libvirt::new()? };
+    let details = match request {
+        VmRequest::DescribeHost => return Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
+        VmRequest::ListImages(storage) => {
+            return images::list(worker, &storage).map(VmOutcome::Images);
+        }
+        VmRequest::AddImage { image, size, sha256 } => {
+            return upload::receive(worker, &image, size, sha256.as_deref(), frames)
+                .map(VmOutcome::Image);
+        }
+        VmRequest::RemoveImage(image) => {
+            return images::remove(worker, &image).map(VmOutcome::Image);
+        }
+        VmRequest::Recover => return recover::recover(worker),
+        VmRequest::Show(id) => Vm::load(worker, &id)?.details(worker),
+        VmRequest::Create(name, options) => create::create(worker, &name, &options),
+        VmRequest::Change(id, changes) => change::change(worker, &id, &changes),
+        VmRequest::Clone(id, name, options) => create::clone(worker, &id, &name, &options),
+        VmRequest::Remove(id, name) => remove::remove(worker, &id, &name, false),
+        VmRequest::RemoveKeepingDisks(id, name) => remove::remove(worker, &id, &name, true),
+        VmRequest::Adopt(id) => adopt::adopt(worker, &id),
+    };
+    Ok(VmOutcome::Vm(details?.into()))
+}
