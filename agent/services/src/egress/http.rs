@@ -1,6 +1,7 @@
 //! An HTTP/1.1 client, with or without a proxy.
 
 use std::io::Read as _;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -21,6 +22,13 @@ use peerage_types::web_request::WebRequest;
 use super::origin::Origin;
 use super::tls::{self, TrustStore};
 use super::{DeliveryError, Egress, Http, Stream, proxy};
+
+/// How an origin is reached.
+pub(super) enum Route {
+    Proxy(Box<Intercept>),
+    /// At one of these addresses, of which there is at least one.
+    Direct(Vec<SocketAddr>),
+}
 
 /// A connection for requests to one origin.
 pub(super) struct Connection {
@@ -97,10 +105,30 @@ impl Egress {
         is_verified: bool,
     ) -> Result<Connection, String> {
         let origin = Origin::of(url)?;
-        let (stream, forwarder): (Stream, _) = match self.proxy_for(url).await? {
-            Some(proxy) if origin.is_https => (self.open_tunnel(&proxy, &origin).await?, None),
-            Some(proxy) => (self.connect_to_proxy(&proxy).await?, Some(proxy)),
-            None => (Box::new(self.connect_tcp(&origin.host, origin.port).await?), None),
+        let route = self.find_route(url, &origin).await?;
+        self.connect_by_route(route, origin, roots, is_verified).await
+    }
+
+    pub(super) async fn find_route(&self, url: &Uri, origin: &Origin) -> Result<Route, String> {
+        match self.proxy_for(url).await? {
+            Some(proxy) => Ok(Route::Proxy(Box::new(proxy))),
+            None => self.resolve_host(&origin.host, origin.port).await.map(Route::Direct),
+        }
+    }
+
+    pub(super) async fn connect_by_route(
+        &self,
+        route: Route,
+        origin: Origin,
+        roots: Option<Arc<TrustStore>>,
+        is_verified: bool,
+    ) -> Result<Connection, String> {
+        let (stream, forwarder): (Stream, _) = match route {
+            Route::Proxy(proxy) if origin.is_https => {
+                (self.open_tunnel(&proxy, &origin).await?, None)
+            }
+            Route::Proxy(proxy) => (self.connect_to_proxy(&proxy).await?, Some(*proxy)),
+            Route::Direct(addresses) => (Box::new(Self::connect_to_any(addresses).await?), None),
         };
         let stream = self.secure(stream, &origin, roots, is_verified).await?;
         let http = Http::handshake(stream).await.map_err(no_response_error)?;

@@ -1,10 +1,13 @@
-//! Outbound clients for external servers: CAs, notification targets and metric servers.
+//! Outbound clients for external servers: CAs, notification targets, metric servers and downloads.
 //!
-//! The addresses come from the settings, so only the status of a response is ever shown, and
-//! redirects are not followed. The caller applies the timeout. Errors are human-readable and never
+//! The addresses come from users, so only the status of a response is ever shown, and only a
+//! download follows redirects. The caller applies the timeout. Errors are human-readable and never
 //! contain a secret.
 
+mod download;
+mod download_url;
 pub(crate) mod http;
+mod local_address;
 mod mail;
 mod mail_name;
 mod origin;
@@ -31,6 +34,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::client::TlsStream;
 
+pub(crate) use download::{Download, DownloadError, DownloadRules};
+pub(crate) use download_url::DownloadUrl;
 pub use mail::compose;
 pub(crate) use mail_name::default_sender;
 pub use session::Session;
@@ -167,13 +172,17 @@ impl Egress {
     }
 
     pub(crate) async fn connect_tcp(&self, host: &str, port: u16) -> Result<TcpStream, String> {
+        Self::connect_to_any(self.resolve_host(host, port).await?).await
+    }
+
+    async fn connect_to_any(addresses: Vec<SocketAddr>) -> Result<TcpStream, String> {
         let attempt = |(nth, address): (u32, SocketAddr)| {
             Box::pin(async move {
                 sleep(ATTEMPT_DELAY * nth).await;
                 TcpStream::connect(address).await
             })
         };
-        let attempts = select_ok((0..).zip(self.resolve_host(host, port).await?).map(attempt));
+        let attempts = select_ok((0..).zip(addresses).map(attempt));
         let (stream, _) = attempts.await.map_err(unreachable_error)?;
         stream.set_nodelay(true).map_err(unreachable_error)?;
         Ok(stream)
