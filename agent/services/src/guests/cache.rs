@@ -18,7 +18,7 @@ const EXTENSION: &str = "v1";
 
 /// A directory of files that are each replaced atomically. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct FileCache(Arc<Mutex<PathBuf>>);
+pub(crate) struct FileCache(Arc<Mutex<PathBuf>>);
 
 impl FileCache {
     /// Creates a cache in `folder`, which is created on the first write.
@@ -27,7 +27,7 @@ impl FileCache {
     }
 
     /// Reads the items in a file. Returns none if it is missing or damaged.
-    pub(super) async fn read_items<T: DeserializeOwned + Send + 'static>(
+    pub(crate) async fn read_items<T: DeserializeOwned + Send + 'static>(
         &self,
         name: &str,
     ) -> Vec<T> {
@@ -37,7 +37,7 @@ impl FileCache {
     }
 
     /// Replaces a file with these items, or removes it if there are none.
-    pub(super) async fn write_items<T: Serialize + Send + 'static>(
+    pub(crate) async fn write_items<T: Serialize + Send + 'static>(
         &self,
         name: &'static str,
         items: Vec<T>,

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_engines::{self as engines, EnginePaths, EngineSite};
 use peerage_helper::HelperClient;
 use peerage_model::guests::{
-    Guest, GuestCollector, GuestKey, Inventory, Report, Source, machine_id_hash,
+    Engine, Guest, GuestCollector, GuestKey, Inventory, Report, Source, machine_id_hash,
 };
 use peerage_types::notice::{NoticeKind, NoticeText};
 use tokio::sync::{mpsc, watch};
@@ -42,20 +43,31 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Capacity of the report queue.
 const REPORTS_MAX: usize = 16;
 
-/// Spawns the collector task. Returns a watch on this node's guests, and a sender for reporting
-/// containers whose systemd unit no longer exists.
+/// A request to the collector task.
+pub(super) enum CollectorRequest {
+    /// Forgets a container whose systemd unit no longer exists.
+    RemoveUnit(GuestKey),
+    /// Connects to an engine again, and lists its guests.
+    Relist(Engine),
+    /// Replaces the addresses that a VM's guest agent has reported.
+    SetAddresses(GuestKey, Vec<IpAddr>),
+    /// Says whether interrupted work on VMs cannot be recovered.
+    SetRecoveryFailing(bool),
+}
+
+/// Spawns the collector task. Returns a watch on this node's guests, and a sender for requests.
 pub(super) fn spawn_collector(
     engine_paths: EnginePaths,
     helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
     change_count: watch::Sender<u64>,
-) -> (watch::Receiver<LocalGuests>, mpsc::Sender<GuestKey>) {
+) -> (watch::Receiver<LocalGuests>, mpsc::Sender<CollectorRequest>) {
     let (local_guests, published) = watch::channel(LocalGuests {
         sample: rand::random::<u32>().into(),
         ..LocalGuests::default()
     });
-    let ((reports, report_rx), (losses, lost)) =
+    let ((reports, report_rx), (requests, request_rx)) =
         (mpsc::channel(REPORTS_MAX), mpsc::channel(REPORTS_MAX));
     tokio::spawn(async move {
         let units = cache.read_items(UNITS).await;
@@ -77,11 +89,13 @@ pub(super) fn spawn_collector(
             sources: BTreeMap::new(),
             host: None,
             samples: Samples::default(),
+            agent_addresses: BTreeMap::new(),
+            is_recovery_failing: false,
             jobs: JoinSet::new(),
         };
-        task.run(report_rx, lost).await;
+        task.run(report_rx, request_rx).await;
     });
-    (published, losses)
+    (published, requests)
 }
 
 /// Saves the guests to disk, so that they can be shown if an engine is failing after the agent
@@ -128,6 +142,8 @@ struct CollectorTask {
     /// The result of the latest host scan.
     host: Option<HostScan>,
     samples: Samples,
+    agent_addresses: BTreeMap<GuestKey, Vec<IpAddr>>,
+    is_recovery_failing: bool,
     jobs: JoinSet<CollectorJobResult>,
 }
 
@@ -154,7 +170,7 @@ impl CollectorTask {
     async fn run(
         mut self,
         mut report_rx: mpsc::Receiver<(Source, Report)>,
-        mut lost: mpsc::Receiver<GuestKey>,
+        mut request_rx: mpsc::Receiver<CollectorRequest>,
     ) {
         let start = Instant::now();
         // The times of the next engine scan and the next load sample. Each is `None` while that job
@@ -170,8 +186,12 @@ impl CollectorTask {
                     let now_ms = self.history.node.now().wall_ms;
                     self.sources.contains_key(&source) && self.collector.apply_report(source, report, now_ms)
                 }
-                Some(key) = lost.recv() => {
-                    self.collector.remove_unit(&key);
+                Some(request) = request_rx.recv() => {
+                    // The engine may just have been installed.
+                    if matches!(request, CollectorRequest::Relist(_)) {
+                        find_at = find_at.map(|_| Instant::now());
+                    }
+                    self.handle_request(request);
                     true
                 }
                 () = sleep_until(find_at.unwrap_or(start)), if find_at.is_some() => {
@@ -212,6 +232,46 @@ impl CollectorTask {
                 sample_at = Some(sample_at.map_or(due, |at| at.min(due)));
             }
         }
+    }
+
+    fn handle_request(&mut self, request: CollectorRequest) {
+        match request {
+            CollectorRequest::RemoveUnit(key) => self.collector.remove_unit(&key),
+            CollectorRequest::Relist(engine) => {
+                for (site, task) in
+                    self.sources.values_mut().filter(|it| it.0.source.engine == engine)
+                {
+                    let watch = source::watch_engine(
+                        site.clone(),
+                        self.helper.clone(),
+                        self.reports.clone(),
+                    );
+                    *task = AbortOnDropHandle::new(tokio::spawn(watch));
+                }
+            }
+            CollectorRequest::SetAddresses(key, addresses) => {
+                self.agent_addresses.insert(key, addresses);
+                self.agent_addresses.retain(|_, addresses| !addresses.is_empty());
+            }
+            CollectorRequest::SetRecoveryFailing(is_failing) => {
+                self.is_recovery_failing = is_failing;
+                self.update_notice(&self.local_guests.borrow().inventory);
+            }
+        }
+    }
+
+    /// A failing engine comes first, since it is also why a recovery fails.
+    fn update_notice(&self, inventory: &Inventory) {
+        let recovery = self.is_recovery_failing.then(|| {
+            NoticeText::new(
+                "interrupted work on a VM or an image cannot be finished or undone",
+                "the task guest.recover in `peerage task list` shows why; the node keeps trying",
+            )
+        });
+        self.history
+            .node
+            .notices()
+            .set(NoticeKind::Engines, engines_notice(inventory).or(recovery));
     }
 
     fn start_scan(&mut self, reads_identity: bool) {
@@ -301,10 +361,14 @@ impl CollectorTask {
         let host = self.host.clone().unwrap_or_default();
         self.collector
             .record_unqueryable_running_counts(|source| host.running.get(&source).copied());
+        let mut networks = self.samples.networks();
+        for (guest, addresses) in &self.agent_addresses {
+            networks.entry(guest.clone()).or_default().addresses.extend(addresses);
+        }
         let inventory = Inventory {
             macs: host.macs,
             machine: host.machine,
-            ..self.collector.inventory(&self.samples.networks())
+            ..self.collector.inventory(&networks)
         };
         let before = self.local_guests.borrow().clone();
         let stage = match self.host.is_some()
@@ -322,7 +386,7 @@ impl CollectorTask {
             return;
         }
         self.history.record_changes(&before.inventory, &inventory);
-        self.history.node.notices().set(NoticeKind::Engines, engines_notice(&inventory));
+        self.update_notice(&inventory);
         let is_news = !inventory.sources.is_empty() || !before.inventory.sources.is_empty();
         self.local_guests.send_modify(|local_guests| {
             local_guests.before =

@@ -52,6 +52,10 @@ impl GuestHistory {
         }
     }
 
+    pub(super) fn remove_guest(&self, guest: &GuestKey) {
+        self.lock_state().entries.retain(|(key, _)| key != guest);
+    }
+
     /// Adds a load sample for each running guest, and drops the samples of the others.
     pub(super) fn add_loads(&self, inventory: &Inventory, loads: &[Load]) {
         let mut state_guard = self.lock_state();

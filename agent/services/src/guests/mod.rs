@@ -5,11 +5,13 @@
 //! interested, and `replication` stores inventories for when their nodes are offline. Data that
 //! cannot be fetched now is shown as last known, with its age.
 
+mod agent_addresses;
 mod cache;
 mod collector;
 mod dispatch;
 mod drain;
 mod history;
+mod listing;
 mod local;
 mod operations;
 mod power;
@@ -38,6 +40,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::cache::FileCache;
+use self::collector::CollectorRequest;
 use self::history::GuestHistory;
 use self::local::LocalGuests;
 use self::remote::RemoteInventories;
@@ -58,6 +61,7 @@ const SHUTDOWN_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Guests {
     node: Arc<Node>,
     local_guests: watch::Receiver<LocalGuests>,
+    collector: mpsc::Sender<CollectorRequest>,
     history: GuestHistory,
     cache: FileCache,
     jobs: Jobs,
@@ -86,14 +90,19 @@ impl Guests {
             GuestHistory::new(node.clone()),
             watch::Sender::new(0),
         );
-        let (own, lost_units) = collector::spawn_collector(
+        let (own, collector) = collector::spawn_collector(
             engine_paths,
             helper.clone(),
             cache.clone(),
             history.clone(),
             change_count.clone(),
         );
-        let guests = Self::from_parts(own, lost_units, helper, cache, history, change_count);
+        tokio::spawn(agent_addresses::poll_guest_agents(
+            own.clone(),
+            helper.clone(),
+            collector.clone(),
+        ));
+        let guests = Self::from_parts(own, collector, helper, cache, history, change_count);
         tokio::spawn(guests.clone().run_cluster_tasks(sessions));
         guests
     }
@@ -101,10 +110,10 @@ impl Guests {
     /// Creates a service without guests or tasks, for a node without a real host, such as a
     /// simulated one.
     pub fn disabled(node: Arc<Node>, helper: HelperClient, data: &Path) -> Self {
-        let (own, lost_units) = (watch::channel(LocalGuests::default()).1, mpsc::channel(1).0);
+        let (own, collector) = (watch::channel(LocalGuests::default()).1, mpsc::channel(1).0);
         Self::from_parts(
             own,
-            lost_units,
+            collector,
             helper,
             FileCache::new(data.join(STATE_DIR)),
             GuestHistory::new(node),
@@ -114,7 +123,7 @@ impl Guests {
 
     fn from_parts(
         own: watch::Receiver<LocalGuests>,
-        lost_units: mpsc::Sender<GuestKey>,
+        collector: mpsc::Sender<CollectorRequest>,
         helper: HelperClient,
         cache: FileCache,
         history: GuestHistory,
@@ -127,13 +136,14 @@ impl Guests {
             helper,
             cache.clone(),
             history.clone(),
-            lost_units,
+            collector.clone(),
             jobs.clone(),
         ));
         let drains = Arc::new(Drains::new(node.clone(), own.clone(), power.clone(), jobs.clone()));
         Self {
             node,
             local_guests: own,
+            collector,
             history,
             cache,
             jobs,
@@ -194,6 +204,19 @@ impl Guests {
     /// Returns the client for the privileged helper.
     pub fn helper(&self) -> &HelperClient {
         &self.power.helper
+    }
+
+    pub(crate) fn cache(&self) -> &FileCache {
+        &self.cache
+    }
+
+    pub(crate) fn remove_history(&self, guest: &GuestKey) {
+        self.history.remove_guest(guest);
+    }
+
+    /// Raises or ends the notice about unfinished work on VMs.
+    pub(crate) async fn set_recovery_failing(&self, is_failing: bool) {
+        let _ = self.collector.send(CollectorRequest::SetRecoveryFailing(is_failing)).await;
     }
 
     /// Returns the load of each guest of this node.

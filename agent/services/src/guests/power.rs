@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cache::FileCache;
+use super::collector::CollectorRequest;
 use super::dispatch;
 use super::history::GuestHistory;
 use super::local::LocalGuests;
@@ -84,7 +85,7 @@ pub struct Power {
     pub(super) helper: HelperClient,
     cache: FileCache,
     history: GuestHistory,
-    lost_units: mpsc::Sender<GuestKey>,
+    collector: mpsc::Sender<CollectorRequest>,
     jobs: Jobs,
     operations: Mutex<BTreeMap<(GuestKey, String), PowerOperation>>,
     permits: Arc<Semaphore>,
@@ -106,7 +107,7 @@ impl Power {
         helper: HelperClient,
         cache: FileCache,
         history: GuestHistory,
-        lost_units: mpsc::Sender<GuestKey>,
+        collector: mpsc::Sender<CollectorRequest>,
         jobs: Jobs,
     ) -> Self {
         let (operations, file_lock, done, failed) = Default::default();
@@ -116,7 +117,7 @@ impl Power {
             helper,
             cache,
             history,
-            lost_units,
+            collector,
             jobs,
             operations,
             permits,
@@ -355,7 +356,7 @@ impl Power {
                 .hint("the action may still complete: `peerage guest show` shows the state")
             })??;
         if taken == PowerOutcome::NoUnit {
-            let _ = self.lost_units.try_send(request.guest.clone());
+            let _ = self.collector.try_send(CollectorRequest::RemoveUnit(request.guest.clone()));
             return Err(ApiError::new(
                 ErrorCode::NotFound,
                 "neither the container nor its unit exists any more",

@@ -1,0 +1,36 @@
+//! Brings the list of this node's guests up to date with a job's work.
+
+use std::time::Duration;
+
+use peerage_model::guests::{Engine, Inventory};
+use tokio::time::timeout;
+
+use super::Guests;
+use super::collector::CollectorRequest;
+use super::local::LocalGuests;
+
+/// How long to wait for an engine's own event before its guests are listed again. Without running
+/// guests it may only be polled, so the wait is shorter.
+const EVENT_WAIT: Duration = Duration::from_secs(1);
+const IDLE_EVENT_WAIT: Duration = Duration::from_millis(150);
+
+/// Timeout for the new listing.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Guests {
+    /// Waits until the inventory `is_current`, or until a timeout.
+    pub(crate) async fn wait_for_listing(
+        &self,
+        engine: Engine,
+        is_current: impl Fn(&Inventory) -> bool,
+    ) {
+        let inventory = LocalGuests::wait_complete(&self.local_guests).await.inventory;
+        let is_active = inventory.guests.iter().any(|it| it.engine == engine && !it.state.is_off());
+        let limit = if is_active { EVENT_WAIT } else { IDLE_EVENT_WAIT };
+        let mut local = self.local_guests.clone();
+        if timeout(limit, local.wait_for(|it| is_current(&it.inventory))).await.is_err() {
+            let _ = self.collector.send(CollectorRequest::Relist(engine)).await;
+            let _ = timeout(LISTING_TIMEOUT, local.wait_for(|it| is_current(&it.inventory))).await;
+        }
+    }
+}
