@@ -72,6 +72,11 @@ impl JobContext {
         task.as_ref().and_then(|it| it.entry().checkpoint.as_ref()).map_or(0, |it| it.position)
     }
 
+    /// Sets the task's subject, for work that creates it.
+    pub fn set_subject(&self, subject: String) {
+        self.update(|task| task.subject = subject);
+    }
+
     /// Sets how far the job is. It is cheap enough to call for every block of a transfer.
     pub fn set_progress(&self, done: u64, total: u64) {
         *lock(&self.0.progress) = Some(Progress::new(done, total));

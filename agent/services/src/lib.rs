@@ -20,3 +20,4 @@ pub mod resources;
 pub mod rollout;
 pub mod scheduled_backups;
 pub mod task_copies;
+pub mod vms;

@@ -35,6 +35,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
         &[
             "agent/cli/src/guests/guest.rs",
             "agent/services/src/apply/delivery.rs",
+            "agent/services/src/vms/settings.rs",
             "agent/services/src/egress/proxy.rs",
             "agent/web/src/sign_in.rs",
             "agent/web/src/summary/mod.rs",

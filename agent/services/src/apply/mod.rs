@@ -60,6 +60,7 @@ pub use self::consumers::ConsumerCounts;
 pub use self::delivery::MetricsSource;
 pub use self::mirror::MirrorCounts;
 pub use self::network::HostUnderlay;
+pub(crate) use self::network::NetworkState;
 pub use self::notifier::NotifyCounts;
 pub use self::render::{RENDER, find_syntax_error, render_main};
 
@@ -248,6 +249,15 @@ impl Programs {
     #[doc(hidden)]
     pub fn network_devices(&self) -> BTreeSet<String> {
         self.network(NetworkConsumer::devices).unwrap_or_default()
+    }
+
+    /// Returns the state of a network document that applies to this node, given its `stamp`.
+    pub(crate) fn network_state(&self, path: &Path, stamp: Option<Stamp>) -> NetworkState {
+        match self.network(|network| network.status_of(path, stamp)) {
+            Some(ConsumerStatus::Done(_)) => NetworkState::Active,
+            Some(ConsumerStatus::Failed(why)) => NetworkState::Failed(why.to_string()),
+            _ => NetworkState::Pending,
+        }
     }
 
     fn network<T>(&self, read: impl FnOnce(&NetworkConsumer) -> T) -> Option<T> {

@@ -233,6 +233,10 @@ impl Resources {
         UsageHistory { partial: true, ..history }
     }
 
+    pub(crate) fn remove_guest_history(&self, guest: &GuestKey) {
+        self.state().history.remove(&Subject::Guest(guest).name());
+    }
+
     async fn measure(&self, earlier: Option<Arc<Measurement>>) -> Option<Arc<Measurement>> {
         let (time_s, found) = (self.now_s(), FileSystems::measure(&self.disks()).await);
         let measurement = Arc::new(

@@ -246,6 +246,16 @@ pub fn guest_bridges(documents: &Documents, id: &str) -> BTreeMap<String, Option
     bridges.collect()
 }
 
+/// Returns the name of the bridge of each enabled vnet and bridge, by ID.
+pub fn bridge_names(documents: &Documents) -> BTreeMap<String, String> {
+    let names = parse(documents).into_iter().filter_map(|(id, document)| {
+        let document =
+            document.ok().filter(|it| matches!(it.kind, Kind::Vnet(_) | Kind::Bridge { .. }))?;
+        Some((id.to_owned(), document.device_name(id)?.to_owned()))
+    });
+    names.collect()
+}
+
 /// Says which zone or vnet a document has lost, directly or through its vnet.
 pub(super) fn broken_reference(
     document: &Document,

@@ -24,7 +24,7 @@ pub use checkpoint::Checkpoint;
 pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
 pub use dhcp::dnsmasq_options;
-pub use documents::{Documents, SECTION, guest_bridges, nodes_by_document};
+pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_document};
 pub use elements::Element;
 pub use firewall::{NftTable, forward_rules, guard_table, nft_tables};
 pub use gateways::small_mtu_problem;

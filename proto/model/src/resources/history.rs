@@ -153,6 +153,12 @@ impl History {
         self.0.get_mut(subject).into_iter().for_each(|series| series.add(time_s, sample));
     }
 
+    /// Deletes the series of a subject.
+    #[doc(hidden)]
+    pub fn remove(&mut self, subject: &str) {
+        self.0.remove(subject);
+    }
+
     /// Returns the series of a subject.
     pub fn series(&self, subject: &str) -> Option<&Series> {
         self.0.get(subject)

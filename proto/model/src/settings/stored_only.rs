@@ -9,10 +9,10 @@ const TYPES: [(&str, &str); 2] = [("network", "eth"), ("network", "evpn")];
 /// The fields without effect: their section, their types (empty for all), and their names.
 const FIELDS: [(&str, &str, &str); 10] = [
     ("network", "vnet", "alias"),
-    ("options", "", "bwlimit console keyboard location mac_prefix migration next-id replication"),
+    ("options", "", "bwlimit console keyboard location migration next-id replication"),
     ("storage", "", "bwlimit format max-protected-backups prune-backups"),
-    ("storage", "btrfs dir", "nocow shared"),
-    ("storage", "btrfs iscsi lvm lvmthin pbs rbd zfspool", "content"),
+    ("storage", "btrfs dir", "nocow"),
+    ("storage", "iscsi pbs rbd zfspool", "content"),
     ("storage", "cephfs", "fuse"),
     ("storage", "lvm", "base saferemove saferemove_throughput tagged_only"),
     ("storage", "pbs rbd", "encryption-key krbd master-pubkey namespace"),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
-use crate::access::{Right, Verb};
+use crate::access::{Resource, Right, Verb};
 
 /// A task, as it is stored and copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +94,11 @@ impl TaskEntry {
     /// a job, or its privilege is from a newer version.
     pub fn control_right<'t>(&'t self, node: &'t str) -> Option<Right<'t>> {
         let privilege: Verb = self.job.as_ref()?.privilege.parse().ok()?;
-        Some(privilege.on(self.right(node).on))
+        // The subject is the new VM, but the privilege is on its node.
+        Some(privilege.on(match privilege {
+            Verb::GUEST_CREATE => Resource::Node(node),
+            _ => self.right(node).on,
+        }))
     }
 }
 

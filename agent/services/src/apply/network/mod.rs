@@ -29,6 +29,14 @@ pub(super) const NETWORK: &str = "network";
 /// privileges and starts no process, so it is shorter than the interval of the rounds.
 const DRIFT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Whether a network document is in effect on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NetworkState {
+    Active,
+    Pending,
+    Failed(String),
+}
+
 /// The consumer of all network documents.
 #[derive(Debug, Default)]
 pub(super) struct NetworkConsumer {

@@ -1,0 +1,91 @@
+//! The jobs that create, change, clone, remove and adopt VMs.
+
+use peerage_api::ApiError;
+use peerage_guest::vm::{VmContext, VmDetails, VmId, VmRequest, VmResult};
+use peerage_jobs::{Completion, JobContext, JobSpec};
+use peerage_model::access::Verb;
+use peerage_model::guests::{Engine, Guest, State};
+use peerage_model::tasks::TaskRecord;
+
+use super::Vms;
+use super::identity::guest_key;
+use super::worker::into_vm;
+
+const CANCEL_EFFECT: &str =
+    "the work so far is undone; a task that is too far along for that runs to its end";
+
+impl Vms {
+    /// Starts the job for a request whose dry run has returned `plan`, and returns its task ID. The
+    /// task records none of the request's options, which can be secret.
+    pub async fn start_job(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+        plan: &VmDetails,
+        user: &str,
+    ) -> String {
+        let (action, privilege) = match request {
+            VmRequest::Change(..) => ("guest.set", Verb::GUEST_MODIFY),
+            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+                ("guest.remove", Verb::GUEST_MODIFY)
+            }
+            VmRequest::Clone(..) => ("guest.clone", Verb::GUEST_CREATE),
+            VmRequest::Adopt(_) => ("guest.adopt", Verb::GUEST_CREATE),
+            _ => ("guest.create", Verb::GUEST_CREATE),
+        };
+        let target = format!("{}/{}:{}", context.node, Engine::Libvirt, plan.name);
+        let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
+        let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
+        let job =
+            self.0.guests.jobs().start(spec, |job| self.clone().run_job(request, context, job));
+        job.saved_id().await
+    }
+
+    async fn run_job(
+        self,
+        request: VmRequest,
+        context: VmContext,
+        job: JobContext,
+    ) -> Result<Completion<VmResult>, ApiError> {
+        let vm = into_vm(self.run(request.clone(), context, &job).await?)?;
+        // Only now is the UUID of a new VM known.
+        job.set_subject(task_subject(&vm.id));
+        let (key, is_removal) = (
+            guest_key(&vm.id),
+            matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..)),
+        );
+        self.0
+            .guests
+            .wait_for_listing(Engine::Libvirt, |inventory| match inventory.guest(&key) {
+                Some(guest) => !is_removal && is_listed_as(guest, &vm),
+                None => is_removal,
+            })
+            .await;
+        if is_removal && let Err(error) = self.end_identities(vec![key]).await {
+            job.report(&error.to_string());
+            self.request_recovery();
+        }
+        let name = &vm.name;
+        let summary = match request {
+            VmRequest::Change(..) => format!("the VM {name} was changed"),
+            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+                format!("the VM {name} was removed")
+            }
+            VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
+            _ => format!("the VM {name} was created"),
+        };
+        Ok(Completion::ok(summary, VmResult::from(vm)).stored())
+    }
+}
+
+fn task_subject(id: &VmId) -> String {
+    format!("guest/{}/{id}", Engine::Libvirt)
+}
+
+fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
+    let macs = vm.nets.iter().map(|it| it.mac.clone()).collect();
+    guest.state != State::Starting
+        && guest.state.is_off() != vm.running
+        && guest.manager.is_some() == vm.onboot
+        && guest.macs == Guest { macs, ..guest.clone() }.bounded().macs
+}

@@ -1,0 +1,41 @@
+//! The agent's side of the VMs and images on this node.
+//!
+//! The helper's workers own all state. This service tells them the settings, runs them as jobs, and
+//! has their unfinished work recovered. The API handlers authorize the requests.
+
+mod identity;
+mod job;
+mod recovery;
+mod settings;
+mod worker;
+
+use std::sync::Arc;
+
+use peerage_node::node::Node;
+
+pub use self::settings::{VmNetwork, VmSettings};
+pub use self::worker::{unexpected_outcome, vm_error};
+use crate::apply::Programs;
+use crate::guests::Guests;
+use crate::resources::Resources;
+
+/// A handle to the service. Clones share their state.
+#[derive(Clone)]
+pub struct Vms(Arc<Shared>);
+
+struct Shared {
+    node: Arc<Node>,
+    programs: Programs,
+    guests: Guests,
+    resources: Resources,
+    query_limits: worker::QueryLimits,
+    recovery: recovery::RecoveryState,
+}
+
+impl Vms {
+    /// Creates the service. Nothing is recovered without [`run_recovery`](Self::run_recovery).
+    pub fn new(node: Arc<Node>, programs: Programs, guests: Guests, resources: Resources) -> Self {
+        let (query_limits, recovery) = Default::default();
+        Self(Arc::new(Shared { node, programs, guests, resources, query_limits, recovery }))
+    }
+}

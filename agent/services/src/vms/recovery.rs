@@ -1,0 +1,142 @@
+//! Has a worker finish or undo what dead workers have left, and retries until nothing remains.
+
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use peerage_guest::vm::{VmError, VmErrorKind, VmOutcome, VmRequest};
+use peerage_helper::FILE;
+use peerage_helper::vms::state_dir;
+use peerage_model::guests::Engine;
+use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_types::backoff::Backoff;
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::Vms;
+use super::identity::guest_key;
+use super::worker::{unexpected_outcome, wait_for_result};
+
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
+
+/// The number of failed attempts after which the operator is told. A restart of libvirt takes fewer.
+const REPORTED_AFTER: u32 = 4;
+
+/// The operator is also told of an attempt that takes this long. No second one starts meanwhile.
+const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
+
+/// The cache file that says that this agent has started a worker. With an allowlist at another path,
+/// the agent does not know the helper's state directory.
+const MARKER: &str = "vms";
+
+#[derive(Default)]
+pub(super) struct RecoveryState {
+    requested: Notify,
+    marker: OnceCell<()>,
+}
+
+impl Vms {
+    /// Starts a recovery soon.
+    pub fn request_recovery(&self) {
+        self.0.recovery.requested.notify_one();
+    }
+
+    /// Recovers now if this host has ever had VMs or images, and then on request. Never returns.
+    pub async fn run_recovery(self) {
+        let marker: Vec<bool> = self.0.guests.cache().read_items(MARKER).await;
+        if !marker.is_empty() || state_dir(Path::new(FILE)).exists() {
+            self.recover(false).await;
+        }
+        loop {
+            self.0.recovery.requested.notified().await;
+            self.recover(true).await;
+        }
+    }
+
+    pub(super) async fn enable_recovery_at_start(&self) {
+        let write = || self.0.guests.cache().write_items(MARKER, vec![true]);
+        self.0.recovery.marker.get_or_init(write).await;
+    }
+
+    /// `is_needed` says whether work is known to be unfinished.
+    async fn recover(&self, mut is_needed: bool) {
+        let (mut attempts, mut failures, mut reported) = (0_u32, 0_u32, Vec::new());
+        loop {
+            let mut attempt = pin!(self.attempt_recovery());
+            let result = match timeout(SLOW_ATTEMPT, &mut attempt).await {
+                Ok(result) => result,
+                Err(_) => {
+                    self.report_problems(
+                        &mut reported,
+                        vec!["libvirt or a storage does not answer".to_owned()],
+                    )
+                    .await;
+                    attempt.await
+                }
+            };
+            let (problems, must_repeat) = match result {
+                Ok(state) => state,
+                // Root may have denied VMs for good, or the helper is not listening yet.
+                Err(error) if error.kind == VmErrorKind::NotAllowed && !is_needed => {
+                    (Vec::new(), true)
+                }
+                Err(error) => (vec![error.message], true),
+            };
+            failures = if problems.is_empty() { 0 } else { failures.saturating_add(1) };
+            if failures == 0 || failures >= REPORTED_AFTER {
+                self.report_problems(&mut reported, problems).await;
+            }
+            if failures == 0 && !must_repeat {
+                return;
+            }
+            match timeout(RETRY.wait(attempts), self.0.recovery.requested.notified()).await {
+                Ok(()) => (attempts, is_needed) = (0, true),
+                Err(_) => attempts = attempts.saturating_add(1),
+            }
+        }
+    }
+
+    /// Returns the problems, and whether another worker is still at work.
+    async fn attempt_recovery(&self) -> Result<(Vec<String>, bool), VmError> {
+        let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
+        let (helper, context) = (self.0.guests.helper(), settings.context_with(|_| true));
+        let (events, _input) = helper.start_vm_worker(VmRequest::Recover, context).await?;
+        let VmOutcome::Recovered { removed, mut problems, is_busy } =
+            wait_for_result(events).await?
+        else {
+            return Err(VmErrorKind::Failed.error(unexpected_outcome()));
+        };
+        let mut removed = Vec::from_iter(removed.iter().map(guest_key));
+        if !removed.is_empty() {
+            let guests = &self.0.guests;
+            guests
+                .wait_for_listing(Engine::Libvirt, |all| {
+                    removed.iter().all(|it| all.guest(it).is_none())
+                })
+                .await;
+            // Root may have defined a domain with the same UUID since.
+            removed.retain(|it| guests.inventory().guest(it).is_none());
+            problems
+                .extend(self.end_identities(removed).await.err().map(|error| error.to_string()));
+        }
+        Ok((problems, is_busy))
+    }
+
+    /// Everyone sees a notice, so only the task names storages and VMs.
+    async fn report_problems(&self, reported: &mut Vec<String>, problems: Vec<String>) {
+        if *reported == problems {
+            return;
+        }
+        problems.iter().for_each(|why| warn!("work on a VM or an image is unfinished: {why}"));
+        let (status, output) = match problems.is_empty() {
+            true => (TaskStatus::Ok, "the interrupted work was finished or undone".to_owned()),
+            false => (TaskStatus::Failed, problems.join("\n")),
+        };
+        let task =
+            TaskRecord::new("guest.recover", &self.0.node.name(), "settings/storage".to_owned());
+        self.0.node.tasks().record(task, status, &output);
+        self.0.guests.set_recovery_failing(!problems.is_empty()).await;
+        *reported = problems;
+    }
+}

@@ -1,0 +1,235 @@
+//! The storages and networks of the cluster, with their state on this node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_api::storage::{StorageOnNode, StorageState};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
+use peerage_crdt::{Path, Replica};
+use peerage_guest::vm::{VmContext, VmStorage};
+use peerage_model::network::{self, Host, bridge_names, nodes_by_document, read_documents};
+use peerage_model::settings::{applies_to_node, deserialize_document, effective_fields};
+use peerage_types::id::NodeId;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::Vms;
+use crate::apply::{NetworkState, Programs};
+
+const STORAGES: &str = "storage/";
+
+/// How long a request waits for a storage or a network that is being set up, and how often it looks.
+const PENDING_TIMEOUT: Duration = Duration::from_secs(5);
+const PENDING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A snapshot of the settings that VMs and images use.
+#[derive(Debug, Clone, Default)]
+pub struct VmSettings {
+    node: String,
+    mac_prefix: Option<String>,
+    storages: BTreeMap<String, StorageEntry>,
+    networks: Vec<VmNetwork>,
+}
+
+#[derive(Debug, Clone)]
+struct StorageEntry {
+    storage: VmStorage,
+    fields: BTreeMap<String, Value>,
+    status: StorageOnNode,
+}
+
+/// A vnet or a bridge that is enabled on this node.
+#[derive(Debug, Clone)]
+pub struct VmNetwork {
+    /// The ID of its document.
+    pub id: String,
+    /// The name of its device.
+    pub bridge: String,
+    state: NetworkState,
+}
+
+impl Vms {
+    /// Reads the settings. A standalone node has none.
+    ///
+    /// # Errors
+    /// The agent is stopping.
+    pub async fn settings(&self) -> Result<VmSettings, ApiError> {
+        let mut settings = VmSettings { node: self.0.node.name(), ..VmSettings::default() };
+        let Some(membership) = self.0.node.membership() else { return Ok(settings) };
+        let (roster, me, programs) = (membership.roster(), membership.me, self.0.programs.clone());
+        let read = membership.replica.read(move |replica: &Replica| {
+            settings.mac_prefix = read_mac_prefix(replica, &roster);
+            settings.storages = read_storages(replica, &roster, &me, &programs);
+            settings.networks = read_networks(replica, &roster, &me, &programs);
+            settings
+        });
+        read.await.map_err(|error| ApiError::new(ErrorCode::Busy, error.to_string()))
+    }
+
+    /// Reads the settings, after waiting a moment for the documents at `paths` to be set up. A path
+    /// can also be a whole section, such as `storage/`.
+    ///
+    /// # Errors
+    /// The agent is stopping.
+    pub async fn settled(&self, paths: &[String]) -> Result<VmSettings, ApiError> {
+        let deadline = Instant::now() + PENDING_TIMEOUT;
+        loop {
+            let settings = self.settings().await?;
+            if Instant::now() >= deadline || !paths.iter().any(|path| settings.is_pending(path)) {
+                return Ok(settings);
+            }
+            sleep(PENDING_INTERVAL).await;
+        }
+    }
+}
+
+impl VmSettings {
+    /// Returns the context for a worker, with the active storages.
+    pub fn context(&self) -> VmContext {
+        self.context_with(|_| false)
+    }
+
+    /// Returns a context that also has the storages that are not active, but `is_needed`. A VM must
+    /// be removable from a storage that has failed because it is full.
+    pub fn context_with(&self, is_needed: impl Fn(&str) -> bool) -> VmContext {
+        let storages = self.storages.values().filter(|it| match it.status.state {
+            StorageState::Active => true,
+            StorageState::Disabled => false,
+            _ => is_needed(&it.storage.id),
+        });
+        VmContext {
+            node: self.node.clone(),
+            storages: storages.map(|it| it.storage.clone()).collect(),
+            mac_prefix: self.mac_prefix.clone(),
+            is_dry_run: false,
+        }
+    }
+
+    /// Returns the storages that are active on this node, by ID.
+    pub fn active_storages(&self) -> impl Iterator<Item = &VmStorage> {
+        self.storages
+            .values()
+            .filter(|it| it.status.state == StorageState::Active)
+            .map(|it| &it.storage)
+    }
+
+    /// Returns a storage, whatever its state on this node.
+    ///
+    /// # Errors
+    /// It does not exist.
+    pub fn defined_storage(&self, id: &str) -> Result<&VmStorage, ApiError> {
+        self.storages.get(id).map(|it| &it.storage).ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::NotFound,
+                format!("there is no storage {:?}", format!("{id:.80}")),
+            )
+            .hint("`peerage storage list` shows the state of each storage")
+        })
+    }
+
+    /// Returns a storage that is active on this node.
+    ///
+    /// # Errors
+    /// It does not exist, or is not active.
+    pub fn storage(&self, id: &str) -> Result<&VmStorage, ApiError> {
+        let (storage, node) = (self.defined_storage(id)?, &self.node);
+        let status = &self.storages[id].status;
+        let message = match (status.state, &status.reason) {
+            (StorageState::Active, _) => return Ok(storage),
+            (StorageState::Disabled, _) => format!("the storage {id} is not enabled on {node}"),
+            (_, Some(why)) => format!("the storage {id} is not active on {node}: {why}"),
+            _ => format!("{node} is still setting up the storage {id}"),
+        };
+        Err(ApiError::new(ErrorCode::Refused, message)
+            .hint("`peerage storage list` shows the state of each storage"))
+    }
+
+    /// Returns whether a storage is enabled on a node.
+    pub fn is_storage_enabled(&self, id: &str, roster: &Roster, node: &NodeId) -> bool {
+        self.storages.get(id).is_some_and(|it| applies_to_node(&it.fields, roster, node))
+    }
+
+    /// Returns the free bytes of a storage at its last probe.
+    pub fn free_space(&self, id: &str) -> Option<u64> {
+        let status = &self.storages.get(id)?.status;
+        Some(status.total?.saturating_sub(status.used?))
+    }
+
+    /// Finds a network by the name of its bridge, or else by its ID.
+    pub fn network(&self, name: &str) -> Option<&VmNetwork> {
+        let by_id = || self.networks.iter().find(|it| it.id == name);
+        self.networks.iter().find(|it| it.bridge == name).or_else(by_id)
+    }
+
+    /// Checks that a network is active on this node.
+    ///
+    /// # Errors
+    /// It is not.
+    pub fn check_network(&self, VmNetwork { id, state, .. }: &VmNetwork) -> Result<(), ApiError> {
+        let node = &self.node;
+        let message = match state {
+            NetworkState::Active => return Ok(()),
+            NetworkState::Pending => format!("{node} is still setting up the network {id}"),
+            NetworkState::Failed(why) => format!("the network {id} is not active on {node}: {why}"),
+        };
+        Err(ApiError::new(ErrorCode::Refused, message))
+    }
+
+    fn is_pending(&self, path: &str) -> bool {
+        let names = |section, id: &str| {
+            path.strip_prefix(section).is_some_and(|it: &str| it.is_empty() || it == id)
+        };
+        let mut storages = self.storages.iter().filter(|(id, _)| names(STORAGES, id));
+        let mut networks = self
+            .networks
+            .iter()
+            .filter(|it| names(network::SECTION, &it.id) || names(network::SECTION, &it.bridge));
+        storages.any(|(_, it)| it.status.state == StorageState::Pending)
+            || networks.any(|it| it.state == NetworkState::Pending)
+    }
+}
+
+fn read_mac_prefix(replica: &Replica, roster: &Roster) -> Option<String> {
+    let path = Path::setting("options").ok()?;
+    let fields = replica.document(&path).map(|it| effective_fields(&path, it, roster));
+    let options: Value = deserialize_document(path.as_str(), fields.unwrap_or_default()).ok()?;
+    options["mac_prefix"].as_str().map(str::to_owned)
+}
+
+fn read_storages(
+    replica: &Replica,
+    roster: &Roster,
+    me: &NodeId,
+    programs: &Programs,
+) -> BTreeMap<String, StorageEntry> {
+    let entries = replica.documents(STORAGES).filter_map(|(path, document)| {
+        let (id, fields) =
+            (path.as_str().strip_prefix(STORAGES)?, effective_fields(path, document, roster));
+        let status = match applies_to_node(&fields, roster, me) {
+            true => programs.storage_status(path.as_str(), roster.name_of(me)),
+            false => StorageOnNode::new(roster.name_of(me), StorageState::Disabled, None),
+        };
+        let storage = VmStorage::from_fields(id, &Value::from_iter(fields.clone()));
+        (!fields.is_empty()).then(|| (id.to_owned(), StorageEntry { storage, fields, status }))
+    });
+    entries.collect()
+}
+
+fn read_networks(
+    replica: &Replica,
+    roster: &Roster,
+    me: &NodeId,
+    programs: &Programs,
+) -> Vec<VmNetwork> {
+    let (documents, host) =
+        (read_documents(replica, roster), roster.member(me).map(Host::from_member));
+    let nodes = nodes_by_document(&documents);
+    let networks = bridge_names(&documents).into_iter().filter_map(|(id, bridge)| {
+        host.as_ref()?.is_among(nodes.get(id.as_str())?.as_deref()).then_some(())?;
+        let path = Path::setting(&format!("{}{id}", network::SECTION)).ok()?;
+        let state = programs.network_state(&path, replica.document(&path)?.stamp());
+        Some(VmNetwork { id, bridge, state })
+    });
+    networks.collect()
+}

@@ -1,0 +1,201 @@
+//! Runs the helper's workers: with a timeout if they change nothing, and otherwise for a job.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_guest::GuestError;
+use peerage_guest::vm::{
+    VmContext, VmDetails, VmError, VmErrorKind, VmEvent, VmHost, VmOutcome, VmRequest,
+};
+use peerage_helper::{VmEvents, VmInput};
+use peerage_jobs::JobContext;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::Vms;
+
+/// Timeouts for a read and for a dry run. They are shorter than those of the API's clients.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum number of workers that query one storage or VM, including those that have timed out.
+const QUERIES_MAX: usize = 4;
+
+/// Keeps the queries of a hung storage from using up the helper's workers.
+#[derive(Default)]
+pub(super) struct QueryLimits(Mutex<BTreeMap<String, Arc<Semaphore>>>);
+
+impl QueryLimits {
+    fn semaphore_for(&self, request: &VmRequest) -> Arc<Semaphore> {
+        let key = match request {
+            VmRequest::ListImages(storage) => storage.clone(),
+            VmRequest::AddImage { image, .. } | VmRequest::RemoveImage(image) => {
+                image.storage().to_owned()
+            }
+            VmRequest::Create(_, options) => {
+                let disks = options.disks.iter().filter_map(|it| it.storage.as_deref());
+                let images = options.image.iter().chain(&options.iso).map(|it| it.storage());
+                Vec::from_iter(disks.chain(images)).join(",")
+            }
+            VmRequest::Change(id, _)
+            | VmRequest::Clone(id, ..)
+            | VmRequest::Remove(id, _)
+            | VmRequest::RemoveKeepingDisks(id, _)
+            | VmRequest::Adopt(id) => id.to_string(),
+            VmRequest::DescribeHost | VmRequest::Show(_) | VmRequest::Recover => String::new(),
+        };
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+        all.entry(key).or_insert_with(|| Arc::new(Semaphore::new(QUERIES_MAX))).clone()
+    }
+}
+
+impl Vms {
+    /// Carries out a request that only reads, or the dry run of any other.
+    ///
+    /// # Errors
+    /// The worker's error, or a timeout.
+    pub async fn query(
+        &self,
+        request: VmRequest,
+        mut context: VmContext,
+    ) -> Result<VmOutcome, ApiError> {
+        context.is_dry_run = !request.is_read_only();
+        let limit = if context.is_dry_run { DRY_RUN_TIMEOUT } else { READ_TIMEOUT };
+        let query = async {
+            let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
+            let (events, _input) = self.start_worker(request, context).await?;
+            let result = tokio::spawn(async move {
+                let _permit = permit;
+                wait_for_result(events).await
+            });
+            self.finish(result.await.map_err(|_| unexpected_outcome())?)
+        };
+        timeout(limit, query).await.unwrap_or_else(|_| {
+            let (node, limit) = (self.0.node.name(), HumanDuration(limit));
+            let message = format!("libvirt or a storage on {node} has not answered within {limit}, and nothing was changed");
+            Err(ApiError::new(ErrorCode::Failed, message).hint("`peerage storage list` shows the state of each storage"))
+        })
+    }
+
+    /// Like [`query`](Self::query), for a request that returns a VM.
+    ///
+    /// # Errors
+    /// The worker's error, or a timeout.
+    pub async fn query_vm(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+    ) -> Result<VmDetails, ApiError> {
+        into_vm(self.query(request, context).await?)
+    }
+
+    /// Returns what root allows VMs on this host.
+    ///
+    /// # Errors
+    /// The worker's error, or a timeout.
+    pub async fn describe_host(&self, context: VmContext) -> Result<VmHost, ApiError> {
+        match self.query(VmRequest::DescribeHost, context).await? {
+            VmOutcome::Host(host) => Ok(host),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Carries out a request for a job. After a cancellation, it waits until the work is undone.
+    ///
+    /// # Errors
+    /// The worker's error.
+    pub async fn run(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+        job: &JobContext,
+    ) -> Result<VmOutcome, ApiError> {
+        let (mut events, input) = self.start_worker(request, context).await?;
+        let mut input = Some(input);
+        loop {
+            tokio::select! {
+                () = job.cancelled(), if input.is_some() => input = None,
+                event = events.next() => match event {
+                    VmEvent::Output(line) => job.report(&line),
+                    VmEvent::Progress(done, total) => job.set_progress(done, total),
+                    VmEvent::Ready { .. } => {}
+                    VmEvent::Done(result) => return self.finish(result),
+                },
+            }
+        }
+    }
+
+    /// Starts a worker, whose result the caller passes to [`finish`](Self::finish).
+    ///
+    /// # Errors
+    /// The helper refuses.
+    pub async fn start_worker(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+    ) -> Result<(VmEvents, VmInput), ApiError> {
+        let changes_host = !request.is_read_only() && !context.is_dry_run;
+        let started = self.0.guests.helper().start_vm_worker(request, context).await;
+        match &started {
+            Ok(_) if changes_host => self.enable_recovery_at_start().await,
+            // The helper may have died after it started the worker.
+            Err(error) if changes_host && error.kind == VmErrorKind::Failed => {
+                self.request_recovery()
+            }
+            _ => {}
+        }
+        started.map_err(vm_error)
+    }
+
+    /// Converts the result of a worker, and requests a recovery if it needs one.
+    ///
+    /// # Errors
+    /// The error in `result`.
+    pub fn finish(&self, result: Result<VmOutcome, VmError>) -> Result<VmOutcome, ApiError> {
+        if result.as_ref().is_err_and(|error| error.kind == VmErrorKind::Interrupted) {
+            self.request_recovery();
+        }
+        result.map_err(vm_error)
+    }
+}
+
+pub(super) async fn wait_for_result(mut events: VmEvents) -> Result<VmOutcome, VmError> {
+    loop {
+        if let VmEvent::Done(result) = events.next().await {
+            return result;
+        }
+    }
+}
+
+pub(super) fn into_vm(outcome: VmOutcome) -> Result<VmDetails, ApiError> {
+    match outcome {
+        VmOutcome::Vm(vm) => Ok(*vm),
+        _ => Err(unexpected_outcome()),
+    }
+}
+
+/// Converts the error of a worker.
+pub fn vm_error(VmError { kind, message }: VmError) -> ApiError {
+    let code = match kind {
+        VmErrorKind::Invalid => ErrorCode::BadRequest,
+        VmErrorKind::NotFound => ErrorCode::NotFound,
+        VmErrorKind::NotAllowed
+        | VmErrorKind::Unmanaged
+        | VmErrorKind::Exists
+        | VmErrorKind::Refused => ErrorCode::Refused,
+        VmErrorKind::NeedsForce => ErrorCode::NeedsForce,
+        VmErrorKind::Busy => ErrorCode::Busy,
+        VmErrorKind::Cancelled | VmErrorKind::Interrupted | VmErrorKind::Failed => {
+            ErrorCode::Failed
+        }
+    };
+    ApiError::new(code, message)
+}
+
+/// Returns the error for an outcome that belongs to another kind of request.
+pub fn unexpected_outcome() -> ApiError {
+    ApiError::new(ErrorCode::Failed, GuestError::UnexpectedResponse.to_string())
+}
