@@ -22,11 +22,12 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::CHUNK_BYTES;
+use super::traffic::Traffic;
 
 /// How long a stream waits for a new connection.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum data in a frame, and in the pipe to the stream's user.
+/// Maximum data in a frame.
 const FRAME_BYTES: usize = 2 * CHUNK_BYTES;
 
 /// A side that has no data reports its count after this many bytes.
@@ -46,11 +47,16 @@ pub trait Reconnect: Send + 'static {
 }
 
 /// Starts a stream on its first connection. It ends once either side has dropped it.
-pub fn resumable(mut connection: Connection, mut source: impl Reconnect) -> DuplexStream {
-    let (stream, pipe) = tokio::io::duplex(FRAME_BYTES);
+pub fn resumable(
+    mut connection: Connection,
+    mut source: impl Reconnect,
+    traffic: Traffic,
+) -> DuplexStream {
+    let window = traffic.window_bytes();
+    let (stream, pipe) = tokio::io::duplex(window / 4);
     let (from_user, mut to_user) = tokio::io::split(pipe);
     let (mut outbox, counts) = (
-        Outbox { from_user, unconfirmed: BytesMut::new(), offset: 0, has_ended: false },
+        Outbox { from_user, unconfirmed: BytesMut::new(), offset: 0, window, has_ended: false },
         Counts::default(),
     );
     tokio::spawn(async move {
@@ -85,6 +91,8 @@ struct Outbox {
     unconfirmed: BytesMut,
     /// The position of `unconfirmed` in the stream.
     offset: u64,
+    /// The size of `unconfirmed` at which the user must wait.
+    window: usize,
     has_ended: bool,
 }
 
@@ -171,7 +179,7 @@ impl Outbox {
                 return Ok(());
             } else {
                 self.unconfirmed.reserve(FRAME_BYTES);
-                let can_read = self.unconfirmed.len() < WINDOW_BYTES;
+                let can_read = self.unconfirmed.len() < self.window;
                 tokio::select! {
                     read = self.from_user.read_buf(&mut self.unconfirmed), if can_read => self.has_ended = read? == 0,
                     () = counts.changed.notified() => {}
@@ -213,7 +221,8 @@ mod tests {
             }
             Some(())
         });
-        let (mut a, mut b) = (resumable(a, for_a), resumable(b, for_b));
+        let (mut a, mut b) =
+            (resumable(a, for_a, Traffic::Interactive), resumable(b, for_b, Traffic::Interactive));
         let data = Vec::from_iter((0..1_000_000_u32).map(|n| (n % 251) as u8));
         let exchange = async |stream: &mut DuplexStream| {
             let ((mut reader, mut writer), mut received) =
@@ -234,7 +243,7 @@ mod tests {
             let ((_sender, source), [ours, mut theirs]) =
                 (mpsc::channel(1), connection_pair(bytes));
             theirs.1.write_u64(count).await.unwrap();
-            let mut stream = resumable(ours, source);
+            let mut stream = resumable(ours, source, Traffic::Interactive);
             assert_eq!(timeout(RESUME_TIMEOUT / 2, stream.read_u8()).await.is_ok(), is_immediate);
             assert!(timeout(RESUME_TIMEOUT, stream.read_u8()).await.unwrap().is_err());
         }

@@ -15,6 +15,8 @@ use tokio_tungstenite::tungstenite::Message as Frame;
 pub use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
+use super::traffic::Traffic;
+
 /// Interval between a server's keepalives, well below the idle timeouts of proxies.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -24,9 +26,6 @@ const SILENT_INTERVALS_MAX: u32 = 6;
 
 /// How long the closing handshake may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// tungstenite clears this buffer before each read, so its default of 128 KiB slows keystrokes.
-const READ_BUFFER_BYTES: usize = 8 * 1024;
 
 trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -65,8 +64,17 @@ impl MessageSocket {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         role: Role,
     ) -> Self {
+        Self::for_traffic(stream, role, Traffic::Interactive).await
+    }
+
+    /// Like [`new`](Self::new), with the buffers for this kind of traffic.
+    pub async fn for_traffic(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        role: Role,
+        traffic: Traffic,
+    ) -> Self {
         let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER_BYTES)
+            .read_buffer_size(traffic.read_buffer_bytes())
             .write_buffer_size(0)
             .max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
             .max_frame_size(Some(MESSAGE_BYTES_MAX))

@@ -15,6 +15,7 @@ pub mod egress;
 #[cfg(test)]
 mod field_tests;
 pub mod guests;
+pub mod images;
 pub mod overdue_nodes;
 pub mod resources;
 pub mod rollout;

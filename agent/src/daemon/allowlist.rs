@@ -1,9 +1,11 @@
 //! Gives the CLI, which does not depend on the helper's crate, an editor for the allowlist.
 
+use std::any::Any;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use peerage_cli::{AllowlistEntry, AllowlistFile};
+use peerage_helper::vms::AdoptionPermit;
 use peerage_helper::{AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE};
 use peerage_proto::api::{ApiError, ErrorCode};
 
@@ -50,6 +52,21 @@ impl AllowlistFile for LocalAllowlist {
 
     fn save(&self) -> Result<(), ApiError> {
         self.0.save().map_err(to_api_error)
+    }
+
+    fn permit_adoption(&self, uuid: &str) -> Result<Box<dyn Any>, ApiError> {
+        let vm =
+            uuid.parse().map_err(|it| ApiError::new(ErrorCode::BadRequest, format!("{it}")))?;
+        let permit = AdoptionPermit::create(self.path(), &vm).map_err(|error| {
+            let message = format!("cannot permit the adoption: {error}");
+            match error.kind() {
+                ErrorKind::PermissionDenied => {
+                    ApiError::new(ErrorCode::Refused, message).hint("run this command as root")
+                }
+                _ => ApiError::new(ErrorCode::Failed, message),
+            }
+        })?;
+        Ok(Box::new(permit))
     }
 }
 

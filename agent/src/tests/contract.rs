@@ -18,7 +18,17 @@ use crate::cli::Client;
 
 /// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
 /// checks that they return an error. The system tests cover their success.
-const NEED_CA_OR_HELPER: [&str; 13] = [
+const NEED_CA_OR_HELPER: &[&str] = &[
+    "GET hosts/{node}/vm-host",
+    "GET vms/{node}/{uuid}",
+    "POST vms",
+    "PATCH vms/{node}/{uuid}",
+    "POST vms/{node}/{uuid}/clone",
+    "POST vms/{node}/{uuid}/remove",
+    "POST vms/adopt",
+    "GET images/{storage}",
+    "POST images/{storage}",
+    "DELETE images/{storage}/{name}",
     "GET guests/{node}/{engine}/{key}/consoles",
     "POST hosts/{node}/alerts",
     "POST rollout",
@@ -119,6 +129,9 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
     match route {
         "POST backup-schedule" => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup"]
+        }
+        _ if route.contains(" images") => {
+            &["settings set storage/isos type=dir path=/mnt/isos content=iso --wait all"]
         }
         "GET ca" | "POST ca/rotate" => &["ca init"],
         _ if route.contains(" certs") => &["ca init", "cert add pve-7 db.internal --ca internal"],

@@ -74,6 +74,10 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "test/{*path}", "settings.modify", "/settings/x"),
     ("GET", "section-status/{*section}", "settings.audit", "any"),
     ("GET", "storage", "settings.audit", "any"),
+    ("GET", "images", "access.audit", "any"),
+    ("GET", "images/{storage}", "access.audit", "any"),
+    ("POST", "images/{storage}", "settings.images", "/settings/x"),
+    ("DELETE", "images/{storage}/{name}", "settings.images", "/settings/x"),
     ("GET", "interfaces/{node}", "node.audit", "/nodes/x"),
     ("GET", "attached-guests/{*path}", "settings.audit", "/settings/x"),
     ("GET", "tasks", "events.audit", "any"),
@@ -82,6 +86,13 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "tasks/{id}/cancel", "access.audit", "any"),
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
     ("GET", "guests/{node}/{engine}/{key}/consoles", "guest.console", "/nodes/x/guests/x"),
+    ("GET", "hosts/{node}/vm-host", "guest.audit", "any"),
+    ("GET", "vms/{node}/{uuid}", "guest.audit", "/nodes/x/guests/x"),
+    ("POST", "vms", "guest.create", "/nodes/x"),
+    ("PATCH", "vms/{node}/{uuid}", "guest.modify", "/nodes/x/guests/x"),
+    ("POST", "vms/{node}/{uuid}/clone", "guest.clone", "/nodes/x/guests/x"),
+    ("POST", "vms/{node}/{uuid}/remove", "guest.modify", "/nodes/x/guests/x"),
+    ("POST", "vms/adopt", "guest.create", "/nodes/self"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),
     ("GET", "updates", "node.audit", "any"),
@@ -192,6 +203,8 @@ impl CallerKind {
         let own = path == "own" || (path == "any" && is_key);
         match self {
             Self::Administrator => true,
+            // SettingsEditor does not grant this privilege, but denies it.
+            _ if verb == "settings.images" => false,
             Self::SettingsDenied => !verb.starts_with("settings."),
             Self::Auditor | Self::UnprivilegedProcess => audits || (own && is_key),
             Self::Reader => audits,
@@ -240,6 +253,10 @@ fn each_operation_requires_its_documented_privilege() {
             let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
             // A page of tasks is not a plain list, but its handler checks each task.
             let in_items = in_items || <$operation>::PATH.starts_with("tasks");
+            // Its handler accepts a privilege on the node, or on any of its VMs.
+            let in_items = in_items || <$operation>::PATH.ends_with("vm-host");
+            // Its handler accepts any of three privileges on the storage.
+            let in_items = in_items || (method, path) == ("GET", "images/{storage}");
             assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
     }
@@ -408,7 +425,8 @@ fn required_privileges_are_grantable() {
 
 /// Returns the path with a value in place of each parameter.
 fn fill_route_params(path: &str) -> String {
-    let path = path.replace("{engine}", "lxc");
+    let path =
+        path.replace("{engine}", "lxc").replace("{uuid}", "00000000-0000-4000-8000-000000000001");
     let words: Vec<&str> =
         path.split('/').map(|word| if word.starts_with('{') { "x" } else { word }).collect();
     words.join("/")

@@ -37,6 +37,7 @@ pub mod events;
 pub mod formats;
 pub mod former_nodes;
 pub mod guests;
+pub mod images;
 pub mod invites;
 pub mod jobs;
 pub mod links;
@@ -62,6 +63,7 @@ mod table;
 pub mod target;
 pub mod tasks;
 pub mod updates;
+pub mod vms;
 pub mod wait;
 
 use std::num::NonZeroU32;

@@ -54,6 +54,13 @@ macro_rules! operations {
             $crate::guests::StartPowerTask,
             $crate::guests::TagGuest,
             $crate::consoles::ListConsoles,
+            $crate::vms::GetVmHost,
+            $crate::vms::GetVm,
+            $crate::vms::CreateVm,
+            $crate::vms::ChangeVm,
+            $crate::vms::CloneVm,
+            $crate::vms::RemoveVm,
+            $crate::vms::AdoptVm,
             $crate::links::GetLinks,
             $crate::links::GetNodeLinks,
             $crate::links::SetLinks,
@@ -79,6 +86,10 @@ macro_rules! operations {
             $crate::apply_status::TestTarget,
             $crate::section_status::ListSectionStatus,
             $crate::storage::ListStorage,
+            $crate::images::ListImageStorages,
+            $crate::images::ListImages,
+            $crate::images::DownloadImage,
+            $crate::images::RemoveImage,
             $crate::network::ListInterfaces,
             $crate::network::ListAttachedGuests,
             $crate::resources::ListUsage,
@@ -178,7 +189,11 @@ crate::operations!(are_in_table);
 
 // Duplex operations have a router of their own. OpenAPI cannot describe them, and callers of the
 // released macro know only its five kinds of response.
-are_in_table!(crate::consoles::OpenGuestConsole, crate::consoles::OpenNodeShell);
+are_in_table!(
+    crate::consoles::OpenGuestConsole,
+    crate::consoles::OpenNodeShell,
+    crate::images::UploadImage
+);
 
 // These request types remain for compatibility. They are not in the table, because their routes are
 // now served by types with more fields.

@@ -9,14 +9,17 @@ use peerage_api::{ApiError, ErrorCode, Operation};
 use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
 use peerage_jobs::Jobs;
+use peerage_mesh::PerPeerLimits;
 use peerage_model::access::Caller;
 use peerage_node::node::Node;
 use peerage_services::access::SignIn;
 use peerage_services::apply::Programs;
 use peerage_services::certs::{Certs, WebCertificate};
 use peerage_services::guests::Guests;
+use peerage_services::images::Images;
 use peerage_services::resources::Resources;
 use peerage_services::task_copies::TaskCopies;
+use peerage_services::vms::Vms;
 use tokio::sync::Semaphore;
 
 use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
@@ -27,6 +30,10 @@ const FAN_OUTS_MAX: usize = 8;
 
 /// Maximum number of concurrent backups. Each needs as much disk space as the journal.
 const BACKUPS_MAX: usize = 2;
+
+/// Maximum number of uploads that are forwarded to one node. Each can take a quarter of the
+/// connection's send window, which replication shares.
+pub(super) const FORWARDED_UPLOADS_MAX: usize = 3;
 
 /// The services of one node that the API handlers use. Every route has a clone, so they are behind one
 /// `Arc`.
@@ -53,6 +60,8 @@ pub struct AgentServices {
     pub(super) certs: Certs,
     pub(super) guests: Guests,
     pub(super) resources: Resources,
+    pub(super) vms: Vms,
+    pub(super) images: Images,
     pub(super) task_copies: Option<TaskCopies>,
     /// The configuration with which the agent has started.
     pub(super) config: Option<Arc<Config>>,
@@ -64,6 +73,8 @@ pub struct AgentServices {
     pub(super) live_permits: Arc<Semaphore>,
     /// Held during a disk check that a request has started.
     pub(super) disk_check_permit: Arc<Semaphore>,
+    /// Limits the uploads that are forwarded to each node.
+    pub(super) upload_permits: Arc<PerPeerLimits>,
     /// Limits concurrent backups.
     pub(super) backup_permits: Arc<Semaphore>,
     /// The options for the web UI, as they were last read.
@@ -99,8 +110,12 @@ impl Agent {
     ) -> Self {
         let fan_out_permits = Arc::new(Semaphore::new(FAN_OUTS_MAX));
         let backup_permits = Arc::new(Semaphore::new(BACKUPS_MAX));
+        let resources = Resources::new(node.clone(), programs.clone(), guests.clone());
+        let vms = Vms::new(node.clone(), programs.clone(), guests.clone(), resources.clone());
         Self(Arc::new(AgentServices {
-            resources: Resources::new(node.clone(), programs.clone(), guests.clone()),
+            images: Images::new(vms.clone(), guests.jobs().clone()),
+            vms,
+            resources,
             node,
             links,
             sign_in,
@@ -114,6 +129,7 @@ impl Agent {
             diagnosis_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             live_permits: Arc::new(Semaphore::new(FAN_OUTS_MAX)),
             disk_check_permit: Arc::new(Semaphore::new(1)),
+            upload_permits: Arc::new(PerPeerLimits::new(FORWARDED_UPLOADS_MAX)),
             backup_permits,
             ui_options: Arc::default(),
         }))
@@ -137,6 +153,12 @@ impl Agent {
     /// Returns the service that measures this host.
     pub fn resources(&self) -> &Resources {
         &self.resources
+    }
+
+    /// Returns the service for this node's VMs and images.
+    #[doc(hidden)]
+    pub fn vms(&self) -> &Vms {
+        &self.vms
     }
 
     /// Returns the node's job service.

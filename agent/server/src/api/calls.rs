@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use peerage_api::encoding::{EncodedRequest, encode_error};
-use peerage_api::{ApiError, ErrorCode, FiniteResponse, HumanDuration, Operation, Output};
+use peerage_api::{ApiError, ErrorCode, FiniteResponse, HumanDuration, Operation, Output, ROOT};
 use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
@@ -234,6 +234,17 @@ impl Agent {
         self.call(caller, node).await?.request(operation).await
     }
 
+    /// Like [`ask`](Self::ask), for an operation that older versions lack.
+    pub(super) async fn ask_upgraded<O: RemoteOperation>(
+        &self,
+        caller: &Caller,
+        node: OtherNode,
+        operation: &O,
+    ) -> ApiResult<Output<O>> {
+        let name = node.name.clone();
+        self.ask(caller, node, operation).await.map_err(|error| explain_missing_route(error, &name))
+    }
+
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
     fn unreachable_error(&self, id: &NodeId, name: &str) -> ApiError {
         let id = id.to_string();
@@ -252,6 +263,19 @@ impl Agent {
         ApiError::new(ErrorCode::NodeUnreachable, message)
             .hint("`peerage node list` shows the last known state of each node")
     }
+}
+
+/// Recognizes an unknown route by its hint, in which every release suggests other routes.
+fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
+    if error.code != ErrorCode::NotFound || !error.hint.as_ref().is_some_and(|it| it.contains(ROOT))
+    {
+        return error;
+    }
+    ApiError::new(
+        ErrorCode::Refused,
+        format!("{name} runs an older version, which does not support this"),
+    )
+    .hint(format!("upgrade peerage on {name}"))
 }
 
 fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiError {

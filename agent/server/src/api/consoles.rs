@@ -13,7 +13,7 @@ use peerage_api::consoles::{
 };
 use peerage_api::duplex::{Control, Message, ProtocolError};
 use peerage_api::{ApiError, ErrorCode, Operation as _};
-use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, relay};
+use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay};
 use peerage_helper::ConsoleTarget;
 use peerage_host::config::WEB_LIBRARIES;
 use peerage_jobs::JobSpec;
@@ -97,6 +97,7 @@ impl Agent {
         session.authorize()?;
         Ok(DuplexReply {
             forwarded_to: other.as_ref().map(|it| (it.id, it.name.clone())),
+            traffic: Traffic::Interactive,
             run: Box::new(|client| Box::pin(session.run(client, other))),
         })
     }
@@ -165,9 +166,20 @@ impl ConsoleSession {
             (self, self.node_id.clone(), other.name.clone());
         let upstream = match self.guest.clone() {
             Some(GuestKey { engine, key }) => {
-                agent.open_duplex(caller, other, &OpenGuestConsole { node, engine, key }).await?
+                agent
+                    .open_duplex(
+                        caller,
+                        other,
+                        &OpenGuestConsole { node, engine, key },
+                        Traffic::Interactive,
+                    )
+                    .await?
             }
-            None => agent.open_duplex(caller, other, &OpenNodeShell { node }).await?,
+            None => {
+                agent
+                    .open_duplex(caller, other, &OpenNodeShell { node }, Traffic::Interactive)
+                    .await?
+            }
         };
         upstream.send(Control::Open(request)).await;
         match self.relay(client, upstream, None, pending()).await? {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use peerage_api::ApiError;
 use peerage_api::duplex::{Control, Duplex};
-use peerage_console::MessageSocket;
+use peerage_console::{MessageSocket, Traffic};
 use peerage_types::id::NodeId;
 
 use super::ReplyShape;
@@ -18,6 +18,7 @@ impl ReplyShape for Duplex {
 pub struct DuplexReply {
     /// The ID and name of the node to which the session is forwarded.
     pub(crate) forwarded_to: Option<(NodeId, String)>,
+    pub(crate) traffic: Traffic,
     /// Runs the session, and returns its last message.
     pub(crate) run: Box<dyn FnOnce(DuplexClient) -> BoxFuture<'static, Option<Control>> + Send>,
 }

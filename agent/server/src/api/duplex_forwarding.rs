@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use peerage_api::duplex::{Duplex, MESSAGE_BYTES_MAX};
 use peerage_api::encoding::{EncodedRequest, encode_error};
 use peerage_api::{ApiError, ErrorCode, Operation};
-use peerage_console::{Connection, MessageSocket, Reconnect, Role, handshake, resumable};
+use peerage_console::{Connection, MessageSocket, Reconnect, Role, Traffic, handshake, resumable};
 use peerage_model::access::Caller;
 use peerage_types::id::NodeId;
 use tokio::io::AsyncReadExt as _;
@@ -58,6 +58,7 @@ impl Agent {
         caller: &Caller,
         OtherNode { id, name, .. }: OtherNode,
         operation: &impl Operation<Answer = Duplex>,
+        traffic: Traffic,
     ) -> ApiResult<MessageSocket> {
         let stream = OutgoingStream {
             agent: self.clone(),
@@ -75,7 +76,9 @@ impl Agent {
                 )
                 .hint(format!("upgrade peerage on {name}"))
             })?;
-        Ok(MessageSocket::new(resumable(first, stream), Role::Client).await.with_timeout())
+        Ok(MessageSocket::for_traffic(resumable(first, stream, traffic), Role::Client, traffic)
+            .await
+            .with_timeout())
     }
 
     /// Returns the number that a connected peer changes with each start of its agent.
@@ -154,6 +157,7 @@ impl IncomingStreams {
         agent: &Agent,
         key: StreamKey,
         first: Connection,
+        traffic: Traffic,
     ) -> MessageSocket {
         let (sender, connections) = mpsc::channel(1);
         {
@@ -167,7 +171,9 @@ impl IncomingStreams {
             boot: agent.boot_of(key.0),
             connections,
         };
-        MessageSocket::new(resumable(first, stream), Role::Server).await.with_timeout()
+        MessageSocket::for_traffic(resumable(first, stream, traffic), Role::Server, traffic)
+            .await
+            .with_timeout()
     }
 
     /// Returns the queue for a stream's next connection, unless the stream has ended.

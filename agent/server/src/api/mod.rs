@@ -30,6 +30,7 @@ mod failure;
 mod fan_out;
 mod former_nodes;
 mod guests;
+mod images;
 mod invites;
 mod jobs;
 mod lazy;
@@ -65,6 +66,7 @@ mod tasks;
 mod template_syntax;
 mod updates;
 mod validation;
+mod vms;
 mod write_options;
 
 pub use agent::{Agent, AgentServices, WebStatus};

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode, Item, Operation};
-use peerage_model::access::{Caller, Decision, Forwarded, Policy, Resource, Right, Verb, decide};
+use peerage_model::access::{
+    Area, Caller, Decision, Forwarded, Policy, Resource, Right, Verb, decide,
+};
 use peerage_types::id::NodeId;
 
 /// Checks that the caller has a privilege.
@@ -49,6 +51,23 @@ pub struct VisibilityFilter {
 }
 
 impl VisibilityFilter {
+    /// Checks that the caller has a privilege.
+    pub(super) fn authorize(&self, right: Right<'_>) -> Result<(), ApiError> {
+        authorize(&self.policy, &self.caller, right)
+    }
+
+    /// Checks that no deny rule takes a privilege from the caller, who need not have it.
+    pub(super) fn check_not_denied(&self, right: Right<'_>) -> Result<(), ApiError> {
+        if self.is_denied(right) { self.authorize(right) } else { Ok(()) }
+    }
+
+    /// Checks that the caller may give VMs the storage or network at `path`. A rule that hides it
+    /// also forbids that.
+    pub(super) fn authorize_use(&self, path: &str) -> Result<(), ApiError> {
+        self.authorize(Verb::SETTINGS_USE.on(Resource::Setting(path)))?;
+        self.check_not_denied(Verb::audit(Area::Settings).on(Resource::Setting(path)))
+    }
+
     /// Checks that the caller has a privilege on each node that an operation turns out to affect.
     pub(super) fn authorize_on_nodes<'n>(
         &self,

@@ -13,7 +13,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use peerage_api::duplex::Duplex;
 use peerage_api::{ApiError, ErrorCode, Operation, Outline, ROOT};
-use peerage_console::{Connection, MessageSocket, Role, handshake};
+use peerage_console::{Connection, MessageSocket, Role, Traffic, handshake};
 use peerage_types::id::NodeId;
 use tokio::time::sleep;
 
@@ -101,7 +101,9 @@ impl DuplexRoutes {
         // This is checked last, because a browser learns the other errors only from a plain request.
         let (headers, upgrade) = upgrade.ok_or_else(not_upgraded_error)?;
         tokio::spawn(async move {
-            if let Some(socket) = self.complete_upgrade(upgrade, client, stream).await {
+            if let Some(socket) =
+                self.complete_upgrade(upgrade, client, stream, reply.traffic).await
+            {
                 self.run_session(socket, requester, reply).await;
             }
             drop(permits);
@@ -128,14 +130,18 @@ impl DuplexRoutes {
         upgrade: OnUpgrade,
         client: LimiterKey,
         stream: Option<StreamKey>,
+        traffic: Traffic,
     ) -> Option<MessageSocket> {
         let upgraded = upgrade.await.ok()?;
         if let Some(key) = stream {
             return Some(
-                self.incoming.accept(&self.agent, key, to_mesh_connection(upgraded)?).await,
+                self.incoming
+                    .accept(&self.agent, key, to_mesh_connection(upgraded)?, traffic)
+                    .await,
             );
         }
-        let socket = MessageSocket::new(TokioIo::new(upgraded), Role::Server).await;
+        let socket =
+            MessageSocket::for_traffic(TokioIo::new(upgraded), Role::Server, traffic).await;
         // The kernel reports the end of a local process, which may be suspended for a while.
         Some(if matches!(client, LimiterKey::User(_)) { socket } else { socket.with_timeout() })
     }

@@ -1,0 +1,170 @@
+//! The session of an upload, on the storage's node or on the node that forwards it.
+//!
+//! It uses the transport of consoles, which passes reverse proxies without being buffered, and
+//! resumes when the mesh replaces a connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerage_api::duplex::{Control, Message};
+use peerage_api::images::{UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES, UploadImage};
+use peerage_api::{ApiError, ErrorCode, Operation as _};
+use peerage_console::{MessageSocket, RelayEnd, SocketError, Traffic, relay};
+use peerage_model::access::Caller;
+use peerage_services::images::ImageSource;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use crate::api::agent::FORWARDED_UPLOADS_MAX;
+use crate::api::{
+    Agent, ApiResult, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize,
+};
+
+/// A window and the end fit, so a slow storage leaves no unread data in the mesh.
+const QUEUE_CHUNKS: usize = UPLOAD_WINDOW_BYTES / UPLOAD_CHUNK_BYTES + 1;
+
+/// Interval at which the privilege for a running upload is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Serve<UploadImage> for Agent {
+    async fn serve(&self, caller: &Caller, request: UploadImage) -> ApiResult<DuplexReply> {
+        let other =
+            match self.locate_storage(caller, &request.storage, request.node.as_deref()).await? {
+                Target::Here => None,
+                Target::There(other) => Some(other),
+            };
+        let session = UploadSession { agent: self.clone(), caller: caller.clone(), request };
+        Ok(DuplexReply {
+            forwarded_to: other.as_ref().map(|it| (it.id, it.name.clone())),
+            traffic: Traffic::Bulk,
+            run: Box::new(|client| Box::pin(session.run(client, other))),
+        })
+    }
+}
+
+struct UploadSession {
+    agent: Agent,
+    caller: Caller,
+    request: UploadImage,
+}
+
+impl UploadSession {
+    async fn run(self, client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
+        let DuplexClient { socket, interrupted, record_activity } = client;
+        let on_control = |control: &Control| {
+            if *control == Control::Activity {
+                record_activity();
+            }
+        };
+        let transfer = async {
+            match other {
+                Some(other) => self.forward(&socket, other, on_control).await,
+                None => self.receive(&socket, on_control).await,
+            }
+        };
+        let end = tokio::select! {
+            end = transfer => end,
+            error = interrupted => Err(error),
+            error = self.keep_authorizing() => error,
+        };
+        Some(end.map_or_else(Control::Error, |()| Control::Exit { code: Some(0) }))
+    }
+
+    async fn keep_authorizing(&self) -> ApiResult<()> {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            authorize(
+                &self.agent.sign_in.rights().policy_for(&self.caller),
+                &self.caller,
+                self.request.right(),
+            )?;
+        }
+    }
+
+    async fn forward(
+        &self,
+        client: &MessageSocket,
+        other: OtherNode,
+        on_control: impl Fn(&Control),
+    ) -> ApiResult<()> {
+        let name = other.name.clone();
+        let permit = self.agent.upload_permits.semaphore_for_peer(other.id).try_acquire_owned();
+        let _permit = permit.map_err(|_| {
+            let message = format!(
+                "this node is already forwarding {FORWARDED_UPLOADS_MAX} uploads to {name}"
+            );
+            ApiError::new(ErrorCode::Busy, message).hint("try again when one of them has ended")
+        })?;
+        let request = UploadImage { node: Some(other.id.to_string()), ..self.request.clone() };
+        let upstream = self.agent.open_duplex(&self.caller, other, &request, Traffic::Bulk).await?;
+        match relay(client, &upstream, on_control, |_| {}).await {
+            RelayEnd::Exit(_) => Ok(()),
+            RelayEnd::Error(error) => Err(error),
+            RelayEnd::Client(error) => Err(client_error(error)),
+            RelayEnd::Upstream(error) => {
+                let message = format!("the upload was cut off from {name}: {error}");
+                Err(ApiError::new(ErrorCode::NodeUnreachable, message)
+                    .hint("`peerage node list` shows the last known state of each node"))
+            }
+        }
+    }
+
+    /// Queues the client's data for the job. The job outlives this future, to clean up.
+    async fn receive(
+        &self,
+        socket: &Arc<MessageSocket>,
+        on_control: impl Fn(&Control),
+    ) -> ApiResult<()> {
+        let (queue, chunks) = mpsc::channel(QUEUE_CHUNKS);
+        let (source, user) = (
+            UploadSource { chunks, socket: socket.clone() },
+            self.agent.caller_label(&self.caller),
+        );
+        let job = self.agent.images.start_upload(self.request.clone(), &user, source).await?;
+        socket.send(Control::Opened { task: job.saved_id().await, host_access: false }).await;
+        let reading = async {
+            loop {
+                // The queue closes when the job fails, and its result has the cause.
+                match socket.receive().await.map_err(client_error)? {
+                    Message::Data(_, data) => drop(queue.send(Some(data)).await),
+                    Message::Control(Control::Eof) => drop(queue.send(None).await),
+                    Message::Control(control) => on_control(&control),
+                }
+            }
+        };
+        tokio::select! {
+            result = job.wait() => result.map(drop),
+            error = reading => error,
+        }
+    }
+}
+
+/// The data of an upload, which is acknowledged as the job takes it.
+struct UploadSource {
+    /// `None` marks the end of the file.
+    chunks: mpsc::Receiver<Option<Bytes>>,
+    socket: Arc<MessageSocket>,
+}
+
+impl ImageSource for UploadSource {
+    async fn next_chunk(&mut self) -> ApiResult<Option<Bytes>> {
+        let chunk = self.chunks.recv().await.ok_or_else(|| client_error(SocketError::Lost))?;
+        if let Some(data) = &chunk {
+            self.socket.send(Control::Ack { bytes: data.len() as u32 }).await;
+        }
+        Ok(chunk)
+    }
+}
+
+fn client_error(error: SocketError) -> ApiError {
+    match error {
+        SocketError::Protocol(error) => ApiError::new(ErrorCode::BadRequest, error.to_string())
+            .hint("see `peerage guide images`"),
+        _ => ApiError::new(
+            ErrorCode::Failed,
+            "the upload was interrupted before the end of the file",
+        )
+        .hint("check the connection, and add the image again"),
+    }
+}

@@ -1,0 +1,52 @@
+//! Handlers for the VMs that peerage manages.
+//!
+//! Any node passes a request on to the VM's node. That node authorizes it, fills in the defaults, has
+//! a worker check it in a dry run, and only then starts its job.
+
+mod change;
+mod create;
+mod placement;
+mod planner;
+
+use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
+use peerage_guest::vm::VmRequest;
+use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::guests::Engine;
+
+use self::planner::Planner;
+use super::{Agent, ApiResult, Serve, Target};
+
+const AUDIT: Verb = Verb::audit(Area::Guest);
+
+impl Serve<GetVmHost> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVmHost) -> ApiResult<VmHost> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = GetVmHost { node: other.id.to_string() };
+            return self.ask_upgraded(caller, other, &request).await;
+        }
+        let (visibility, node, inventory) =
+            (self.visibility_filter(caller), &self.id(), self.guests.inventory());
+        // Whoever may change one VM needs to know the choices.
+        let may_change_vm =
+            inventory.guests.iter().filter(|it| it.engine == Engine::Libvirt).any(|vm| {
+                let vm = Resource::Guest { node, engine: vm.engine.as_str(), key: vm.key() };
+                visibility.authorize(Verb::GUEST_MODIFY.on(vm)).is_ok()
+            });
+        if !may_change_vm
+            && visibility.authorize(Verb::GUEST_CREATE.on(Resource::ThisNode)).is_err()
+        {
+            visibility.authorize(AUDIT.on(Resource::Node(&self.node.name())))?;
+        }
+        Planner::new(self, caller, &[]).await?.offer().await.cloned()
+    }
+}
+
+impl Serve<GetVm> for Agent {
+    async fn serve(&self, caller: &Caller, request: GetVm) -> ApiResult<VmDetails> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = GetVm { node: other.id.to_string(), ..request };
+            return self.ask_upgraded(caller, other, &request).await;
+        }
+        self.vms.query_vm(VmRequest::Show(request.uuid), self.vms.settings().await?.context()).await
+    }
+}

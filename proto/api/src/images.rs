@@ -1,0 +1,257 @@
+//! The ISO and disk images on storages.
+//!
+//! Any of several privileges allows listing them, so the handlers check that. The two lists
+//! themselves ask only for what every user has.
+
+use std::time::Duration;
+
+pub use peerage_guest::vm::{Image, ImageFormat, ImageName, ImageRef};
+use peerage_model::access::{Area, Resource, Right, Verb};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+use super::duplex::Duplex;
+use super::{Item, JsonResponse, Listed, Method, Operation, Recording, WRITE_TIMEOUT};
+
+/// How many bytes of an upload a client sends ahead of the acknowledgements.
+pub const UPLOAD_WINDOW_BYTES: usize = 2 * 1024 * 1024;
+
+/// The data in one message of an upload, in bytes.
+pub const UPLOAD_CHUNK_BYTES: usize = 128 * 1024;
+
+const SECTION: &str = "storage/";
+
+/// The ID of a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(from = "String", into = "String")]
+#[schemars(inline)]
+pub struct StorageId(String);
+
+impl StorageId {
+    /// Returns the ID.
+    pub fn as_str(&self) -> &str {
+        &self.0[SECTION.len()..]
+    }
+
+    /// Returns the path of the storage's document.
+    pub fn path(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the resource on which privileges for the storage are granted.
+    pub fn resource(&self) -> Resource<'_> {
+        Resource::Setting(&self.0)
+    }
+}
+
+impl From<String> for StorageId {
+    fn from(id: String) -> Self {
+        Self(format!("{SECTION}{id}"))
+    }
+}
+
+impl From<StorageId> for String {
+    fn from(id: StorageId) -> Self {
+        id.as_str().to_owned()
+    }
+}
+
+/// Lists the storages that can hold images. It has those on which the caller has `settings.audit`,
+/// `settings.use` or `settings.images`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ListImageStorages {}
+
+impl Operation for ListImageStorages {
+    type Answer = Listed<ImageStorage>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "images";
+    const VERB: Verb = Verb::audit(Area::Access);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+}
+
+/// A storage that can hold images.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageStorage {
+    /// Its ID.
+    pub id: String,
+    /// Whether it has the same contents on all of its nodes.
+    pub shared: bool,
+    /// The names of the nodes that report it as active.
+    pub nodes: Vec<String>,
+    /// The names of its other nodes, where it is not active or its state is unknown.
+    pub other_nodes: Vec<String>,
+}
+
+impl Item for ImageStorage {
+    fn right(&self) -> Option<Right<'_>> {
+        None
+    }
+}
+
+/// Lists the images on a storage. It needs `settings.audit`, `settings.use` or `settings.images` on
+/// the storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListImages {
+    /// The name or ID of a node. The default is one on which the storage is active, this one first.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// The ID of the storage.
+    pub storage: String,
+}
+
+impl Operation for ListImages {
+    type Answer = JsonResponse<ImageList>;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "images/{storage}";
+    const VERB: Verb = Verb::audit(Area::Access);
+    const ASKS_OTHERS: bool = true;
+
+    fn resource(&self) -> Resource<'_> {
+        Resource::Anywhere
+    }
+
+    fn patience(&self) -> Duration {
+        WRITE_TIMEOUT
+    }
+}
+
+/// A storage on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageLocation {
+    /// The ID of the storage.
+    pub storage: String,
+    /// The name of the node.
+    pub node: String,
+    /// Whether the storage has the same contents on its other nodes.
+    pub shared: bool,
+}
+
+/// The images on a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageList {
+    /// Where they are.
+    #[serde(flatten)]
+    pub location: ImageLocation,
+    /// The images, by name.
+    pub images: Vec<Image>,
+}
+
+/// An image with its location. It is the result of each job on an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredImage {
+    /// Where it is.
+    #[serde(flatten)]
+    pub location: ImageLocation,
+    /// The image.
+    #[serde(flatten)]
+    pub image: Image,
+}
+
+/// A job on an image that has started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageTask {
+    /// Where the image is.
+    #[serde(flatten)]
+    pub location: ImageLocation,
+    /// The image's name.
+    pub name: ImageName,
+    /// The ID of the task.
+    pub task: String,
+}
+
+/// Makes a node download an image to a storage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DownloadImage {
+    /// The name or ID of a node. The default is one on which the storage is active, this one first.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// The ID of the storage.
+    pub storage: StorageId,
+    /// An HTTP or HTTPS address. Its user, password and query are not recorded.
+    pub url: String,
+    /// The image's name. The default is the last segment of the address's path.
+    #[serde(default)]
+    pub name: Option<ImageName>,
+    /// The SHA-256 that it must have, in hex.
+    #[serde(default)]
+    pub sha256: Option<String>,
+}
+
+impl Operation for DownloadImage {
+    type Answer = JsonResponse<ImageTask>;
+    const METHOD: Method = Method::Post;
+    const PATH: &'static str = "images/{storage}";
+    const VERB: Verb = Verb::SETTINGS_IMAGES;
+    const TASK: Recording = Recording::ByHandler;
+
+    fn resource(&self) -> Resource<'_> {
+        self.storage.resource()
+    }
+}
+
+/// Uploads an image to a storage. After `opened`, the client sends the data and then `eof`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UploadImage {
+    /// The name or ID of a node. The default is one on which the storage is active, this one first.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// The ID of the storage.
+    pub storage: StorageId,
+    /// The image's name.
+    pub name: ImageName,
+    /// Its size in bytes, if that is known.
+    #[serde(default, deserialize_with = "deserialize_size")]
+    pub size: Option<u64>,
+    /// The SHA-256 that it must have, in hex.
+    #[serde(default)]
+    pub sha256: Option<String>,
+}
+
+impl Operation for UploadImage {
+    type Answer = Duplex;
+    const METHOD: Method = Method::Get;
+    const PATH: &'static str = "images/{storage}/{name}/upload";
+    const VERB: Verb = Verb::SETTINGS_IMAGES;
+
+    fn resource(&self) -> Resource<'_> {
+        self.storage.resource()
+    }
+}
+
+/// Deletes an image, unless a VM on any node depends on it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveImage {
+    /// The name or ID of a node. The default is one on which the storage is active, this one first.
+    #[serde(default)]
+    pub node: Option<String>,
+    /// The ID of the storage.
+    pub storage: StorageId,
+    /// The image's name.
+    pub name: ImageName,
+}
+
+impl Operation for RemoveImage {
+    type Answer = JsonResponse<ImageTask>;
+    const METHOD: Method = Method::Delete;
+    const PATH: &'static str = "images/{storage}/{name}";
+    const VERB: Verb = Verb::SETTINGS_IMAGES;
+    const TASK: Recording = Recording::ByHandler;
+
+    fn resource(&self) -> Resource<'_> {
+        self.storage.resource()
+    }
+}
+
+/// Deserializes a number in a query, where it is a string.
+fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    String::deserialize(from)?.parse().map(Some).map_err(de::Error::custom)
+}
