@@ -17,9 +17,9 @@ use super::table::Table;
 use super::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "storage", "network", "guests", "hosts", "time", "trust", "http-01", "disks", "logs",
-    "updates", "consoles", "shell",
+    "updates", "consoles", "shell", "vms",
 ];
 
 /// A subcommand of `peerage helper`.
@@ -57,8 +57,8 @@ pub enum AllowlistCommand {
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs, updates, consoles
-    /// and shell
+    /// Any of storage, network, guests, hosts, time, trust, http-01, disks, logs, updates, consoles,
+    /// shell and vms
     #[arg(required = true, value_name = "NAME", value_delimiter = ',', value_parser = NAMES, hide_possible_values = true)]
     names: Vec<String>,
 }
@@ -239,6 +239,12 @@ async fn allow(
              anyone who compromises a member",
         );
     }
+    if names.iter().any(|name| name == "vms") {
+        console.warn(
+            "with vms allowed, every member of the cluster can create VMs on this host, and can copy \
+             and delete those that peerage manages",
+        );
+    }
     let mut documents = Some(Vec::new());
     if !editor.changed_paths().is_empty() {
         let listed = newly_effective_documents(&before, &editor.entries(), client).await;
@@ -250,7 +256,8 @@ async fn allow(
         documents = listed.ok();
         let asks = !yes && console.can_prompt();
         match asks && console.wants_json() {
-            _ if names.iter().all(|name| ["consoles", "shell"].contains(&name.as_str())) => {}
+            _ if names.iter().all(|name| ["consoles", "shell", "vms"].contains(&name.as_str())) => {
+            }
             true => console.warn(preview),
             false => console.print_info(preview),
         }

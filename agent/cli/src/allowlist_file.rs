@@ -1,9 +1,10 @@
 //! The interface through which commands edit the helper's allowlist. The caller supplies it, because
 //! the file's format is defined in the helper's crate, on which the CLI does not depend.
 
+use std::any::Any;
 use std::path::Path;
 
-use peerage_api::ApiError;
+use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
 /// The helper's allowlist on this host, with edits that are not yet saved.
@@ -34,6 +35,15 @@ pub trait AllowlistFile {
     /// # Errors
     /// If the result is invalid, or cannot be written.
     fn save(&self) -> Result<(), ApiError>;
+
+    /// Permits the helper to adopt a VM until the result is dropped.
+    ///
+    /// # Errors
+    /// If the caller is not root.
+    #[doc(hidden)]
+    fn permit_adoption(&self, _uuid: &str) -> Result<Box<dyn Any>, ApiError> {
+        Err(ApiError::new(ErrorCode::Refused, "only the peerage program can adopt a VM"))
+    }
 }
 
 /// Opens the allowlist at a path, or the default one.

@@ -13,6 +13,7 @@ use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate};
 use peerage_api::access::{ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::certs::{ListAccounts, ListCerts, ListPlugins, open_directories};
 use peerage_api::guests::GetTree;
+use peerage_api::images::{ImageName, ListImageStorages, ListImages};
 use peerage_api::members::ListMembers;
 use peerage_api::schema::ListSections;
 use peerage_api::settings::{GetDocument, ListDocuments};
@@ -81,6 +82,42 @@ pub(super) fn object_completer(section: &'static str) -> ArgValueCompleter {
         let request = ListDocuments { prefix: prefix.clone(), ..ListDocuments::default() };
         let documents = query_agent(&request)?.into_iter();
         documents.map(|it| it.path.strip_prefix(&prefix).map(str::to_owned)).collect()
+    })
+}
+
+/// Completes `NODE/`, before the name of something new.
+pub(super) fn node_prefix_completer() -> ArgValueCompleter {
+    name_completer(|| {
+        let members = query_agent(&ListMembers {})?.into_iter().filter(|it| !it.state.is_gone());
+        Some(members.map(|it| format!("{}/", it.name)).collect())
+    })
+}
+
+/// Completes the vnets and bridges.
+pub(super) fn network_completer() -> ArgValueCompleter {
+    name_completer(|| {
+        let request = ListDocuments { prefix: "network/".to_owned(), ..ListDocuments::default() };
+        let mut networks = query_agent(&request)?;
+        networks
+            .retain(|it| it.fields.get("type").is_some_and(|it| it == "vnet" || it == "bridge"));
+        networks.iter().map(|it| it.path.strip_prefix(&request.prefix).map(str::to_owned)).collect()
+    })
+}
+
+/// Completes `STORAGE/`, and then the wanted images on that storage.
+pub(super) fn image_completer(is_wanted: fn(&ImageName) -> bool) -> ArgValueCompleter {
+    let list = move |typed: &str| -> Option<Vec<String>> {
+        let Some((storage, _)) = typed.split_once('/') else {
+            let storages = query_agent(&ListImageStorages {})?;
+            return Some(storages.iter().map(|it| format!("{}/", it.id)).collect());
+        };
+        let list = query_agent(&ListImages { node: None, storage: storage.to_owned() })?;
+        let names = list.images.into_iter().map(|it| it.name).filter(is_wanted);
+        Some(names.map(|name| format!("{storage}/{name}")).collect())
+    };
+    ArgValueCompleter::new(move |current: &OsStr| {
+        let names = list(&current.to_string_lossy()).into_iter().flatten();
+        matching_candidates(names.map(|name| (name, String::new())), current)
     })
 }
 

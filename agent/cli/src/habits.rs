@@ -24,7 +24,7 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 const READING_VERBS: [&str; 3] = ["list", "ls", "show"];
 
 /// Words that are not commands, and what to run instead.
-const POINTERS: [(&[&str], &str); 17] = [
+const POINTERS: [(&[&str], &str); 18] = [
     (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
     (&["nodes"], "run `peerage node list`, which shows the members"),
     (&["delnode"], "run `peerage node remove NODE`"),
@@ -34,7 +34,11 @@ const POINTERS: [(&[&str], &str); 17] = [
         &["cluster", "datacenter"],
         "these commands are at the top level: `peerage create`, `join`, `status` and `leave`",
     ),
-    (&["vm", "vms", "qm", "ct", "pct", "container"], "run `peerage guest --help`"),
+    (
+        &["vm", "vms", "qm", "clone", "destroy"],
+        "run `peerage guest --help`, which lists `create`, `set`, `clone` and `remove`",
+    ),
+    (&["ct", "pct", "container"], "run `peerage guest --help`"),
     (&["acl", "permission", "permissions", "grants"], "run `peerage grant --help`"),
     (&["upgrade", "update", "apt"], "run `peerage updates`, then `peerage rollout upgrade`"),
     (&["log"], "run `peerage logs`"),
@@ -45,6 +49,25 @@ const POINTERS: [(&[&str], &str); 17] = [
     (&["storages"], "run `peerage storage list`"),
     (&["networks", "sdn"], "run `peerage network list`"),
     (&["certs", "certificate", "certificates"], "run `peerage cert list`"),
+];
+
+/// The verbs and options of `qm` that `peerage guest` lacks, without their numbers, and their
+/// equivalents.
+const QM_TIPS: [(&[&str], &str); 8] = [
+    (&["resize"], "run `peerage guest set GUEST --grow-disk disk0=+10G`"),
+    (&["template"], "run `peerage guest set GUEST --template true`"),
+    (&["importdisk"], "run `peerage image add`, then `peerage guest create NAME --image IMAGE`"),
+    (&["--name"], "a VM has no number: give its name as the argument"),
+    (
+        &["--scsi", "--virtio", "--sata", "--ide"],
+        "use `create --disk nas1:20G`, `set --add-disk nas1:20G`, or `--iso` for a CD",
+    ),
+    (
+        &["--net"],
+        "use `create --net vmbr0,tag=20`, `set --add-net vmbr0` or `--set-net net0=vmbr0`",
+    ),
+    (&["--ipconfig"], "`create` and `clone` take `--ip 10.0.0.5/24 --gateway 10.0.0.1`"),
+    (&["--delete"], "use `set --remove-disk disk1` or `--remove-net net1`"),
 ];
 
 /// Adds the synonyms to the verbs below `command`.
@@ -94,6 +117,13 @@ pub(super) fn point_to_command(mut error: clap::Error, root: &mut Command) -> cl
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     let usage = error.get(ContextKind::Usage).map(ToString::to_string);
+    if usage.as_ref().is_some_and(|usage| usage.contains(" guest "))
+        && let Some(tip) = qm_tip(&error)
+    {
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     let is_top_level = usage == Some(root.render_usage().to_string());
     let word = unknown_command(&error).filter(|_| is_top_level).unwrap_or_default();
     match POINTERS.iter().find(|(words, _)| words.contains(&word)) {
@@ -101,6 +131,15 @@ pub(super) fn point_to_command(mut error: clap::Error, root: &mut Command) -> cl
             .error(ErrorKind::InvalidSubcommand, format!("{word:?} is not a command: {pointer}")),
         None => error,
     }
+}
+
+fn qm_tip(error: &clap::Error) -> Option<&'static str> {
+    let word = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) => option,
+        _ => unknown_command(error)?,
+    };
+    let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
+    QM_TIPS.iter().find(|(words, _)| words.contains(&word)).map(|(_, tip)| *tip)
 }
 
 /// Prints a hint if the value of an argument reads like a verb. `meaning` says what the command
@@ -134,6 +173,19 @@ mod tests {
             assert!(error_for(line).contains(pointer), "{}", error_for(line));
         }
         assert!(error_for("peerage task add").contains("unrecognized subcommand"));
+    }
+
+    #[test]
+    fn commands_and_options_of_qm_point_to_ours() {
+        for (line, pointer) in [
+            ("peerage qm clone 100 101", "`peerage guest --help`"),
+            ("peerage guest resize a/b scsi0 +1G", "--grow-disk"),
+            ("peerage guest set a/b --net0 virtio", "--set-net net0="),
+            ("peerage guest create web --scsi0 nas1:20", "--disk nas1:20G"),
+        ] {
+            assert!(error_for(line).contains(pointer), "{}", error_for(line));
+        }
+        assert!(!error_for("peerage storage resize").contains("guest"));
     }
 
     #[test]

@@ -4,12 +4,12 @@
 use clap::{Command, CommandFactory as _};
 
 use super::settings::objects;
-use super::{CommandLine, examples, habits};
+use super::{CommandLine, examples, habits, images};
 
 /// The headings and their commands, in the order in which they are shown.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Cluster", &["create", "invite", "join", "status", "reconnect", "leave", "import"]),
-    ("Nodes and guests", &["node", "guest", "tree", "top", "links", "who-has"]),
+    ("Nodes and guests", &["node", "guest", "image", "tree", "top", "links", "who-has"]),
     ("Settings", &["storage", "network", "notification", "settings"]),
     ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),
     ("Diagnosis", &["doctor", "task", "events", "logs"]),
@@ -21,6 +21,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
 /// Returns all commands, with their synonyms and examples.
 pub fn command_tree() -> Command {
     let root = CommandLine::command().subcommands(objects::added_commands());
+    let root = root.subcommand(images::definition());
     let root = root.mut_subcommands(|noun| match noun.get_name() {
         "storage" => habits::with_synonyms(objects::STORAGE.describe(noun)),
         _ => habits::with_synonyms(noun),

@@ -34,6 +34,7 @@ mod guide;
 mod habits;
 mod help;
 mod helper;
+mod images;
 mod import;
 mod inspect;
 mod interfaces;
@@ -160,7 +161,7 @@ pub enum Command {
     /// List the VMs and containers of all nodes
     #[command(hide = true)]
     Guests(guests::list::GuestsArgs),
-    /// List, start, stop and tag the VMs and containers of all nodes
+    /// Create VMs, and list, start and stop the guests of all nodes
     #[command(subcommand)]
     Guest(guests::guest::GuestCommand),
     /// Find the node or the guest that has an address or a name
@@ -329,13 +330,20 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
-        if let Some(object) = settings::objects::from_root_matches(matches) {
-            let (kind, command) = object?;
+        let added = match matches.subcommand_matches(images::NAME) {
+            Some(image) => {
+                Some(settings::SettingsCommand::Image(FromArgMatches::from_arg_matches(image)?))
+            }
+            None => settings::objects::from_root_matches(matches)
+                .transpose()?
+                .map(|(kind, command)| settings::SettingsCommand::Object(kind, command)),
+        };
+        if let Some(command) = added {
             return Ok(Self {
                 socket: matches.remove_one("socket"),
                 through: matches.remove_one("through"),
                 json: matches.get_flag("json"),
-                command: Some(Command::Settings(settings::SettingsCommand::Object(kind, command))),
+                command: Some(Command::Settings(command)),
             });
         }
         let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;

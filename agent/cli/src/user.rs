@@ -252,7 +252,10 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Cl
 }
 
 /// Reads a new password from stdin, or prompts for it twice.
-fn read_new_password(from_stdin: bool, console: &mut Console) -> Result<String, CliError> {
+pub(super) fn read_new_password(
+    from_stdin: bool,
+    console: &mut Console,
+) -> Result<String, CliError> {
     if from_stdin {
         return Ok(console.read_line()?.unwrap_or_default());
     }

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::power_task::run_power_task;
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
 use super::selector;
+use super::vms::{VmCommand, run_vm_command};
 use crate::attach::{ConsoleArgs, ExecArgs, attach_to_guest, exec_in_guest};
 use crate::completion::guest_completer;
 use crate::logs::{LogArgs, print_guest_log};
@@ -78,6 +79,8 @@ pub enum GuestCommand {
         #[command(flatten)]
         tags: TagArgs,
     },
+    #[command(flatten)]
+    Vm(VmCommand),
 }
 
 #[derive(Debug, Args)]
@@ -137,6 +140,7 @@ pub(crate) async fn run_guest_command(
             let guest = selector::select_guest(&args.guest, client).await;
             return exec_in_guest(guest, args, client, console).await;
         }
+        GuestCommand::Vm(command) => return run_vm_command(command, client, console).await,
         GuestCommand::Start(args) => (Action::Start, args),
         GuestCommand::Stop(args) => (Action::Stop, args),
         GuestCommand::Restart(args) => (Action::Restart, args),

@@ -8,3 +8,4 @@ mod power_task;
 mod rows;
 mod selector;
 pub(super) mod tree;
+mod vms;

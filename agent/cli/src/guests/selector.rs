@@ -1,7 +1,8 @@
 //! Selects the guests that a command acts on, by name or by a filter such as `tag:prod`.
 
-use peerage_api::guests::{GetTree, Guest, GuestName, ListGuests};
+use peerage_api::guests::{Engine, GetTree, Guest, GuestName, ListGuests};
 use peerage_api::target::Target;
+use peerage_api::vms::VmId;
 use peerage_api::{ApiError, ErrorCode};
 
 use super::rows::print_inventory_problems;
@@ -14,7 +15,32 @@ use crate::{CliResult, Client, Console};
 pub(super) async fn select_guest(text: &str, client: &Client) -> Result<Guest, ApiError> {
     let name: GuestName = text.parse().map_err(usage_error)?;
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
-    match name.find_matches(&guests)[..] {
+    only_match(text, &name, &name.find_matches(&guests))
+}
+
+/// Resolves a name to the node and the UUID of a libvirt VM. `NODE/UUID` needs no inventory, so it
+/// also selects a VM that libvirt no longer lists.
+pub(super) async fn select_vm(text: &str, client: &Client) -> Result<(String, VmId), ApiError> {
+    let name: GuestName = text.parse().map_err(usage_error)?;
+    if name.engine.is_none_or(|engine| engine == Engine::Libvirt)
+        && let Ok(uuid) = name.name.to_ascii_lowercase().parse()
+    {
+        return Ok((name.node, uuid));
+    }
+    let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
+    let (vms, others): (Vec<_>, Vec<_>) =
+        name.find_matches(&guests).into_iter().partition(|it| it.engine == Engine::Libvirt);
+    let guest = only_match(text, &name, if vms.is_empty() { &others } else { &vms })?;
+    match (guest.engine, guest.key.parse()) {
+        (Engine::Libvirt, Ok(uuid)) => Ok((guest.node_id, uuid)),
+        (engine, _) => Err(usage_error(format!(
+            "{text} is a guest of {engine}, and this command is only for VMs of libvirt"
+        ))),
+    }
+}
+
+fn only_match(text: &str, name: &GuestName, matches: &[&Guest]) -> Result<Guest, ApiError> {
+    match *matches {
         [guest] => Ok(guest.clone()),
         [] => Err(ApiError::new(
             ErrorCode::NotFound,

@@ -14,7 +14,7 @@ use self::output::OutputCursor;
 use super::console::EXIT_INTERRUPTED;
 use super::follow::is_transient;
 use super::text::{format_count, to_single_line};
-use super::{CliResult, Client, Console};
+use super::{CliError, CliResult, Client, Console};
 
 /// How long `task follow` waits for an agent that does not answer. It covers a reboot.
 const FOLLOW_OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
@@ -29,18 +29,72 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const BAR_COLUMNS: usize = 20;
 
 pub(super) async fn follow_task(id: &str, client: &Client, console: &mut Console) -> CliResult {
+    until_interrupted(id, client, console, print_until_end).await
+}
+
+/// Follows a job that this command has started, and returns its result. Its output goes to stderr.
+pub(super) async fn follow_job<T: DeserializeOwned>(
+    id: &str,
+    client: &Client,
+    console: &mut Console,
+) -> Result<T, CliError> {
+    until_interrupted(id, client, console, report_until_end).await
+}
+
+/// Runs `follow`. Ctrl-C ends the process, and leaves the task running.
+async fn until_interrupted<T>(
+    id: &str,
+    client: &Client,
+    console: &mut Console,
+    follow: impl AsyncFnOnce(&str, &Client, &mut Console) -> T,
+) -> T {
     // The ID names the task's node, so `--node` does not apply.
     let client = &client.clone().through(None);
     let ended = tokio::select! {
         biased;
         Ok(()) = tokio::signal::ctrl_c() => None,
-        ended = print_until_end(id, client, console) => Some(ended),
+        ended = follow(id, client, console) => Some(ended),
     };
     console.set_progress_line("");
     ended.unwrap_or_else(|| {
         console.warn(format_args!("the task continues; to cancel it: peerage task cancel {id}"));
         std::process::exit(EXIT_INTERRUPTED)
     })
+}
+
+async fn report_until_end<T: DeserializeOwned>(
+    id: &str,
+    client: &Client,
+    console: &mut Console,
+) -> Result<T, CliError> {
+    let (begun, mut cursor) = (Instant::now(), OutputCursor::default());
+    loop {
+        let (request, asked) = (FollowTask::after(id, cursor.lines()), Instant::now());
+        let polled = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await;
+        let details = polled.map_err(|error| {
+            error.hint(format!("the result is unknown; see `peerage task follow {id}`"))
+        })?;
+        console.set_progress_line("");
+        let (outcome, line_count) = (details.outcome(), details.job.as_ref().map(|job| job.lines));
+        // The caller prints the error, with which the output of a failed job ends.
+        let error = outcome.as_ref().and_then(|it| it.as_ref().err());
+        let first_of_error = error.and_then(|it| it.message.lines().next());
+        let lines = cursor.advance(&details.task.record.output, line_count).1.into_iter();
+        for line in lines.take_while(|line| first_of_error.is_none_or(|it| !line.starts_with(it))) {
+            console.print_info(line);
+        }
+        if let Some(outcome) = outcome {
+            return Ok(outcome?);
+        }
+        show_progress(&details, begun, console);
+        sleep_until(asked + JOB_INTERVAL).await;
+    }
+}
+
+fn show_progress(details: &TaskDetails, begun: Instant, console: &mut Console) {
+    let bar = details.job.as_ref().and_then(|job| job.progress).map(format_bar);
+    let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
+    console.set_progress_line(&format!("{} ... {passed}", bar.as_deref().unwrap_or("running")));
 }
 
 async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> CliResult {
@@ -79,9 +133,7 @@ async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> Cl
             console.print_info(format_args!("the task {id} has succeeded"));
             return Ok(());
         }
-        let bar = details.job.and_then(|job| job.progress).map(format_bar);
-        let passed = HumanDuration(Duration::from_secs(begun.elapsed().as_secs()));
-        console.set_progress_line(&format!("{} ... {passed}", bar.as_deref().unwrap_or("running")));
+        show_progress(&details, begun, console);
         sleep_until(asked + line_count.map_or(RETRY_INTERVAL, |_| JOB_INTERVAL)).await;
     }
 }

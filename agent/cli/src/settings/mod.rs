@@ -117,6 +117,9 @@ pub enum SettingsCommand {
     /// A command of [`objects::added_commands`].
     #[command(skip)]
     Object(objects::ObjectKind, objects::ObjectCommand),
+    /// A subcommand of `peerage image`.
+    #[command(skip)]
+    Image(crate::images::ImageCommand),
 }
 
 pub(super) async fn run_settings_command(
@@ -153,6 +156,9 @@ pub(super) async fn run_settings_command(
         SettingsCommand::Compact(confirmation) => {
             confirmation.ask("Discard the settings history on this node permanently?", console)?;
             compact::compact_settings(client, console).await
+        }
+        SettingsCommand::Image(command) => {
+            crate::images::run_image_command(command, client, console).await
         }
         SettingsCommand::Object(kind, command) => {
             objects::run_object_command(kind, command, client, console).await

@@ -1,0 +1,49 @@
+//! `peerage guest adopt`.
+//!
+//! An adopted VM keeps disks that the allowlist does not cover, so the helper wants a permit that
+//! only root can write.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use peerage_api::node::GetStatus;
+use peerage_api::vms::AdoptVm;
+use peerage_api::{ApiError, ErrorCode};
+
+use super::job::{JobArgs, VmAction};
+use crate::completion::guest_completer;
+use crate::guests::selector::select_vm;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct AdoptArgs {
+    /// The name or UUID of a libvirt VM on this host
+    #[arg(add = guest_completer())]
+    name: String,
+    /// The helper's allowlist [default: /etc/peerage/helper.toml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Console) -> CliResult {
+    let local = &client.clone().through(None);
+    let host = local.call(&GetStatus {}).await?.node;
+    let (node, name) = args.name.split_once('/').unwrap_or((&host.name, &args.name));
+    let mut nodes = client.forwarded_to().into_iter().chain([node]);
+    if let Some(other) = nodes.find(|it| !it.eq_ignore_ascii_case(&host.name) && *it != host.id) {
+        let message = format!("this command cannot be forwarded: run it as root on {other}");
+        return Err(ApiError::new(ErrorCode::Refused, message).into());
+    }
+    let (_, uuid) = select_vm(&format!("{}/{name}", host.name), local).await?;
+    let permit =
+        local.allowlist_opener()?(args.config.as_deref())?.permit_adoption(uuid.as_str())?;
+    let request = AdoptVm { uuid, dry_run: args.job.dry_run };
+    let accepted = console.with_progress("checking", local.call(&request)).await?;
+    if args.job.detach && accepted.task.is_some() {
+        // The job has yet to read the permit, which expires by itself.
+        std::mem::forget(permit);
+    }
+    args.job.report(VmAction::Adopt, &accepted, local, console).await
+}

@@ -1,0 +1,124 @@
+//! `peerage guest set`.
+
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use peerage_api::vms::{
+    ByteSize, ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges,
+};
+
+use super::devices::{
+    OrNone, parse_disk, parse_growth, parse_iso_or_none, parse_net, parse_net_change,
+};
+use super::job::{JobArgs, VmAction};
+use super::remove::describe_loss;
+use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
+use crate::confirm::Confirmation;
+use crate::guests::selector::{select_vm, usage_error};
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    /// The VM, as NODE/NAME or NODE/UUID
+    #[arg(add = guest_completer())]
+    guest: String,
+    /// The memory, such as 4G
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<ByteSize>,
+    /// The number of cores
+    #[arg(long, value_name = "N")]
+    cores: Option<u32>,
+    /// A CPU model of libvirt, or host
+    #[arg(long, value_name = "MODEL")]
+    cpu: Option<String>,
+    /// Add a disk, as STORAGE:SIZE, SIZE or STORAGE
+    #[arg(long, value_name = "DISK", value_parser = parse_disk, add = object_completer("storage"))]
+    add_disk: Vec<DiskOptions>,
+    /// Grow a disk to a size, or with + by a size, such as disk0=+10G
+    #[arg(long, value_name = "DISK=[+]SIZE", value_parser = parse_growth)]
+    grow_disk: Vec<DiskGrowth>,
+    /// Delete a disk with its data; one that the running VM uses is only detached
+    #[arg(long, value_name = "DISK", value_delimiter = ',')]
+    remove_disk: Vec<String>,
+    /// Leave the volumes of --remove-disk where they are
+    #[arg(long, requires = "remove_disk")]
+    keep_disks: bool,
+    /// Attach a detached disk again
+    #[arg(long, value_name = "DISK", value_delimiter = ',')]
+    attach_disk: Vec<String>,
+    /// Add a network card, as NETWORK[,tag=N][,mac=M]
+    #[arg(long, value_name = "NET", value_parser = parse_net, add = network_completer())]
+    add_net: Vec<NicOptions>,
+    /// Change a network card, such as net0=vmbr0,tag=20; without a tag it becomes untagged
+    #[arg(long, value_name = "CARD=NET", value_parser = parse_net_change)]
+    set_net: Vec<NicChange>,
+    /// Remove a network card, such as net1
+    #[arg(long, value_name = "CARD", value_delimiter = ',')]
+    remove_net: Vec<String>,
+    /// The image in the CD drive, or none
+    #[arg(long, value_name = "STORAGE/NAME", alias = "cdrom", value_parser = parse_iso_or_none, add = image_completer(|it| it.is_iso()))]
+    iso: Option<OrNone<ImageRef>>,
+    /// The boot order, such as disk0,cdrom
+    #[arg(long, value_name = "DEVICES", value_delimiter = ',')]
+    boot: Option<Vec<String>>,
+    /// Whether it starts when its host boots
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    onboot: Option<bool>,
+    /// Whether it and its disks are protected from removal
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    protection: Option<bool>,
+    /// Whether it is a template, which cannot start, and can have linked clones
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    template: Option<bool>,
+    /// Discard changes that were made with virsh
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
+    let changes = VmChanges {
+        memory: args.memory,
+        cores: args.cores,
+        cpu: args.cpu,
+        add_disks: args.add_disk,
+        grow_disks: args.grow_disk,
+        remove_disks: args.remove_disk,
+        keep_disks: args.keep_disks,
+        attach_disks: args.attach_disk,
+        add_nets: args.add_net,
+        set_nets: args.set_net,
+        remove_nets: args.remove_net,
+        eject: args.iso == Some(OrNone(None)),
+        iso: args.iso.and_then(|it| it.0),
+        boot: args.boot,
+        onboot: args.onboot,
+        protection: args.protection,
+        template: args.template,
+        force: args.force,
+    };
+    if changes == VmChanges::default() {
+        let error = usage_error("no change was given".to_owned());
+        return Err(error.hint("`peerage guest set --help` lists the options").into());
+    }
+    let (node, uuid) = select_vm(&args.guest, client).await?;
+    let request = ChangeVm { node, uuid, changes, dry_run: args.job.dry_run };
+    let removed = &request.changes.remove_disks;
+    if !(removed.is_empty() || args.keep_disks || request.dry_run || args.confirmation.yes) {
+        client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
+        let ChangeVm { node, uuid, .. } = request.clone();
+        let mut vm = client.call(&GetVm { node, uuid }).await?;
+        vm.disks.retain(|disk| removed.contains(&disk.name));
+        let summary = match vm.running {
+            true => "this detaches these disks if the VM uses them, and otherwise deletes them",
+            false => "this deletes these disks and their data",
+        };
+        let loss = describe_loss(summary, &vm.disks, console)?;
+        console.warn(loss.message);
+        args.confirmation.ask(&format!("Remove them from {}?", args.guest), console)?;
+    }
+    let accepted = console.with_progress("checking", client.call(&request)).await?;
+    args.job.report(VmAction::Change, &accepted, client, console).await
+}

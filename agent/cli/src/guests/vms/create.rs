@@ -1,0 +1,169 @@
+//! `peerage guest create` and `clone`.
+
+use std::str::FromStr;
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use peerage_api::vms::{
+    ByteSize, CloneOptions, CloneVm, CreateVm, DiskOptions, Firmware, ImageRef, NicOptions, OsType,
+    VmName, VmOptions,
+};
+
+use super::cloud_init::CloudInitArgs;
+use super::devices::{OrNone, parse_disk, parse_net_or_none};
+use super::hardware::{firmware_name, os_name};
+use super::job::{JobArgs, VmAction};
+use crate::completion::{
+    guest_completer, image_completer, network_completer, node_prefix_completer, object_completer,
+};
+use crate::guests::selector::{select_vm, usage_error};
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// The new VM; without a node, peerage picks the one with the most free memory
+    #[arg(value_name = "[NODE/]NAME", add = node_prefix_completer())]
+    name: NewVmName,
+    /// The disk image that the first disk starts from, such as a cloud image
+    #[arg(long, value_name = "STORAGE/NAME", add = image_completer(|it| !it.is_iso()))]
+    image: Option<ImageRef>,
+    /// Make the first disk an overlay on the image instead of a copy
+    #[arg(long, requires = "image")]
+    linked: bool,
+    /// The image in the CD drive
+    #[arg(long, value_name = "STORAGE/NAME", alias = "cdrom", add = image_completer(|it| it.is_iso()))]
+    iso: Option<ImageRef>,
+    /// A disk, as STORAGE:SIZE, SIZE or STORAGE; can be repeated [default: 32G, or 64G for Windows]
+    #[arg(long, value_parser = parse_disk, add = object_completer("storage"))]
+    disk: Vec<DiskOptions>,
+    /// A network card, as NETWORK[,tag=N][,mac=M], or none; can be repeated [default: one, on the
+    /// node's first network]
+    #[arg(long, value_parser = parse_net_or_none, add = network_completer())]
+    net: Vec<OrNone<NicOptions>>,
+    /// The memory [default: 2G, or 4G for Windows]
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<ByteSize>,
+    /// The number of cores [default: 1, or 2 for Windows]
+    #[arg(long, value_name = "N")]
+    cores: Option<u32>,
+    /// A CPU model of libvirt, or host [default: Westmere]
+    #[arg(long, value_name = "MODEL")]
+    cpu: Option<String>,
+    /// The operating system; Windows gets a TPM, and devices for which it has drivers
+    #[arg(long, default_value = "linux", value_parser = choice(&[OsType::Linux, OsType::Windows], os_name))]
+    os: OsType,
+    /// The firmware [default: bios, or uefi-secure for Windows]
+    #[arg(long, value_parser = choice(&[Firmware::Bios, Firmware::Uefi, Firmware::UefiSecure], firmware_name))]
+    firmware: Option<Firmware>,
+    /// Start it whenever its host boots
+    #[arg(long)]
+    onboot: bool,
+    /// Start it now
+    #[arg(long)]
+    start: bool,
+    #[command(flatten)]
+    job: JobArgs,
+    #[command(flatten)]
+    cloud_init: CloudInitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct CloneArgs {
+    /// The VM or template, as NODE/NAME or NODE/UUID
+    #[arg(add = guest_completer())]
+    guest: String,
+    /// The name of the clone
+    name: NewVmName,
+    /// Make its disks overlays on those of the template [default for a template]
+    #[arg(long, conflicts_with_all = ["full", "storage"])]
+    linked: bool,
+    /// Copy the disks
+    #[arg(long)]
+    full: bool,
+    /// The storage for the copies [default: that of each disk]
+    #[arg(long, add = object_completer("storage"))]
+    storage: Option<String>,
+    /// Start it now
+    #[arg(long)]
+    start: bool,
+    #[command(flatten)]
+    job: JobArgs,
+    #[command(flatten)]
+    cloud_init: CloudInitArgs,
+}
+
+/// `[NODE/]NAME`.
+#[derive(Debug, Clone)]
+struct NewVmName {
+    node: Option<String>,
+    name: VmName,
+}
+
+impl FromStr for NewVmName {
+    type Err = <VmName as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(match text.split_once('/').filter(|(node, _)| !node.is_empty()) {
+            Some((node, name)) => Self { node: Some(node.to_owned()), name: name.parse()? },
+            None => Self { node: None, name: text.parse()? },
+        })
+    }
+}
+
+/// Returns a parser for an enum of the API, which cannot derive clap's `ValueEnum`.
+fn choice<T: Copy + Send + Sync>(
+    values: &'static [T],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(values.iter().copied().map(name)).map(move |text| {
+        *values.iter().find(|it| name(**it) == text).expect("clap has checked the value")
+    })
+}
+
+pub(super) async fn create_vm(
+    args: CreateArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    if args.net.len() > 1 && args.net.contains(&OrNone(None)) {
+        return Err(usage_error("--net none cannot be combined with a card".to_owned()).into());
+    }
+    let options = VmOptions {
+        image: args.image,
+        linked: args.linked,
+        iso: args.iso,
+        disks: args.disk,
+        nets: (!args.net.is_empty()).then(|| args.net.into_iter().filter_map(|it| it.0).collect()),
+        memory: args.memory,
+        cores: args.cores,
+        cpu: args.cpu,
+        os: args.os,
+        firmware: args.firmware,
+        cloud_init: args.cloud_init.read(console)?,
+        onboot: args.onboot,
+        start: args.start,
+    };
+    // With `--node`, nobody expects the VM on another node.
+    let node = args.name.node.or_else(|| client.forwarded_to().map(str::to_owned));
+    let request = CreateVm { node, name: args.name.name, options, dry_run: args.job.dry_run };
+    let accepted = console.with_progress("checking", client.call(&request)).await?;
+    args.job.report(VmAction::Create, &accepted, client, console).await
+}
+
+pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Console) -> CliResult {
+    let (node, uuid) = select_vm(&args.guest, client).await?;
+    let NewVmName { node: target, name } = args.name;
+    if target.is_some_and(|target| !args.guest.starts_with(&format!("{target}/"))) {
+        let error = usage_error("a clone is created on the node of its source".to_owned());
+        return Err(error.hint(format!("give only its name, {name}")).into());
+    }
+    let options = CloneOptions {
+        linked: (args.linked || args.full).then_some(args.linked),
+        storage: args.storage,
+        cloud_init: args.cloud_init.read(console)?,
+        start: args.start,
+    };
+    let request = CloneVm { node, uuid, name, options, dry_run: args.job.dry_run };
+    let accepted = console.with_progress("checking", client.call(&request)).await?;
+    args.job.report(VmAction::Create, &accepted, client, console).await
+}

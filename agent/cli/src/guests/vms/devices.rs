@@ -1,0 +1,132 @@
+//! Parses the values of the options for disks, network cards and the CD drive.
+
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+
+use peerage_api::vms::{ByteSize, DiskGrowth, DiskOptions, ImageRef, NicChange, NicOptions};
+
+/// The usable VLAN IDs of IEEE 802.1Q.
+const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum DeviceError {
+    #[error(transparent)]
+    Size(<ByteSize as FromStr>::Err),
+    #[error(transparent)]
+    Image(<ImageRef as FromStr>::Err),
+    #[error("write STORAGE:SIZE, SIZE or STORAGE, such as nas1:20G")]
+    Disk,
+    #[error("write DISK=SIZE or DISK=+SIZE, such as disk0=+10G")]
+    Growth,
+    #[error("a disk cannot shrink")]
+    Shrink,
+    #[error("write NETWORK[,tag=N][,mac=M], such as vmbr0,tag=20")]
+    Net,
+    #[error("the VLAN tag must be a number from 1 to 4094")]
+    Tag,
+    #[error("write CARD=NETWORK[,tag=N][,mac=M], such as net0=vmbr0,tag=20")]
+    NetChange,
+}
+
+/// A value for which `none` may be written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct OrNone<T>(pub(super) Option<T>);
+
+pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
+    let (storage, size) = match text.split_once(':') {
+        Some((storage, size)) => (Some(storage), Some(size)),
+        None if text.starts_with(|it: char| it.is_ascii_alphabetic()) => (Some(text), None),
+        None => (None, Some(text)),
+    };
+    if storage.is_some_and(|id| id.is_empty() || id.contains(['/', ',', '='])) {
+        return Err(DeviceError::Disk);
+    }
+    Ok(DiskOptions {
+        storage: storage.map(str::to_owned),
+        size: size.map(str::parse).transpose().map_err(DeviceError::Size)?,
+    })
+}
+
+pub(super) fn parse_growth(text: &str) -> Result<DiskGrowth, DeviceError> {
+    let parts = text.split_once('=').filter(|(disk, _)| !disk.is_empty());
+    let (disk, size) = parts.ok_or(DeviceError::Growth)?;
+    if size.starts_with('-') {
+        return Err(DeviceError::Shrink);
+    }
+    let added = size.strip_prefix('+');
+    let size = added.unwrap_or(size).parse().map_err(DeviceError::Size)?;
+    Ok(DiskGrowth { disk: disk.to_owned(), size, relative: added.is_some() })
+}
+
+pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
+    let mut parts = text.split(',').map(str::trim);
+    let network = parts.next().filter(|name| !name.is_empty() && !name.contains('='));
+    let network = network.ok_or(DeviceError::Net)?.to_owned();
+    let mut net = NicOptions { network, ..NicOptions::default() };
+    for part in parts {
+        match part.split_once('=') {
+            Some(("tag", tag)) if net.tag.is_none() => {
+                let tag = tag.parse().ok().filter(|tag| VLAN_TAGS.contains(tag));
+                net.tag = Some(tag.ok_or(DeviceError::Tag)?);
+            }
+            Some(("mac", mac)) if net.mac.is_none() => net.mac = Some(mac.to_owned()),
+            _ => return Err(DeviceError::Net),
+        }
+    }
+    Ok(net)
+}
+
+pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
+    (text != "none").then(|| parse_net(text)).transpose().map(OrNone)
+}
+
+pub(super) fn parse_net_change(text: &str) -> Result<NicChange, DeviceError> {
+    let parts = text.split_once('=').filter(|(net, _)| !net.is_empty() && !net.contains(','));
+    let (net, to) = parts.ok_or(DeviceError::NetChange)?;
+    Ok(NicChange { net: net.to_owned(), to: parse_net(to)? })
+}
+
+pub(super) fn parse_iso_or_none(text: &str) -> Result<OrNone<ImageRef>, DeviceError> {
+    (text != "none").then(|| text.parse()).transpose().map(OrNone).map_err(DeviceError::Image)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_is_a_storage_a_size_or_both() {
+        let (storage, size) = (Some("nas1".to_owned()), Some(ByteSize::gib(20)));
+        assert_eq!(parse_disk("20G"), Ok(DiskOptions { storage: None, size }));
+        assert_eq!(parse_disk("nas1"), Ok(DiskOptions { storage: storage.clone(), size: None }));
+        assert_eq!(parse_disk("nas1:20G"), Ok(DiskOptions { storage, size }));
+        for text in ["", "20", "nas1:20", "nas1:", ":20G", "nas1/a.qcow2", "size=20G", "+5G"] {
+            assert!(parse_disk(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn growth_is_relative_only_with_a_plus() {
+        assert!(parse_growth("disk0=+1G").unwrap().relative);
+        assert!(!parse_growth("disk0=1G").unwrap().relative);
+        assert_eq!(parse_growth("disk0=-1G"), Err(DeviceError::Shrink));
+        for text in ["disk0", "+1G", "=1G", "disk0=", "disk0=++1G", "disk0=+1"] {
+            assert!(parse_growth(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn card_rejects_what_it_would_otherwise_ignore() {
+        let NicChange { net, to } =
+            parse_net_change("net1=lan,mac=02:00:00:00:00:01,tag=7").unwrap();
+        assert_eq!((&*net, &*to.network, to.tag), ("net1", "lan", Some(7)));
+        assert_eq!(to.mac.as_deref(), Some("02:00:00:00:00:01"));
+        for text in
+            ["", "tag=1", "a,b", "a,tag=0", "a,tag=4095", "a,tag=1,tag=2", "virtio,bridge=a"]
+        {
+            assert!(parse_net(text).is_err(), "{text}");
+        }
+        assert_eq!(parse_net_change("lan,tag=7"), Err(DeviceError::NetChange));
+        assert_eq!(parse_net_or_none("none"), Ok(OrNone(None)));
+    }
+}

@@ -1,0 +1,102 @@
+//! `peerage guest hardware`, whose table is also the plan of a dry run.
+
+use peerage_api::vms::{
+    CloudInitDetails, DiskDetails, Firmware, GetVm, NicDetails, OsType, PendingChange, VmDetails,
+};
+
+use crate::guests::selector::select_vm;
+use crate::table::Table;
+use crate::text::format_count;
+use crate::{CliResult, Client, Console};
+
+pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Console) -> CliResult {
+    let (node, uuid) = select_vm(name, client).await?;
+    let vm = client.call(&GetVm { node, uuid }).await?;
+    if console.wants_json() {
+        return console.print_json(&vm);
+    }
+    print_hardware(name.split('/').next().unwrap_or_default(), &vm, console)
+}
+
+pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) -> CliResult {
+    let mut table = Table::default();
+    let mut add = |label: &str, value: &str| table.add_row([label, value]);
+    add("name", &format!("{node}/{}", vm.name));
+    add("uuid", vm.id.as_str());
+    add("memory", &vm.memory.to_string());
+    add("cores", &vm.cores.to_string());
+    add("cpu", &vm.cpu);
+    add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
+    add("os", os_name(vm.os));
+    add("firmware", firmware_name(vm.firmware));
+    add("tpm", &vm.tpm.to_string());
+    vm.disks.iter().for_each(|disk| add(&disk.name, &format_disk(disk)));
+    add("cdrom", vm.iso.as_deref().unwrap_or("none"));
+    vm.nets.iter().for_each(|net| add(&net.name, &format_net(net)));
+    add("boot", &vm.boot.join(","));
+    add("onboot", &vm.onboot.to_string());
+    add("protection", &vm.protection.to_string());
+    add("template", &vm.template.to_string());
+    vm.cloud_init.iter().for_each(|it| add("cloud-init", &format_cloud_init(it)));
+    vm.pending.iter().for_each(|change| add("pending", &format_pending(change)));
+    console.print_table(&table)?;
+    if !vm.pending.is_empty() {
+        console.print_info("pending changes take effect once the VM is stopped and started");
+    }
+    print_warnings(vm, console);
+    Ok(())
+}
+
+pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {
+    vm.warnings.iter().for_each(|warning| console.print_info(format_args!("warning: {warning}")));
+}
+
+pub(super) fn os_name(os: OsType) -> &'static str {
+    match os {
+        OsType::Linux => "linux",
+        OsType::Windows => "windows",
+    }
+}
+
+pub(super) fn firmware_name(firmware: Firmware) -> &'static str {
+    match firmware {
+        Firmware::Bios => "bios",
+        Firmware::Uefi => "uefi",
+        Firmware::UefiSecure => "uefi-secure",
+    }
+}
+
+pub(super) fn format_disk(disk: &DiskDetails) -> String {
+    let storage = disk.storage.as_ref().map(|id| format!(" on {id}")).unwrap_or_default();
+    let mut parts = vec![format!("{}{storage}", disk.size)];
+    parts.extend(disk.detached.then(|| "detached".to_owned()));
+    parts.push(disk.path.clone());
+    parts.extend(disk.base.as_ref().map(|base| format!("linked to {base}")));
+    parts.join(", ")
+}
+
+/// Starts with the syntax of `--set-net`.
+fn format_net(net: &NicDetails) -> String {
+    let tag = net.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
+    let mtu = net.mtu.map(|mtu| format!(" (MTU {mtu})")).unwrap_or_default();
+    format!("{}{tag},mac={}{mtu}", net.network, net.mac)
+}
+
+fn format_cloud_init(init: &CloudInitDetails) -> String {
+    let mut parts = vec![format!("host name {}", init.hostname)];
+    parts.extend(init.user.as_ref().map(|user| format!("user {user}")));
+    parts.extend((init.ssh_keys > 0).then(|| format_count(init.ssh_keys as u64, "SSH key")));
+    parts.extend(init.has_password.then(|| "a password".to_owned()));
+    parts.extend(init.has_user_data.then(|| "a user-data file".to_owned()));
+    parts.extend(init.addresses.is_empty().then(|| "DHCP".to_owned()));
+    parts.extend(init.addresses.iter().cloned());
+    parts.join(", ")
+}
+
+fn format_pending(PendingChange { item, current, next }: &PendingChange) -> String {
+    match (current, next) {
+        (Some(current), Some(next)) => format!("{item}: {current} -> {next}"),
+        (None, Some(next)) => format!("{item} will be added: {next}"),
+        (_, None) => format!("{item} will be removed"),
+    }
+}

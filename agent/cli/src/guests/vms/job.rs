@@ -1,0 +1,94 @@
+//! What all commands on VMs do once their request is accepted: print the plan, or follow the job.
+
+use clap::Args;
+use peerage_api::vms::{VmResult, VmTask};
+use serde::Serialize;
+
+use super::hardware::{print_hardware, print_warnings};
+use crate::jobs::{follow_job, print_follow_hint};
+use crate::text::to_single_line;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct JobArgs {
+    /// Only check the request, and show the plan
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Print the ID of the task, and return without waiting for it
+    #[arg(long, alias = "no-wait")]
+    pub(super) detach: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum VmAction {
+    Create,
+    Change,
+    Remove,
+    Adopt,
+}
+
+impl VmAction {
+    fn participle(self) -> &'static str {
+        match self {
+            Self::Create => "created",
+            Self::Change => "changed",
+            Self::Remove => "removed",
+            Self::Adopt => "adopted",
+        }
+    }
+}
+
+/// The output of `--json`.
+#[derive(Serialize)]
+struct VmReport<'r> {
+    node: &'r str,
+    #[serde(flatten)]
+    result: VmResult,
+}
+
+impl JobArgs {
+    pub(super) async fn report(
+        self,
+        action: VmAction,
+        accepted: &VmTask,
+        client: &Client,
+        console: &mut Console,
+    ) -> CliResult {
+        let VmTask { node, task, plan, notes } = accepted;
+        if console.wants_json() && (self.detach || task.is_none()) {
+            return console.print_json(accepted);
+        }
+        notes.iter().for_each(|note| console.print_info(note));
+        let (guest, done) = (format!("{node}/{}", plan.name), action.participle());
+        let Some(task) = task else {
+            print_hardware(node, plan, console)?;
+            console.print_info(match action {
+                VmAction::Create => format!(
+                    "dry run: {guest} would be {done} like this; its UUID and generated MAC \
+                     addresses are examples"
+                ),
+                VmAction::Remove => format!("dry run: {guest} would be {done} with these disks"),
+                _ => format!("dry run: {guest} would be {done} like this"),
+            });
+            return Ok(());
+        };
+        if self.detach {
+            // Otherwise the job's output has them.
+            print_warnings(plan, console);
+            print_follow_hint(task, console);
+            return console.print_line(&to_single_line(task));
+        }
+        let result: VmResult = follow_job(task, client, console).await?;
+        if action == VmAction::Create {
+            console.print_info(match result.running {
+                true => format!("{guest} is running; see `peerage guest console {guest}`"),
+                false => format!("start it with `peerage guest start {guest}`"),
+            });
+        }
+        if !result.pending.is_empty() {
+            let items = result.pending.join(", ");
+            console.print_info(format_args!("pending until it is stopped and started: {items}"));
+        }
+        if console.wants_json() { console.print_json(&VmReport { node, result }) } else { Ok(()) }
+    }
+}

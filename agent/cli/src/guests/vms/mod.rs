@@ -1,0 +1,60 @@
+//! The subcommands of `peerage guest` for the VMs that peerage manages.
+
+mod adopt;
+mod change;
+mod cloud_init;
+mod create;
+mod devices;
+mod hardware;
+mod job;
+mod remove;
+
+use clap::Subcommand;
+
+use crate::completion::guest_completer;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Subcommand)]
+pub enum VmCommand {
+    /// Create a VM from a disk image, from an ISO image, or empty
+    ///
+    /// Root on its host must have run `peerage helper allow vms`. See `peerage guide vms`.
+    #[command(aliases = ["add", "new"])]
+    Create(Box<create::CreateArgs>),
+    /// Show the hardware of a VM, and its pending changes
+    #[command(aliases = ["config", "pending"])]
+    Hardware {
+        /// The VM, as NODE/NAME or NODE/UUID
+        #[arg(add = guest_completer())]
+        guest: String,
+    },
+    /// Change the hardware and options of a VM
+    ///
+    /// What cannot change while the VM runs is pending until it has been stopped and started.
+    Set(Box<change::SetArgs>),
+    /// Clone a stopped VM or a template, on its node
+    ///
+    /// The clone gets its own UUID, MAC addresses and host name. It inherits the cloud-init user
+    /// and keys, but no fixed address.
+    Clone(Box<create::CloneArgs>),
+    /// Delete a stopped VM with its disks, permissions and tags
+    #[command(alias = "destroy")]
+    Remove(remove::RemoveArgs),
+    /// Let peerage manage an existing libvirt VM; run it as root on the VM's host
+    Adopt(adopt::AdoptArgs),
+}
+
+pub(super) async fn run_vm_command(
+    command: VmCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    match command {
+        VmCommand::Create(args) => create::create_vm(*args, client, console).await,
+        VmCommand::Hardware { guest } => hardware::show_hardware(&guest, client, console).await,
+        VmCommand::Set(args) => change::change_vm(*args, client, console).await,
+        VmCommand::Clone(args) => create::clone_vm(*args, client, console).await,
+        VmCommand::Remove(args) => remove::remove_vm(args, client, console).await,
+        VmCommand::Adopt(args) => adopt::adopt_vm(args, client, console).await,
+    }
+}

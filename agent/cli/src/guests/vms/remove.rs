@@ -1,0 +1,67 @@
+//! `peerage guest remove`.
+
+use clap::Args;
+use peerage_api::vms::{DiskDetails, GetVm, RemoveVm};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::hardware::format_disk;
+use super::job::{JobArgs, VmAction};
+use crate::completion::guest_completer;
+use crate::confirm::Confirmation;
+use crate::guests::selector::select_vm;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    /// The VM, as NODE/NAME or NODE/UUID
+    #[arg(add = guest_completer())]
+    guest: String,
+    /// Leave its disks where they are, as when their storage is gone
+    #[arg(long)]
+    keep_disks: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+pub(super) async fn remove_vm(
+    args: RemoveArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (node, uuid) = select_vm(&args.guest, client).await?;
+    let name = client.call(&GetVm { node: node.clone(), uuid: uuid.clone() }).await?.name;
+    let request =
+        RemoveVm { node, uuid, name, keep_disks: args.keep_disks, dry_run: args.job.dry_run };
+    if !(request.dry_run || args.confirmation.yes) {
+        let checked = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
+        let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
+        let summary = format!("this deletes {}/{}{disks}", checked.node, request.name);
+        let loss = describe_loss(&summary, &checked.plan.disks, console)?;
+        if !console.confirm_by_name(&loss, &request.name)? {
+            let message = "that is not the VM's name: nothing was removed";
+            return Err(ApiError::new(ErrorCode::Refused, message).into());
+        }
+    }
+    let accepted = console.with_progress("checking", client.call(&request)).await?;
+    args.job.report(VmAction::Remove, &accepted, client, console).await
+}
+
+/// Lists the disks that the user must confirm. Unlike a setting, a disk has no history to restore
+/// it from, so this fails where there is no terminal to ask on.
+pub(super) fn describe_loss(
+    summary: &str,
+    disks: &[DiskDetails],
+    console: &Console,
+) -> Result<ApiError, ApiError> {
+    let mut lines = vec![summary.to_owned()];
+    // The base of a linked disk stays.
+    let own = disks.iter().map(|disk| DiskDetails { base: None, ..disk.clone() });
+    lines.extend(own.map(|disk| format!("  {}: {}", disk.name, format_disk(&disk))));
+    let loss = ApiError::new(ErrorCode::Refused, lines.join("\n"));
+    match console.can_prompt() {
+        true => Ok(loss),
+        false => Err(loss.hint("nothing was changed; without a terminal, confirm with --yes")),
+    }
+}
