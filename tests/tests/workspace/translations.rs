@@ -15,7 +15,7 @@ use crate::messages::collect_messages;
 const CATALOGS: &str = "agent/web/locale/zh-Hant";
 
 /// The crates whose messages can reach a page. A message belongs to the first one that has it.
-const CRATES: [&str; 19] = [
+const CRATES: [&str; 21] = [
     "proto/types",
     "proto/swim",
     "proto/crdt",
@@ -35,6 +35,8 @@ const CRATES: [&str; 19] = [
     "agent/services",
     "agent/server",
     "agent/web",
+    "proto/vm",
+    "agent/vms",
 ];
 
 /// Sources that have their own translations, or whose text is for programs and terminals only.
@@ -51,6 +53,7 @@ const SKIPPED: &[&str] = &[
     "agent/host/src/log",
     "agent/web/src/i18n",
     "agent/web/src/icons.rs",
+    "proto/vm/src/render.rs",
 ];
 
 /// The flag of an entry that needs no translation, such as a command line.

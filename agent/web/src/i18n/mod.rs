@@ -33,6 +33,7 @@ mod console;
 mod events;
 mod forms;
 mod guests;
+mod images;
 mod invitations;
 mod join;
 mod lists;
@@ -50,6 +51,7 @@ mod tasks;
 mod template;
 mod translator;
 mod updates;
+mod vms;
 
 use peerage_model::settings::Help;
 
@@ -156,6 +158,7 @@ pub(super) struct MessageCatalog {
     pub(super) forms: forms::Forms,
     pub(super) lists: lists::Lists,
     pub(super) console: console::Console,
+    pub(super) images: images::Images,
     pub(super) tasks: tasks::Tasks,
     pub(super) updates: updates::Updates,
     pub(super) backup_schedule: backup_schedule::BackupSchedule,
@@ -173,6 +176,7 @@ pub(super) struct MessageCatalog {
     pub(super) start: start::Start,
     pub(super) state: state::State,
     pub(super) summary: summary::Summary,
+    pub(super) vms: vms::Vms,
 }
 
 static ENGLISH: MessageCatalog = MessageCatalog {
@@ -184,6 +188,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     forms: forms::ENGLISH,
     lists: lists::ENGLISH,
     console: console::ENGLISH,
+    images: images::ENGLISH,
     tasks: tasks::ENGLISH,
     updates: updates::ENGLISH,
     backup_schedule: backup_schedule::ENGLISH,
@@ -201,6 +206,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     start: start::ENGLISH,
     state: state::ENGLISH,
     summary: summary::ENGLISH,
+    vms: vms::ENGLISH,
 };
 
 static CHINESE: MessageCatalog = MessageCatalog {
@@ -212,6 +218,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     forms: forms::CHINESE,
     lists: lists::CHINESE,
     console: console::CHINESE,
+    images: images::CHINESE,
     tasks: tasks::CHINESE,
     updates: updates::CHINESE,
     backup_schedule: backup_schedule::CHINESE,
@@ -229,6 +236,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     start: start::CHINESE,
     state: state::CHINESE,
     summary: summary::CHINESE,
+    vms: vms::CHINESE,
 };
 
 #[cfg(test)]

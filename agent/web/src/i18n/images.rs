@@ -1,0 +1,50 @@
+//! Messages for the Content page of a storage.
+
+texts! {
+    /// Messages for the Content page of a storage.
+    Images {
+        content: "Content", "內容";
+        images: "Images", "映像檔";
+        shared: "Shared by its nodes", "由其節點共用";
+        not_shared: "Each node has its own content", "每個節點各有自己的內容";
+        none: "This storage has no images yet.", "此儲存空間尚無映像檔。";
+        no_storages: "No storage that you may use can hold images.", "您可使用的儲存空間都無法存放映像檔。";
+        name: "Name", "名稱";
+        format: "Format", "格式";
+        size: "Size", "大小";
+        disk_size: "Disk size", "磁碟大小";
+        used_by: "Used by VMs", "使用中的虛擬機";
+        age: "Age", "存放時間";
+        unusable: "Unusable", "無法使用";
+        upload: "Upload", "上傳";
+        upload_title: "Upload a file", "上傳檔案";
+        file: "File", "檔案";
+        file_help:
+            "An ISO, qcow2 or raw image. Keep this page open until the upload ends.",
+            "ISO、qcow2 或 raw 映像檔。上傳結束前請勿關閉此頁面。";
+        needs_script:
+            "Uploading needs JavaScript. Use `peerage image add` instead.",
+            "上傳需要 JavaScript，請改用 `peerage image add`。";
+        verifying: "Verifying…", "驗證中…";
+        cancelled: "The upload was cancelled.", "已取消上傳。";
+        lost: "The connection was lost. Upload the file again.", "連線已中斷，請重新上傳檔案。";
+        unreadable: "The file cannot be read. Choose it again.", "無法讀取檔案，請重新選擇。";
+        download: "Download", "下載";
+        download_title: "Download from URL", "從網址下載";
+        url: "URL", "網址";
+        url_help:
+            "The node downloads it, so you can close this page.",
+            "由節點下載，因此可以關閉此頁面。";
+        name_help:
+            "Optional. It ends in .iso, .qcow2, .raw or .img.",
+            "選填。須以 .iso、.qcow2、.raw 或 .img 結尾。";
+        checksum_help:
+            "Optional. An image with another checksum is discarded.",
+            "選填。總和檢查碼不符的映像檔會被捨棄。";
+        remove: "Remove", "移除";
+        remove_title: "Remove image", "移除映像檔";
+        remove_means:
+            "The file is deleted permanently. VMs with a full copy of it are not affected.",
+            "檔案會被永久刪除。擁有其完整複本的虛擬機不受影響。";
+    }
+}
