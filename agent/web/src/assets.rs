@@ -26,6 +26,7 @@ pub(super) static STYLE: LazyLock<Asset> = LazyLock::new(|| {
             include_str!("assets/sections.css"),
             include_str!("assets/forms.css"),
             include_str!("assets/charts.css"),
+            include_str!("assets/images.css"),
             include_str!("assets/console.css")
         ),
     )
@@ -40,6 +41,10 @@ pub(super) static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
 pub(super) static CONSOLE_SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
     Asset::new("console.js", "text/javascript", include_str!("assets/console.js"))
 });
+
+/// The script of the Content page.
+pub(super) static UPLOAD_SCRIPT: LazyLock<Asset> =
+    LazyLock::new(|| Asset::new("upload.js", "text/javascript", include_str!("assets/upload.js")));
 
 /// The favicon: three equal nodes.
 pub(super) static ICON: LazyLock<Asset> = LazyLock::new(|| {
@@ -63,7 +68,7 @@ pub(super) fn routes() -> Router {
         let headers = [(CONTENT_TYPE, asset.kind), (CACHE_CONTROL, "max-age=31536000, immutable")];
         router.route(&asset.path, get(move || async move { (headers, asset.text).into_response() }))
     };
-    [&STYLE, &SCRIPT, &CONSOLE_SCRIPT, &ICON]
+    [&STYLE, &SCRIPT, &CONSOLE_SCRIPT, &UPLOAD_SCRIPT, &ICON]
         .into_iter()
         .fold(Router::new(), |router, asset| route(router, asset))
 }

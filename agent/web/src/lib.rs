@@ -32,6 +32,7 @@ mod history;
 mod i18n;
 mod icons;
 mod identity;
+mod images;
 mod impersonate;
 mod input;
 mod invitations;
@@ -225,6 +226,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
         .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
         .merge(certs::routes())
         .merge(guests::routes())
+        .merge(images::routes())
         .merge(lists::routes())
         .route_layer(from_fn_with_state(agent.clone(), follow_renames))
         .route_layer(from_fn_with_state(agent.clone(), require_cluster))

@@ -9,7 +9,7 @@ use peerage_api::access::ListGrants;
 use peerage_api::backup_schedule::GetBackupSchedule;
 use peerage_api::certs::ListCerts;
 use peerage_api::events::FollowEvents;
-use peerage_api::guests::{GetTree, Guest};
+use peerage_api::guests::{Engine, GetTree, Guest};
 use peerage_api::links::ListReach;
 use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::settings::ListDocuments;
@@ -25,6 +25,9 @@ use super::view::View;
 
 /// URL path of the page that creates and lists Join Information.
 pub(super) const JOIN_INFORMATION: &str = "/join-information";
+
+/// Where Storage leads for users who may only manage images.
+pub(super) const IMAGE_STORAGES: &str = "/storage/content";
 
 /// A page of the Data Center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,18 +214,19 @@ impl View {
 
     /// Renders the menu of the Data Center.
     pub(super) fn render_datacenter_menu(&self) -> Markup {
+        let has_images = self.denial_reason(Verb::SETTINGS_IMAGES.on(Resource::Anywhere)).is_none();
+        let is_shown = |page| self.can_open(page) || (page == Page::Storage && has_images);
         let current = Page::owning(self.current_path())
-            .map(|page| if self.can_open(page) { page } else { Page::Settings });
+            .map(|page| if is_shown(page) { page } else { Page::Settings });
         let entry = |&(page, icon): &(Page, Icon)| Entry {
-            url: page.path().to_owned(),
+            url: if self.can_open(page) { page.path() } else { IMAGE_STORAGES }.to_owned(),
             label: page.label(self.language),
             icon,
             is_current: current == Some(page),
             alerts: self.count_alerts(page),
         };
-        let groups = MENU.map(|group| {
-            group.iter().filter(|(page, _)| self.can_open(*page)).map(entry).collect()
-        });
+        let groups =
+            MENU.map(|group| group.iter().filter(|(page, _)| is_shown(*page)).map(entry).collect());
         self.render_menu(self.messages().shell.datacenter, &self.cluster_name(), &groups)
     }
 
@@ -288,6 +292,12 @@ impl View {
                 self.messages().console.console,
                 Icon::CONSOLE,
                 self.denial_reason(Verb::GUEST_CONSOLE.on(guest.resource())).is_none(),
+            ),
+            (
+                "hardware",
+                self.messages().vms.hardware,
+                Icon::HARDWARE,
+                guest.engine == Engine::Libvirt,
             ),
             (
                 "logs",

@@ -50,7 +50,7 @@ impl View {
         let is_still =
             ["/guide", "/api", "/account"].iter().any(|still| self.current_url.starts_with(still));
         (!self.is_form_response || self.refresh_url.get().is_some())
-            && !is_still
+            && !(is_still || self.is_still)
             && self.request_context.who.is_ok()
     }
 

@@ -63,6 +63,8 @@ pub(super) struct View {
     pub(super) current_url: String,
     /// Whether the page is the response to a form submission.
     pub(super) is_form_response: bool,
+    /// Whether the page has opted out of live updates.
+    pub(super) is_still: bool,
     /// The revision of the agent's state, read before the page is rendered.
     pub(super) revision: String,
     /// The nodes and guests to show in the sidebar tree. A page that has already loaded all guests
@@ -99,6 +101,7 @@ impl FromRequestParts<Agent> for View {
             theme: cookie_value(&parts.headers, THEME).and_then(Theme::parse),
             current_url: parts.uri.path_and_query().map_or("/", |here| here.as_str()).to_owned(),
             is_form_response: parts.method != Method::GET,
+            is_still: false,
             branches: OnceLock::new(),
             members: OnceLock::new(),
             refresh_url: OnceLock::new(),
@@ -111,6 +114,11 @@ impl FromRequestParts<Agent> for View {
 }
 
 impl View {
+    /// Turns live updates off, for a form whose choices are expensive to list.
+    pub(super) fn without_live_updates(self) -> Self {
+        Self { is_still: true, ..self }
+    }
+
     /// Returns the message catalog for the user's language.
     pub(super) fn messages(&self) -> &'static MessageCatalog {
         self.language.messages()

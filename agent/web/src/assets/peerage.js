@@ -452,6 +452,7 @@ document.addEventListener('change', (event) => {
   if (target.matches('[type=checkbox], [type=radio]')) markTouched(target);
   const filled = /** @type {HTMLInputElement | null} */ (document.getElementById(target.dataset.fills ?? ''));
   if (filled && target.value) [filled.value, target.value] = [target.value, ''];
+  document.getElementById(target.dataset.clicks ?? '')?.click();
   if (target.dataset.all) checkboxesNamed(target.dataset.all).forEach((checkbox) => { checkbox.checked = target.checked; });
   updateSelectionCounts();
 });

@@ -18,6 +18,6 @@ pub(super) use self::display::{
 };
 pub(super) use self::draft::{Button, Changes, Draft};
 pub(super) use self::errors::{FormErrors, field_named_in};
-pub(super) use self::page::FormPage;
+pub(super) use self::page::{FormPage, render_stages};
 pub(super) use self::refusals::render_refusals;
 pub(super) use self::review::{render_changes, render_review};

@@ -146,7 +146,7 @@ impl FormPage {
 }
 
 /// Renders the two steps of a form.
-fn render_stages(view: &View, is_review: bool) -> Markup {
+pub(crate) fn render_stages(view: &View, is_review: bool) -> Markup {
     html! {
         ol.stages {
             li.did[is_review] data-n="1" aria-current=[(!is_review).then_some("step")] { (view.messages().forms.settings) }

@@ -8,12 +8,13 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::ByteSize;
 use peerage_api::guests::{Action, Engine, GetGuest, GuestDetail, PowerRequirement, Sample, State};
+use peerage_api::vms::TEMPLATE_STATUS;
 use peerage_model::access::Verb;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
 
 use super::components::{action_label, kind_label, render_state_badge};
-use super::{power, tags};
+use super::{power, tags, vms};
 use crate::layout::Confirmation;
 use crate::logs::render_recent_lines;
 use crate::page::with_error_status;
@@ -95,6 +96,7 @@ async fn render_guest_page(
                     }
                 }
                 @if may_not.is_none() { (render_power_buttons(view, detail)) }
+                (vms::render_vm_menu(view, guest, guest.engine_state == TEMPLATE_STATUS))
         }
         div.stack {
             @if let Some(error) = error { (view.render_error(error)) }
@@ -123,6 +125,7 @@ fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestD
     let (labels, url) = (&view.messages().guests, guest_url(guest));
     let is_possible = |action: &Action| {
         action.requirement(guest.engine, guest.kind, guest.state) == PowerRequirement::Engine
+            && guest.engine_state != TEMPLATE_STATUS
     };
     let pause = if is_possible(&Action::Resume) { Action::Resume } else { Action::Pause };
     let actions = [Action::Start, Action::Stop, Action::Restart, pause, Action::Kill];

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::components::{action_label, render_guest_table, render_problems_notice, sorted_guests};
 use super::power;
+use super::vms::render_create_button;
 use crate::menu::Page;
 use crate::page::with_error_status;
 use crate::view::View;
@@ -109,10 +110,11 @@ fn render_guest_list(
             }
         }
     };
+    let create = render_create_button(view, node.map(|node| node.id.as_str()));
     let page = match node {
-        None => view.render_section_page(Page::Guests, &facts, &Markup::default(), &content),
+        None => view.render_section_page(Page::Guests, &facts, &create, &content),
         Some(node) => {
-            let content = html! { header.head { div { h1 { (labels.guests) } ul.facts { (facts) } } } (content) };
+            let content = html! { header.head { div { h1 { (labels.guests) } ul.facts { (facts) } } div.acts { (create) } } (content) };
             view.page_with_sidebar(
                 labels.guests,
                 Page::Guests.guide_topic(),

@@ -7,16 +7,19 @@ mod maintenance;
 mod node;
 mod power;
 mod tags;
+mod vms;
 
 use axum::Router;
 use axum::routing::{get, post};
 
 pub(super) use self::components::render_guest_search_results;
 pub(super) use self::node::{render_guest_and_tag_panels, render_maintenance_buttons};
+pub(super) use self::vms::render_create_button;
 use peerage_server::api::Agent;
 
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
+        .merge(vms::routes())
         .route("/guests", get(list::show_guest_list))
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
         .route(

@@ -11,6 +11,7 @@ use super::add_menu::add_url;
 use super::status::{self, NodeStatus, Statuses};
 use crate::form::{render_summary, type_label};
 use crate::gauge::{render_bar, share};
+use crate::images::content_url;
 use crate::settings::{document_url, render_row_buttons};
 use crate::table::{Column, SortKey};
 use crate::view::View;
@@ -23,6 +24,9 @@ const NODE_COLUMNS_MAX: usize = 4;
 
 /// The types of storage whose contents are the same on all nodes.
 const SHARED_TYPES: [&str; 6] = ["cephfs", "cifs", "iscsi", "nfs", "pbs", "rbd"];
+
+/// The types of storage that can hold images.
+const FILE_TYPES: [&str; 5] = ["btrfs", "cephfs", "cifs", "dir", "nfs"];
 
 struct Row<'r> {
     document: &'r Document,
@@ -181,6 +185,9 @@ fn render_next_step(view: &View, section: &Section, row: &Row<'_>) -> Markup {
     html! {
         @if let Some((type_name, field, label)) = next.filter(|_| view.can_modify_setting(section.name)) {
             a.btn.quiet.s-btn href={ (add_url(section, Some(type_name))) "&" (field) "=" (url_encoded(row.id, false)) } { (label) }
+        }
+        @if section.name == "storage" && row.text(TYPE).is_some_and(|name| FILE_TYPES.contains(&name)) {
+            a.btn.quiet.s-btn href=(content_url(row.id)) { (view.messages().images.content) }
         }
         @if row.is_target() && view.can_modify_setting(&row.document.path) {
             form method="post" action={ "/apply-status/" (url_encoded(&row.document.path, true)) "?from=list" } { button.btn.quiet.s-btn { (labels.test) } }

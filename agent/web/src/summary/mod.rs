@@ -38,6 +38,9 @@ pub(super) async fn show_front_page(view: View) -> Response {
         && let Err(error) = view.call(ListMembers {}).await
     {
         let node = view.permitted_nodes().first().map(|node| format!("/nodes/{}", node.id));
+        // Only the Data Center's menu leads to the images.
+        let images = Verb::SETTINGS_IMAGES.on(Resource::Anywhere);
+        let node = node.filter(|_| view.denial_reason(images).is_some());
         // Everyone may open Permissions, to see their own.
         let page = Page::in_menu()
             .filter(|page| view.can_open(*page))

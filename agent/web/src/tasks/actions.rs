@@ -14,6 +14,7 @@ pub(super) const OBJECTS: &[Label] = &[
     ("backup-schedule", "Backup schedule", "備份排程"),
     ("settings", "Settings", "設定"),
     ("storage", "Storage", "儲存空間"),
+    ("image", "Image", "映像檔"),
     ("network", "Network", "網路"),
     ("hook", "Hook", "掛鉤"),
     ("links", "Links", "連結"),
@@ -36,17 +37,20 @@ const VERBS: &[Label] = &[
     ("accept", "accept", "接受"),
     ("acknowledge", "acknowledge alert", "確認警示"),
     ("add", "add", "新增"),
+    ("adopt", "adopt", "接管"),
     ("apply", "apply", "套用"),
     ("approve", "approve", "核准"),
     ("backup", "back up", "備份"),
     ("cancel", "cancel", "取消"),
     ("check", "health check", "健康檢查"),
+    ("clone", "clone", "複製"),
     ("compact", "compact", "壓縮"),
     ("confirm", "confirm", "確認"),
     ("console", "console", "主控台"),
     ("continue", "continue", "繼續"),
     ("create", "create", "建立"),
     ("deactivate", "deactivate", "停用"),
+    ("download", "download", "下載"),
     ("drain", "drain", "清空"),
     ("end", "end", "結束"),
     ("exec", "run command", "執行指令"),
@@ -62,6 +66,7 @@ const VERBS: &[Label] = &[
     ("pause", "pause", "暫停"),
     ("reboot", "reboot", "重新開機"),
     ("reconnect", "reconnect", "重新連線"),
+    ("recover", "recover", "修復"),
     ("remove", "remove", "移除"),
     ("rename", "rename", "重新命名"),
     ("request", "request renewal", "要求更新"),
@@ -85,10 +90,11 @@ const VERBS: &[Label] = &[
     ("tag", "edit tags", "編輯標籤"),
     ("test", "test", "測試"),
     ("totp", "set second factor", "設定雙重驗證"),
+    ("upload", "upload", "上傳"),
 ];
 
 /// Returns the label of an action or of its object. A name from a newer version stays as it is.
-pub(super) fn action_label(view: &View, action: &str) -> String {
+pub(crate) fn action_label(view: &View, action: &str) -> String {
     let is_english = view.language == Language::English;
     let label = |labels: &[Label], name: &str| {
         labels

@@ -16,8 +16,10 @@ use peerage_api::jobs::{TaskDetails, TaskDetailsPage};
 use peerage_api::tasks::{GetTask, ListTasks, Task, TaskStatus};
 use peerage_server::api::Agent;
 
-use self::actions::{OBJECTS, action_label};
-use self::status::{CANCEL_PATH, cancel_task, render_badge, render_status, status_badge, task_url};
+use self::actions::OBJECTS;
+pub(super) use self::actions::action_label;
+pub(super) use self::status::render_status;
+use self::status::{CANCEL_PATH, cancel_task, render_badge, status_badge, task_url};
 use super::menu::Page;
 use super::updates::render_unfinished_rollout;
 use super::view::View;

@@ -36,7 +36,7 @@ pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
     html! { span.s.(class) { (label) } }
 }
 
-pub(super) fn render_status(view: &View, details: &TaskDetails) -> Markup {
+pub(crate) fn render_status(view: &View, details: &TaskDetails) -> Markup {
     let (record, job) = (&details.task.record, details.job.as_ref());
     html! {
         div.task-status data-running[record.status == TaskStatus::Running] {

@@ -1,0 +1,95 @@
+//! The form that clones a VM or a template.
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::vms::{CloneOptions, CloneVm, VmDetails, VmHost};
+use peerage_model::access::Verb;
+
+use super::cloud_init;
+use super::entries::{Entries, EntryError};
+use super::job::follow_job;
+use super::review::{Step, render_draft, render_review};
+use super::target::VmView;
+use super::widgets::{Widgets, choices, render_group};
+use crate::form::render_stages;
+use crate::page::with_error_status;
+use crate::state::guest_url;
+
+pub(super) async fn show_form(page: VmView) -> Response {
+    render_form(&page.without_live_updates(), &Entries::default(), None).await
+}
+
+pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entries>) -> Response {
+    match submit(&page, &mut entries).await {
+        Ok(Some(next)) => next,
+        other => render_form(&page, &entries, other.err().as_ref()).await,
+    }
+}
+
+/// Returns the next page, or `None` to go back to the form.
+async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>, EntryError> {
+    let VmView { view, guest, vm } = page;
+    entries.discard_private_key(view)?;
+    if entries.step() == Step::Edit {
+        return Ok(None);
+    }
+    let request = CloneVm {
+        node: guest.node_id.clone(),
+        uuid: vm.id.clone(),
+        name: entries.require("name", view.messages().vms.enter_value)?,
+        options: CloneOptions {
+            linked: entries.parse("linked")?,
+            storage: entries.text("storage"),
+            cloud_init: entries.cloud_init(view)?,
+            start: entries.is_on("start"),
+        },
+        dry_run: entries.step() == Step::Review,
+    };
+    let accepted = view.call(request).await?;
+    Ok(Some(match accepted.task {
+        Some(task) => follow_job(view, &task).await?,
+        None => render_page(page, true, &render_review(view, entries, &accepted)),
+    }))
+}
+
+async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let VmView { view, guest, vm } = page;
+    let host = match page.host().await {
+        Ok(host) => host,
+        Err(problem) => return view.render_error_page(error.map_or(&problem, |it| &it.error)),
+    };
+    let form = Widgets::render_form(view, entries, error, |widgets| {
+        html! { (page.render_stop_advice()) (render_draft(view, &render_fields(widgets, vm, &host), &guest_url(guest))) }
+    });
+    let response = render_page(page, false, &page.if_permitted(Verb::GUEST_CLONE, form));
+    with_error_status(error.map(|it| &it.error), response)
+}
+
+fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup {
+    let (labels, forms) = (&widgets.view.messages().vms, &widgets.view.messages().forms);
+    let (default, full) =
+        (widgets.default_label(labels.linked_if_possible), ("false", labels.full_clone));
+    let modes = match vm.template {
+        true => choices(&[("", &default), ("true", labels.linked_clone), full], &[]),
+        false => choices(&[full], &[]),
+    };
+    let user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
+    let advanced = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
+    html! {
+        div.body.fields.two {
+            (widgets.input("name", labels.name, "", labels.name_help))
+            (widgets.select("linked", labels.mode, &modes, labels.mode_help))
+            (widgets.storage(host, labels.storage_of_source))
+            div.wide { (widgets.checkbox("start", labels.start, "")) }
+        }
+        (widgets.cloud_init(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
+        (render_group(forms.advanced, &advanced, widgets.is_any_used(&cloud_init::ADVANCED), &widgets.advanced_cloud_init()))
+    }
+}
+
+fn render_page(page: &VmView, is_review: bool, panels: &Markup) -> Response {
+    let title = format!("{} {}", page.view.messages().vms.clone, page.vm.name);
+    let content = html! { div.stack.page-form { (panels) } };
+    page.render_page(&title, &render_stages(&page.view, is_review), &content)
+}

@@ -1,0 +1,72 @@
+//! The cloud-init fields of Create VM and Clone.
+
+use std::net::IpAddr;
+
+use maud::{Markup, html};
+use peerage_api::text::strip_bom;
+use peerage_api::vms::CloudInitOptions;
+
+use super::entries::{Entries, EntryError};
+use super::widgets::{Widgets, render_group};
+use crate::view::View;
+
+/// The fields that belong under Advanced.
+pub(super) const ADVANCED: [&str; 3] = ["hostname", "dns", "user_data"];
+
+impl Entries {
+    /// Rejects a private key that was pasted by mistake, and drops it, so that no page repeats it.
+    pub(super) fn discard_private_key(&mut self, view: &View) -> Result<(), EntryError> {
+        let keys = self.raw("keys");
+        if keys.contains("PuTTY-User-Key") || (keys.contains("BEGIN") && keys.contains("PRIVATE")) {
+            self.0.remove("keys");
+            return Err(EntryError::at("keys", view.messages().vms.private_key));
+        }
+        Ok(())
+    }
+
+    pub(super) fn cloud_init(&self, view: &View) -> Result<CloudInitOptions, EntryError> {
+        let parse_addresses = |name| {
+            let parsed: Result<Vec<IpAddr>, _> = self.items(name).map(str::parse).collect();
+            parsed.map_err(|_| EntryError::at(name, view.messages().vms.enter_addresses))
+        };
+        // Browsers send every line break as CR LF.
+        let file = |name| self.text(name).map(|_| strip_bom(self.raw(name)).replace("\r\n", "\n"));
+        let is_dhcp = self.raw("ip").trim().eq_ignore_ascii_case("dhcp");
+        Ok(CloudInitOptions {
+            hostname: self.parse("hostname")?,
+            user: self.text("user"),
+            ssh_keys: Vec::from_iter(file("keys")),
+            password: Some(self.raw("password").to_owned()).filter(|it| !it.is_empty()),
+            addresses: self.items("ip").filter(|_| !is_dhcp).map(str::to_owned).collect(),
+            gateways: parse_addresses("gateway")?,
+            dns: parse_addresses("dns")?,
+            user_data: file("user_data"),
+        })
+    }
+}
+
+impl Widgets<'_> {
+    pub(super) fn cloud_init(&self, about: &str, default_user: &str) -> Markup {
+        let labels = &self.view.messages().vms;
+        let fields = html! {
+            (self.input("user", labels.user, &self.default_label(default_user), ""))
+            div {
+                (self.input("password", labels.password, "", ""))
+                @if !self.entries.raw("password").is_empty() { p.s.warn.wrap role="status" { (labels.password_again) } }
+            }
+            (self.textarea("keys", labels.ssh_keys, labels.ssh_keys_help))
+            (self.input("ip", labels.ip, &self.default_label("DHCP"), labels.ip_help))
+            (self.input("gateway", labels.gateway, "", ""))
+        };
+        render_group("cloud-init", about, true, &fields)
+    }
+
+    pub(super) fn advanced_cloud_init(&self) -> Markup {
+        let labels = &self.view.messages().vms;
+        html! {
+            (self.input("hostname", labels.hostname, &self.default_label(labels.name_of_vm), ""))
+            (self.input("dns", labels.dns, "", ""))
+            (self.textarea("user_data", labels.user_data, labels.user_data_help))
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! The wizard Create VM.
+
+use axum::extract::{Form, Query};
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::vms::{
+    ByteSize, CreateVm, Firmware, GetVmHost, ImageRef, OsType, VmHost, VmOptions,
+};
+use peerage_model::access::{Resource, Verb};
+use peerage_server::api::NodeOutline;
+use serde::Deserialize;
+
+use super::cloud_init;
+use super::details::{firmware_label, os_label};
+use super::devices::format_rounded;
+use super::entries::{Entries, EntryError};
+use super::job::follow_job;
+use super::offers::{
+    ImageOffers, eligible_nodes, preselect_node, render_network_advice, render_storage_advice,
+};
+use super::review::{STEP, Step, render_draft, render_review};
+use super::widgets::{Widgets, choices, render_group, render_warning};
+use crate::form::render_stages;
+use crate::icons::Icon;
+use crate::menu::Page;
+use crate::page::with_error_status;
+use crate::view::View;
+
+pub(super) const PATH: &str = "/guests/new";
+
+/// The value of the options for no image and no network card. It is not a valid name of either.
+const NONE: &str = ":none";
+
+const SYSTEMS: [(&str, OsType); 2] = [("linux", OsType::Linux), ("windows", OsType::Windows)];
+const FIRMWARES: [(&str, Firmware); 3] =
+    [("bios", Firmware::Bios), ("uefi", Firmware::Uefi), ("uefi-secure", Firmware::UefiSecure)];
+
+/// What a link may preselect. Nothing else, or it could slip its own SSH key into the form.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Preselection {
+    node: String,
+    image: String,
+}
+
+/// Renders the button that opens the wizard, for the node with this ID or for any.
+pub(crate) fn render_create_button(view: &View, node: Option<&str>) -> Markup {
+    html! {
+        @if eligible_nodes(view).any(|it| node.is_none_or(|id| id == it.id)) {
+            a.btn.primary #create-vm href={ (PATH) @if let Some(id) = node { "?node=" (id) } } { (Icon::PLUS) (view.messages().vms.create_vm) }
+        }
+    }
+}
+
+pub(super) async fn show_form(view: View, Query(query): Query<Preselection>) -> Response {
+    let mut entries = Entries::default();
+    entries.set("node", query.node);
+    entries.set("image", query.image);
+    entries.set("start", true);
+    render_form(&view.without_live_updates(), &entries, None).await
+}
+
+pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries>) -> Response {
+    match submit(&view, &mut entries).await {
+        Ok(Some(page)) => page,
+        other => render_form(&view, &entries, other.err().as_ref()).await,
+    }
+}
+
+/// Returns the next page, or `None` to go back to the form.
+async fn submit(view: &View, entries: &mut Entries) -> Result<Option<Response>, EntryError> {
+    entries.discard_private_key(view)?;
+    if entries.step() == Step::Edit {
+        return Ok(None);
+    }
+    let accepted = view.call(parse_request(view, entries)?).await?;
+    Ok(Some(match accepted.task {
+        Some(task) => follow_job(view, &task).await?,
+        None => render_page(view, true, &render_review(view, entries, &accepted)),
+    }))
+}
+
+fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError> {
+    let labels = &view.messages().vms;
+    let name = entries.require("name", labels.enter_value)?;
+    let mut image = (entries.raw("image") != NONE)
+        .then(|| entries.require::<ImageRef>("image", view.messages().forms.choose_one))
+        .transpose()?;
+    let iso = match (image.take_if(|it| it.name().is_iso()), entries.parse("iso")?) {
+        (Some(first), Some(second)) if first != second => {
+            return Err(EntryError::at("iso", labels.one_cd));
+        }
+        (first, second) => first.or(second),
+    };
+    let options = VmOptions {
+        image,
+        iso,
+        linked: entries.is_on("linked"),
+        cores: entries.cores(view)?,
+        memory: entries.parse("memory")?,
+        disks: vec![entries.disk()?],
+        nets: match entries.raw("network") {
+            "" => None,
+            NONE => Some(Vec::new()),
+            _ => Some(vec![entries.card(view)?]),
+        },
+        cpu: entries.text("cpu"),
+        os: SYSTEMS.iter().find(|it| it.0 == entries.raw("os")).map_or(OsType::Linux, |it| it.1),
+        firmware: FIRMWARES.iter().find(|it| it.0 == entries.raw("firmware")).map(|it| it.1),
+        cloud_init: entries.cloud_init(view)?,
+        onboot: entries.is_on("onboot"),
+        start: entries.is_on("start"),
+    };
+    let dry_run = entries.step() == Step::Review;
+    Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
+}
+
+async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let respond = |content: &Markup| {
+        with_error_status(error.map(|it| &it.error), render_page(view, false, content))
+    };
+    if let Some(denied) = view.render_denied_notice(Verb::GUEST_CREATE.on(Resource::Anywhere)) {
+        return respond(&denied);
+    }
+    let node = match view.find_node(entries.raw("node")) {
+        Ok(node) => Some(node),
+        Err(_) => preselect_node(view).await,
+    };
+    let Some(node) = node else {
+        return respond(&render_warning(&html! { (view.messages().vms.no_node) }));
+    };
+    let (host, images) = tokio::join!(
+        view.call(GetVmHost { node: node.id.clone() }),
+        ImageOffers::load(view, &node.name)
+    );
+    respond(&Widgets::render_form(view, entries, error, |widgets| match &host {
+        Ok(host) => html! {
+            (render_storage_advice(view, host))
+            (images.problems)
+            @if images.disks.is_empty() && images.isos.is_empty() && images.problems.0.is_empty() { (images.render_advice(view)) }
+            (render_network_advice(view, host))
+            (render_draft(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
+        },
+        Err(problem) => html! {
+            @if error.is_none_or(|it| it.error.message != problem.message) { (view.render_error(problem)) }
+            form.panel.form method="post" action=(PATH) {
+                div.body.fields.two { (render_node_field(widgets, node, "")) }
+                (entries.render_hidden(|name| !matches!(name, "node" | "password")))
+            }
+        },
+    }))
+}
+
+/// Renders the choice of the node. With the script, a change clicks the button beside it.
+fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, help: &str) -> Markup {
+    let view = widgets.view;
+    let mut nodes = Vec::from_iter(eligible_nodes(view).filter(|node| node.id != chosen.id));
+    nodes.insert(nodes.partition_point(|node| node.name < chosen.name), chosen);
+    let control = html! {
+        div.with-button {
+            select #vm-node name="node" data-clicks="reload-node" aria-describedby="help-node" autofocus[widgets.entries.raw(STEP) == "reload"] {
+                @for node in nodes { option value=(node.id) selected[node.id == chosen.id] { (node.name) } }
+            }
+            button.btn #reload-node name=(STEP) value="reload" { (view.messages().vms.reload_node) }
+        }
+    };
+    widgets.field("node", view.messages().guests.node, help, &control)
+}
+
+fn render_fields(
+    widgets: &Widgets<'_>,
+    node: &NodeOutline,
+    host: &VmHost,
+    images: &ImageOffers,
+) -> Markup {
+    let view = widgets.view;
+    let (labels, forms) = (&view.messages().vms, &view.messages().forms);
+    let mut sources = choices(&[("", forms.choose)], &[&images.disks[..], &images.isos].concat());
+    sources.push((NONE.to_owned(), labels.no_image.to_owned()));
+    let mut networks = choices(&[], &host.networks);
+    // Where there is no choice, none is recorded, so that another node's default applies.
+    let no_card = if networks.is_empty() { "" } else { NONE };
+    networks.push((no_card.to_owned(), labels.no_card.to_owned()));
+    let systems = choices(&SYSTEMS.map(|(value, os)| (value, os_label(view, os))), &[]);
+    html! {
+        div.body.fields.two {
+            (render_node_field(widgets, node, &(labels.node_help)(&format_rounded(host.free_memory))))
+            (widgets.input("name", labels.name, "", labels.name_help))
+            div {
+                (widgets.select("image", view.messages().guests.image, &sources, labels.image_help))
+                p.help { (labels.add_image) (images.storage_links) }
+            }
+            (widgets.select("os", labels.os, &systems, labels.os_help))
+            (widgets.cores(host, &widgets.default_label("1")))
+            (widgets.memory(host, &widgets.default_label(&ByteSize::gib(2).to_string())))
+            (widgets.disk(host, labels.storage_of_image, ByteSize::gib(32)))
+            (widgets.select("network", labels.network, &networks, ""))
+            (widgets.tag())
+            (widgets.checkbox("start", labels.start, ""))
+            (widgets.checkbox("onboot", labels.onboot, ""))
+        }
+        (widgets.cloud_init(labels.cloud_init_fact, labels.user_of_image))
+        (render_advanced(widgets, host, images))
+    }
+}
+
+fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -> Markup {
+    let view = widgets.view;
+    let (labels, forms) = (&view.messages().vms, &view.messages().forms);
+    let mut firmwares = choices(&FIRMWARES.map(|it| (it.0, firmware_label(view, it.1))), &[]);
+    firmwares.insert(0, (String::new(), widgets.default_label(labels.default_firmware)));
+    let fields = html! {
+        (widgets.cpu(host, &widgets.default_label("Westmere")))
+        (widgets.select("firmware", labels.firmware, &firmwares, ""))
+        (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &images.isos), ""))
+        (widgets.input("mac", labels.mac, &widgets.default_label(labels.random), ""))
+        div.wide { (widgets.checkbox("linked", labels.linked, labels.linked_help)) }
+        (widgets.advanced_cloud_init())
+    };
+    let is_open = widgets.is_any_used(&["cpu", "firmware", "iso", "mac", "linked"])
+        || widgets.is_any_used(&cloud_init::ADVANCED);
+    let about = [labels.cpu, labels.firmware, labels.dns, labels.user_data].join(forms.separator);
+    render_group(forms.advanced, &(about + "…"), is_open, &fields)
+}
+
+fn render_page(view: &View, is_review: bool, panels: &Markup) -> Response {
+    let labels = &view.messages().vms;
+    let content = html! {
+        p.crumb { a href=(Page::Guests.path()) { (Page::Guests.label(view.language)) } }
+        header.head {
+            div { h1 { (labels.create_vm) } @if !is_review { ul.facts { li { (labels.create_fact) } } } }
+            (render_stages(view, is_review))
+        }
+        div.stack.page-form { (panels) }
+    };
+    view.page_with_sidebar(labels.create_vm, "vms", None, &content)
+}

@@ -1,0 +1,159 @@
+//! The changes that the Hardware page offers. Each has its own form, so that saving one cannot
+//! undo what somebody else has changed meanwhile.
+
+use peerage_api::vms::{DiskDetails, DiskGrowth, NicChange, NicDetails, VmChanges, VmDetails};
+
+use super::entries::{Entries, EntryError};
+use crate::view::View;
+
+#[derive(Clone, Copy)]
+pub(super) enum EditKind<'e> {
+    Memory,
+    Processors,
+    Cdrom,
+    Boot,
+    Onboot,
+    Protection,
+    Template,
+    AddDisk,
+    GrowDisk(&'e DiskDetails),
+    AttachDisk(&'e DiskDetails),
+    RemoveDisk(&'e DiskDetails),
+    AddCard,
+    SetCard(&'e NicDetails),
+    RemoveCard(&'e NicDetails),
+}
+
+/// Returns the devices that a VM can boot from.
+pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
+    let disks = vm.disks.iter().filter(|disk| !disk.detached).map(|disk| disk.name.as_str());
+    let cards = vm.nets.iter().map(|card| card.name.as_str());
+    disks.chain(["cdrom"]).chain(cards).map(str::to_owned).collect()
+}
+
+pub(super) fn boot_field(place: usize) -> String {
+    format!("boot-{place}")
+}
+
+/// Returns what decides the effect of removing a disk. A form that is stale, or is sent twice, must
+/// not delete a disk that it was meant to detach.
+pub(super) fn removal_state(vm: &VmDetails, disk: &DiskDetails) -> String {
+    format!("{}:{}:{}:{}", vm.running, disk.detached, disk.size.0, disk.path)
+}
+
+impl<'e> EditKind<'e> {
+    /// Parses the last segment of a form's path. Returns `None` if the VM lacks the device.
+    pub(super) fn parse(segment: &str, device: &str, vm: &'e VmDetails) -> Option<Self> {
+        let disk = vm.disks.iter().find(|disk| disk.name == device);
+        let card = vm.nets.iter().find(|card| card.name == device);
+        Some(match segment {
+            "memory" => Self::Memory,
+            "cores" => Self::Processors,
+            "cdrom" => Self::Cdrom,
+            "boot" => Self::Boot,
+            "onboot" => Self::Onboot,
+            "protection" => Self::Protection,
+            "template" => Self::Template,
+            "add-disk" => Self::AddDisk,
+            "grow-disk" => Self::GrowDisk(disk?),
+            "attach-disk" => Self::AttachDisk(disk?),
+            "remove-disk" => Self::RemoveDisk(disk?),
+            "add-net" => Self::AddCard,
+            "set-net" => Self::SetCard(card?),
+            "remove-net" => Self::RemoveCard(card?),
+            _ => return None,
+        })
+    }
+
+    /// Returns the heading of the form, and the label of its button.
+    pub(super) fn labels(self, view: &View, vm: &VmDetails) -> (String, &'static str) {
+        let messages = view.messages();
+        let (labels, forms) = (&messages.vms, &messages.forms);
+        let of_device = |action, name| (format!("{action} {name}"), action);
+        let (title, button) = match self {
+            Self::Memory => (messages.guests.memory, forms.save),
+            Self::Processors => (labels.processors, forms.save),
+            Self::Cdrom => (labels.cdrom, forms.save),
+            Self::Boot => (labels.boot, forms.save),
+            Self::Onboot => (labels.onboot, forms.save),
+            Self::Protection => (labels.protection, forms.save),
+            Self::Template if vm.template => (labels.to_vm, labels.to_vm),
+            Self::Template => (labels.to_template, labels.to_template),
+            Self::AddDisk => (labels.add_disk, forms.add),
+            Self::AddCard => (labels.add_card, forms.add),
+            Self::GrowDisk(disk) => return of_device(labels.grow, &disk.name),
+            Self::AttachDisk(disk) => return of_device(labels.attach, &disk.name),
+            Self::RemoveDisk(disk) => return of_device(messages.lists.remove, &disk.name),
+            Self::RemoveCard(card) => return of_device(messages.lists.remove, &card.name),
+            Self::SetCard(card) => return (format!("{} ({})", labels.card, card.name), forms.save),
+        };
+        (title.to_owned(), button)
+    }
+
+    /// Returns what the form starts with.
+    pub(super) fn current_entries(self, vm: &VmDetails) -> Entries {
+        let mut entries = Entries::default();
+        entries.set("memory", vm.memory);
+        entries.set("cores", vm.cores);
+        entries.set("iso", vm.iso.as_deref().unwrap_or_default());
+        entries.set("onboot", vm.onboot);
+        entries.set("protection", vm.protection);
+        (1..).zip(&vm.boot).for_each(|(place, device)| entries.set(&boot_field(place), device));
+        if let Self::SetCard(card) = self {
+            entries.set("network", &card.network);
+            entries.set("tag", card.tag.map(|tag| tag.to_string()).unwrap_or_default());
+        }
+        entries
+    }
+
+    pub(super) fn to_changes(
+        self,
+        view: &View,
+        vm: &VmDetails,
+        entries: &Entries,
+    ) -> Result<VmChanges, EntryError> {
+        let labels = &view.messages().vms;
+        let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
+        match self {
+            Self::Memory => changes.memory = Some(entries.require("memory", labels.enter_value)?),
+            Self::Processors => {
+                (changes.cores, changes.cpu) = (entries.cores(view)?, entries.text("cpu"));
+            }
+            Self::Cdrom if entries.text("iso") == vm.iso => {}
+            Self::Cdrom => {
+                changes.iso = entries.parse("iso")?;
+                changes.eject = changes.iso.is_none();
+            }
+            Self::Boot => {
+                let places = 1..=boot_devices(vm).len();
+                changes.boot =
+                    Some(places.filter_map(|it| entries.text(&boot_field(it))).collect());
+            }
+            Self::Onboot => changes.onboot = Some(entries.is_on("onboot")),
+            Self::Protection => changes.protection = Some(entries.is_on("protection")),
+            Self::Template => changes.template = Some(entries.is_on("template")),
+            Self::AddDisk => changes.add_disks.push(entries.disk()?),
+            Self::GrowDisk(disk) => {
+                let text: String = entries.require("size", labels.enter_value)?;
+                let added = text.strip_prefix('+');
+                let size =
+                    added.unwrap_or(&text).parse().map_err(|it| EntryError::at("size", it))?;
+                let (disk, relative) = (disk.name.clone(), added.is_some());
+                changes.grow_disks.push(DiskGrowth { disk, size, relative });
+            }
+            Self::AttachDisk(disk) => changes.attach_disks.push(disk.name.clone()),
+            Self::RemoveDisk(disk) if entries.raw("seen") != removal_state(vm, disk) => {
+                return Err(EntryError::at("seen", labels.changed_meanwhile));
+            }
+            Self::RemoveDisk(disk) => changes.remove_disks.push(disk.name.clone()),
+            Self::AddCard => changes.add_nets.push(entries.card(view)?),
+            Self::SetCard(card) => {
+                changes
+                    .set_nets
+                    .push(NicChange { net: card.name.clone(), to: entries.card(view)? });
+            }
+            Self::RemoveCard(card) => changes.remove_nets.push(card.name.clone()),
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,99 @@
+//! What a user has entered into a form for a VM, and why it was rejected.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use peerage_api::{ApiError, ErrorCode};
+use serde::Deserialize;
+
+use crate::form::field_named_in;
+
+/// The words of the API's errors about invalid input, and the fields that they are about.
+const KEYWORDS: &[(&str, &str)] = &[
+    ("memory", "memory"),
+    ("cores", "cores"),
+    ("CPU", "cpu"),
+    ("size", "size"),
+    ("cut", "size"),
+    ("VLAN", "tag"),
+    ("user", "user"),
+    ("MAC", "mac"),
+    ("SSH", "keys"),
+    ("user-data", "user_data"),
+    ("password", "password"),
+    ("gateway", "gateway"),
+    ("address", "ip"),
+    ("DNS", "dns"),
+];
+
+/// The same for refusals. Those often start with a VM's name, which could be `gateway`.
+const REFUSAL_KEYWORDS: &[(&str, &str)] =
+    &[("named", "name"), ("shrinking", "size"), ("VLAN-aware", "tag")];
+
+/// The fields of a form, as text.
+#[derive(Default, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Entries(pub(super) BTreeMap<String, String>);
+
+/// An error, and the field that it is about.
+#[derive(Debug)]
+pub(super) struct EntryError {
+    pub(super) field: Option<&'static str>,
+    pub(super) error: ApiError,
+}
+
+impl EntryError {
+    pub(super) fn at(field: &'static str, message: impl Display) -> Self {
+        Self {
+            field: Some(field),
+            error: ApiError::new(ErrorCode::BadRequest, message.to_string()),
+        }
+    }
+}
+
+impl From<ApiError> for EntryError {
+    fn from(error: ApiError) -> Self {
+        let keywords =
+            if error.code == ErrorCode::BadRequest { KEYWORDS } else { REFUSAL_KEYWORDS };
+        Self { field: field_named_in(&error, keywords), error }
+    }
+}
+
+impl Entries {
+    pub(super) fn set(&mut self, name: &str, value: impl Display) {
+        self.0.insert(name.to_owned(), value.to_string());
+    }
+
+    pub(super) fn raw(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns the trimmed text, unless it is empty.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        Some(self.raw(name).trim().to_owned()).filter(|text| !text.is_empty())
+    }
+
+    /// Returns the items of a list that is separated by commas or spaces.
+    pub(super) fn items(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.raw(name).split([',', ' ']).filter(|item| !item.is_empty())
+    }
+
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        self.raw(name) == "true"
+    }
+
+    pub(super) fn parse<T>(&self, name: &'static str) -> Result<Option<T>, EntryError>
+    where
+        T: FromStr<Err: Display>,
+    {
+        self.text(name).map(|it| it.parse().map_err(|why| EntryError::at(name, why))).transpose()
+    }
+
+    pub(super) fn require<T>(&self, name: &'static str, if_empty: &str) -> Result<T, EntryError>
+    where
+        T: FromStr<Err: Display>,
+    {
+        self.parse(name)?.ok_or_else(|| EntryError::at(name, if_empty))
+    }
+}

@@ -1,0 +1,143 @@
+//! The Hardware page of a VM.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, Guest};
+use peerage_api::text::url_encoded;
+use peerage_api::vms::PendingChange;
+use peerage_model::access::{Resource, Verb};
+
+use super::details::{Row, cloud_init_rows, hardware_rows, option_rows, render_warnings};
+use super::job::warnings_of_change;
+use super::target::VmView;
+use crate::icons::Icon;
+use crate::state::guest_url;
+use crate::view::View;
+
+pub(super) async fn show_hardware(mut page: VmView) -> Response {
+    let mut recent = warnings_of_change(&page.view).await.unwrap_or_default();
+    recent.retain(|warning| !page.vm.warnings.contains(warning));
+    page.vm.warnings.extend(recent);
+    let (VmView { view, guest, vm }, url) = (&page, page.hardware_url());
+    let labels = &view.messages().vms;
+    let denied = view.render_denied_notice(Verb::GUEST_MODIFY.on(guest.resource()));
+    let buttons = html! {
+        div.acts {
+            @if vm.template { span.tag #is-template { (labels.template) } }
+            @if denied.is_none() {
+                @if !vm.template { a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) } }
+                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
+            }
+            (render_vm_menu(view, guest, vm.template))
+        }
+    };
+    let table = |rows: Vec<Row<'_>>| render_table(&page, &rows, denied.is_none());
+    let content = html! {
+        div.stack {
+            (render_warnings(view, vm))
+            @if !vm.pending.is_empty() { (render_pending(view, &vm.pending)) }
+            section.panel #hardware aria-label=(labels.hardware) { (table(hardware_rows(view, vm, false))) }
+            section.panel #options { header { h2 { (labels.options) } } (table(option_rows(view, vm))) }
+            @if let Some(init) = &vm.cloud_init {
+                section.panel #cloud-init { header { h2 { "cloud-init" } } (table(cloud_init_rows(view, init))) }
+            }
+            @if let Some(why) = &denied { (why) }
+        }
+    };
+    page.render_page(labels.hardware, &buttons, &content)
+}
+
+/// Renders the More menu of a libvirt VM, with the actions that the user may take.
+pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
+    let (labels, url) = (&view.messages().vms, guest_url(guest));
+    let may = |verb: Verb, resource| view.denial_reason(verb.on(resource)).is_none();
+    let may_modify = may(Verb::GUEST_MODIFY, guest.resource());
+    let may_clone = may(Verb::GUEST_CLONE, guest.resource())
+        && may(Verb::GUEST_CREATE, Resource::Node(&guest.node_id));
+    html! {
+        @if guest.engine == Engine::Libvirt && (may_clone || may_modify) {
+            details.pop #vm-menu {
+                summary.btn.caret { (view.messages().shell.more) }
+                div {
+                    @if may_clone { a href={ (url) "/clone" } { (labels.clone) } }
+                    @if may_modify {
+                        a href={ (url) "/hardware/template" } { (if is_template { labels.to_vm } else { labels.to_template }) }
+                        a href={ (url) "/remove" } { (view.messages().lists.remove) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
+    let is_pending = |item: &str| {
+        page.vm.pending.iter().any(|it| it.item == item || (it.item == "cpu" && item == "cores"))
+    };
+    html! {
+        table.list.cards.hardware { tbody {
+            @for Row { item, label, value } in rows {
+                tr data-key=(item) {
+                    th scope="row" { (label) }
+                    td.break { @if is_pending(item) { span.s.warn { (page.view.messages().vms.pending_badge) } " " } (value) }
+                    td.do {
+                        @for (edit, action) in row_actions(page, item).into_iter().filter(|_| may_modify) {
+                            " " a.btn.s-btn href={ (page.hardware_url()) "/" (edit) } aria-label={ (action) " " (label) } { (action) }
+                        }
+                    }
+                }
+            }
+        } }
+    }
+}
+
+/// Returns the address below the Hardware page, and the label, of each button of a row.
+fn row_actions(VmView { view, vm, .. }: &VmView, item: &str) -> Vec<(String, &'static str)> {
+    let (labels, lists) = (&view.messages().vms, &view.messages().lists);
+    let actions = match (item, vm.disks.iter().find(|disk| disk.name == item)) {
+        ("memory" | "cores" | "cdrom" | "boot" | "onboot" | "protection", _) => {
+            return vec![(item.to_owned(), lists.edit)];
+        }
+        (_, Some(_)) if vm.template => return Vec::new(),
+        (_, Some(disk)) if disk.detached => {
+            [("attach-disk", labels.attach), ("remove-disk", lists.remove)]
+        }
+        (_, Some(_)) => [("grow-disk", labels.grow), ("remove-disk", lists.remove)],
+        _ if vm.nets.iter().any(|card| card.name == item) => {
+            [("set-net", lists.edit), ("remove-net", lists.remove)]
+        }
+        _ => return Vec::new(),
+    };
+    let device = url_encoded(item, false);
+    actions.map(|(edit, label)| (format!("{edit}?device={device}"), label)).into()
+}
+
+fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {
+    let labels = &view.messages().vms;
+    html! {
+        section.panel.pending #pending {
+            header { i.g.warn aria-hidden="true" {} h2 { (labels.pending) } }
+            div.body {
+                dl.diff.labelled {
+                    @for PendingChange { item, current, next } in changes {
+                        dt {
+                            (match item.as_str() {
+                                "memory" => view.messages().guests.memory,
+                                "cores" => labels.cores,
+                                "cpu" => labels.cpu,
+                                "boot" => labels.boot,
+                                "cdrom" => labels.cdrom,
+                                device => device,
+                            })
+                        }
+                        dd {
+                            @if let Some(current) = current { del { (current) } }
+                            ins { (next.as_deref().unwrap_or(labels.is_removed)) }
+                        }
+                    }
+                }
+                p.soft { (labels.pending_help) }
+            }
+        }
+    }
+}

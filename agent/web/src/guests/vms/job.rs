@@ -1,0 +1,84 @@
+//! The progress of a job on a VM, and where it leads.
+
+use std::time::Duration;
+
+use axum::extract::Path;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use peerage_api::guests::Engine;
+use peerage_api::jobs::FollowTask;
+use peerage_api::tasks::Task;
+use peerage_api::text::url_encoded;
+use peerage_api::vms::VmResult;
+use peerage_server::api::ApiResult;
+use tokio::time::{sleep, timeout};
+
+use crate::menu::Page;
+use crate::tasks::{action_label, render_status};
+use crate::view::View;
+
+pub(super) const PATH: &str = "/guests/jobs/{id}";
+
+/// How long a form waits for its job, so that it keeps its input if the job fails early.
+const FORM_WAIT: Duration = Duration::from_secs(2);
+
+/// Minimum time between requests for the state of a job.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Redirects to the page of a job, unless it fails at once.
+pub(super) async fn follow_job(view: &View, id: &str) -> ApiResult<Response> {
+    let outcome = async {
+        loop {
+            match view.call(FollowTask::until_end(id)).await.ok()?.outcome::<VmResult>() {
+                None => sleep(POLL_INTERVAL).await,
+                ended => return ended,
+            }
+        }
+    };
+    timeout(FORM_WAIT, outcome).await.ok().flatten().transpose()?;
+    Ok(Redirect::to(&PATH.replace("{id}", &url_encoded(id, false))).into_response())
+}
+
+/// Returns the warnings of the change that has led to the Hardware page.
+pub(super) async fn warnings_of_change(view: &View) -> Option<Vec<String>> {
+    let details = view.call(FollowTask::after(&view.query_value("task")?, 0)).await.ok()?;
+    let lines = details.task.record.output.lines().filter_map(|it| it.strip_prefix("warning:"));
+    Some(lines.map(|warning| warning.trim().to_owned()).collect())
+}
+
+pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
+    let details = match view.call(FollowTask::after(&id, 0)).await {
+        Ok(details) => details,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let (labels, Task { node, node_id, record, .. }) = (&view.messages().vms, &details.task);
+    let (title, outcome) = (action_label(&view, &record.action), details.outcome::<VmResult>());
+    let vm = outcome.as_ref().and_then(|it| it.as_ref().ok());
+    let vm = vm.filter(|_| record.action != "guest.remove");
+    let vm = vm.map(|vm| (vm, format!("/guests/{node_id}/{}/{}", Engine::Libvirt, vm.id)));
+    if let Some((_, url)) = vm.as_ref().filter(|_| record.action == "guest.set") {
+        return Redirect::to(&format!("{url}/hardware?task={}", url_encoded(&id, false)))
+            .into_response();
+    }
+    let content = html! {
+        header.head { div { h1 { (title) } ul.facts { li { (node) } li { (record.user) } } } }
+        div.stack.page-form {
+            @if let Some(Err(error)) = &outcome { (view.render_error(error)) }
+            section.panel #job data-live[outcome.is_none()] {
+                header.ruled { h2.break { (record.target) } div role="status" { (render_status(&view, &details)) } }
+                @if !record.output.is_empty() {
+                    div.task-output #output { @for line in record.output.lines() { p { (view.render_phrase(line)) } } }
+                }
+                div.foot {
+                    @if let Some((vm, url)) = &vm { a.btn.primary #open-vm href=(url) { ((labels.open)(&vm.name)) } }
+                    a.btn href=(Page::Guests.path()) { (Page::Guests.label(view.language)) }
+                    @if outcome.is_none() {
+                        a.btn.no-js href=(view.current_url) { (view.messages().shell.reload) }
+                        span.why { (labels.continues) }
+                    }
+                }
+            }
+        }
+    };
+    view.page_with_sidebar(&title, "vms", None, &content)
+}

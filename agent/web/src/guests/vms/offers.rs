@@ -1,0 +1,127 @@
+//! The nodes and images that the forms offer, and what to do where something is missing.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, GetTree};
+use peerage_api::images::{ListImageStorages, ListImages};
+use peerage_api::members::MemberState;
+use peerage_api::text::url_encoded;
+use peerage_api::vms::{GetVmHost, VmHost};
+use peerage_model::access::{Resource, Verb};
+use peerage_server::api::NodeOutline;
+use tokio::time::timeout;
+
+use super::widgets::render_warning;
+use crate::menu::Page;
+use crate::page::with_inline_code;
+use crate::view::View;
+
+/// Maximum number of nodes that are asked for their free memory, to preselect one.
+const CANDIDATES_MAX: usize = 16;
+
+/// How many storages are listed at once. Each takes a worker on the node.
+const LISTINGS_MAX: usize = 3;
+
+/// How long a form waits for one node or storage.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the nodes that are online, and on which the user may create VMs.
+pub(super) fn eligible_nodes(view: &View) -> impl Iterator<Item = &NodeOutline> {
+    view.permitted_nodes().iter().filter(|node| {
+        node.state == MemberState::Alive
+            && view.denial_reason(Verb::GUEST_CREATE.on(Resource::Node(&node.id))).is_none()
+    })
+}
+
+/// Returns the node with the most free memory among those that are best prepared for a VM.
+pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
+    let mut nodes = Vec::from_iter(eligible_nodes(view));
+    let fallback = nodes.first().copied();
+    if nodes.len() < 2 {
+        return fallback;
+    }
+    let mut tree = view.visible_items(GetTree { target: String::new(), bare: true }).await;
+    tree.retain(|it| it.maintenance.is_none());
+    tree.retain(|it| it.engines.iter().any(|status| status.engine == Engine::Libvirt));
+    nodes.retain(|node| tree.iter().any(|branch| branch.id == node.id));
+    nodes.truncate(CANDIDATES_MAX);
+    let ask = |node: &&NodeOutline| {
+        timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone() }))
+    };
+    let answers = join_all(nodes.iter().map(ask)).await;
+    let hosts =
+        nodes.into_iter().zip(answers).filter_map(|(node, it)| Some((node, it.ok()?.ok()?)));
+    let rank = |it: &VmHost| (!it.storages.is_empty(), !it.networks.is_empty(), it.free_memory);
+    hosts.max_by_key(|(_, host)| rank(host)).map(|(node, _)| node).or(fallback)
+}
+
+/// The images that the user may use on a node, as STORAGE/NAME.
+#[derive(Default)]
+pub(super) struct ImageOffers {
+    pub(super) disks: Vec<String>,
+    pub(super) isos: Vec<String>,
+    /// The storages that could not be listed.
+    pub(super) problems: Markup,
+    /// Where to add an image.
+    pub(super) storage_links: Markup,
+}
+
+impl ImageOffers {
+    /// Lists the storages that are active on the node with this name.
+    pub(super) async fn load(view: &View, node: &str) -> Self {
+        let (labels, mut offers) = (&view.messages().vms, Self::default());
+        let mut storages = view.visible_items(ListImageStorages {}).await;
+        storages.retain(|storage| {
+            let path = format!("storage/{}", storage.id);
+            storage.nodes.iter().any(|name| name == node)
+                && view.denial_reason(Verb::SETTINGS_USE.on(Resource::Setting(&path))).is_none()
+        });
+        let (ids, mut answers) = (Vec::from_iter(storages.into_iter().map(|it| it.id)), Vec::new());
+        for batch in ids.chunks(LISTINGS_MAX) {
+            let lists = batch.iter().map(|id| {
+                let request = ListImages { node: Some(node.to_owned()), storage: id.clone() };
+                timeout(ANSWER_TIMEOUT, view.call(request))
+            });
+            answers.extend(join_all(lists).await);
+        }
+        for (id, answer) in ids.iter().zip(answers) {
+            let Ok(Ok(list)) = answer else {
+                let why = html! { ((labels.not_listed)(id)) @if let Ok(Err(error)) = &answer { " " (view.render_message(&error.message)) } };
+                offers.problems = html! { (offers.problems) (render_warning(&why)) };
+                continue;
+            };
+            for image in list.images.iter().filter(|image| image.problem.is_none()) {
+                let names = if image.name.is_iso() { &mut offers.isos } else { &mut offers.disks };
+                names.push(format!("{id}/{}", image.name));
+            }
+        }
+        offers.storage_links = html! {
+            @for id in &ids { " " a href={ "/storage/" (url_encoded(id, false)) "/content?node=" (url_encoded(node, false)) } { (id) } }
+            @if ids.is_empty() { (render_link(view, Page::Storage)) }
+        };
+        offers
+    }
+
+    pub(super) fn render_advice(&self, view: &View) -> Markup {
+        render_warning(&html! { (view.messages().vms.no_images) (self.storage_links) })
+    }
+}
+
+pub(super) fn render_storage_advice(view: &View, host: &VmHost) -> Markup {
+    let text = html! { (with_inline_code(view.messages().vms.no_storages)) (render_link(view, Page::Storage)) };
+    html! { @if host.storages.is_empty() { (render_warning(&text)) } }
+}
+
+pub(super) fn render_network_advice(view: &View, host: &VmHost) -> Markup {
+    let text = html! { (with_inline_code(view.messages().vms.no_networks)) (render_link(view, Page::Network)) };
+    html! { @if host.networks.is_empty() { (render_warning(&text)) } }
+}
+
+fn render_link(view: &View, page: Page) -> Markup {
+    match view.can_open(page) {
+        true => html! { " " a href=(page.path()) { (page.label(view.language)) } },
+        false => html! { " " a href="/guide/vms" { (view.messages().shell.guide) } },
+    }
+}

@@ -1,0 +1,60 @@
+//! The page that removes a VM, once its name has been typed.
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::vms::RemoveVm;
+use peerage_model::access::Verb;
+
+use super::details::render_removed_disk;
+use super::entries::{Entries, EntryError};
+use super::job::follow_job;
+use super::target::VmView;
+use super::widgets::{Widgets, render_warning};
+use crate::page::with_error_status;
+use crate::state::guest_url;
+
+pub(super) async fn show_form(page: VmView) -> Response {
+    render_form(&page, &Entries::default(), None)
+}
+
+pub(super) async fn remove_vm(page: VmView, Form(entries): Form<Entries>) -> Response {
+    submit(&page, &entries).await.unwrap_or_else(|error| render_form(&page, &entries, Some(&error)))
+}
+
+async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError> {
+    let VmView { view, guest, vm } = page;
+    if entries.raw("name").trim() != vm.name.trim() {
+        return Err(EntryError::at("name", view.messages().vms.wrong_name));
+    }
+    let (node, uuid, name) = (guest.node_id.clone(), vm.id.clone(), vm.name.clone());
+    let task =
+        view.call(RemoveVm { node, uuid, name, keep_disks: false, dry_run: false }).await?.task;
+    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+}
+
+fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let VmView { view, guest, vm } = page;
+    let (labels, remove) = (&view.messages().vms, view.messages().lists.remove);
+    let protected = html! { (labels.unprotect_first) " " a href={ (page.hardware_url()) "/protection" } { (labels.protection) } };
+    let form = Widgets::render_form(view, entries, error, |widgets| {
+        html! {
+            (page.render_stop_advice())
+            @if vm.protection { (render_warning(&protected)) }
+            form.panel.form #remove-vm method="post" action=(view.current_path()) {
+                div.body.fields {
+                    p.break { ((labels.remove_means)(&vm.name, &guest.node)) }
+                    dl.kv { @for disk in &vm.disks { dt { (disk.name) } dd { (render_removed_disk(view, disk)) } } }
+                    (widgets.input("name", labels.name, "", &(labels.type_name)(&vm.name)))
+                }
+                div.foot {
+                    button.btn.primary.danger { (remove) }
+                    a.btn href=(guest_url(guest)) autofocus[error.is_none()] { (view.messages().shell.cancel) }
+                }
+            }
+        }
+    });
+    let content = html! { div.stack.page-narrow { (page.if_permitted(Verb::GUEST_MODIFY, form)) } };
+    let response = page.render_page(&format!("{remove} {}", vm.name), &Markup::default(), &content);
+    with_error_status(error.map(|it| &it.error), response)
+}

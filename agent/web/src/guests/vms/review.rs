@@ -1,0 +1,81 @@
+//! The two steps of Create VM and Clone: the form, and the review of its plan.
+
+use maud::{Markup, html};
+use peerage_api::vms::VmTask;
+
+use super::details::{cloud_init_rows, hardware_rows, option_rows, render_flag, render_warnings};
+use super::entries::Entries;
+use crate::view::View;
+
+/// The name of the buttons that select a [`Step`].
+pub(super) const STEP: &str = "_do";
+
+/// What a submission asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Edit,
+    Review,
+    Create,
+}
+
+impl Entries {
+    pub(super) fn step(&self) -> Step {
+        match self.raw(STEP) {
+            "" => Step::Review,
+            "create" => Step::Create,
+            _ => Step::Edit,
+        }
+    }
+
+    /// Renders the entries that `is_kept` selects as hidden inputs.
+    pub(super) fn render_hidden(&self, is_kept: impl Fn(&str) -> bool) -> Markup {
+        let kept = self.0.iter().filter(|(name, _)| *name != STEP && is_kept(name));
+        html! { @for (name, value) in kept { input type="hidden" name=(name) value=(value); } }
+    }
+}
+
+/// Renders the form of the first step around its fields.
+pub(super) fn render_draft(view: &View, fields: &Markup, cancel_url: &str) -> Markup {
+    html! {
+        form.panel.form #draft data-draft method="post" action=(view.current_path()) {
+            // Enter submits with the first button, which must lead to the review.
+            button hidden {}
+            (fields)
+            div.foot {
+                button.btn.primary { (view.messages().settings.preview) }
+                a.btn href=(cancel_url) { (view.messages().shell.cancel) }
+                span.why { (view.messages().vms.reviewed_first) }
+            }
+        }
+    }
+}
+
+pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) -> Markup {
+    let (labels, VmTask { node, plan, notes, .. }) = (&view.messages().vms, checked);
+    let mut rows = hardware_rows(view, plan, true);
+    rows.extend(option_rows(view, plan));
+    rows.extend(plan.cloud_init.iter().flat_map(|init| cloud_init_rows(view, init)));
+    let entered = [("gateway", labels.gateway), ("dns", labels.dns), ("mac", labels.mac)];
+    html! {
+        (render_warnings(view, plan))
+        form.panel #plan method="post" action=(view.current_path()) {
+            header.ruled { h2 { (labels.plan) } }
+            div.body {
+                dl.kv {
+                    dt { (labels.name) } dd { b { (plan.name) } }
+                    dt { (view.messages().guests.node) } dd { (node) }
+                    @if let Some(image) = entries.text("image").filter(|it| it.contains('/')) { dt { (view.messages().guests.image) } dd { (image) } }
+                    @for row in &rows { dt { (row.label) } dd { (row.value) } }
+                    @for (name, label) in entered { @if let Some(text) = entries.text(name) { dt { (label) } dd { (text) } } }
+                    dt { (labels.start) } dd { (render_flag(view, entries.is_on("start"))) }
+                }
+                @for note in notes { p.soft { (view.render_message(note)) } }
+                (entries.render_hidden(|_| true))
+            }
+            div.foot {
+                button.btn.primary name=(STEP) value="create" { (labels.create) }
+                button.btn name=(STEP) value="back" { (view.messages().settings.go_back) }
+            }
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The VM that a page is about.
+
+use axum::extract::{FromRequestParts, Path};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::guests::{Engine, GetGuest, Guest};
+use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::Verb;
+use peerage_server::api::{Agent, ApiResult};
+use serde::Deserialize;
+
+use super::widgets::render_warning;
+use crate::page::with_error_status;
+use crate::state::{guest_url, render_node_link};
+use crate::view::View;
+
+/// A request for a page of a managed VM. Its rejection is the page that says why there is none.
+pub(super) struct VmView {
+    pub(super) view: View,
+    pub(super) guest: Guest,
+    pub(super) vm: VmDetails,
+}
+
+#[derive(Deserialize)]
+struct GuestPath {
+    node: String,
+    engine: Engine,
+    key: String,
+}
+
+impl FromRequestParts<Agent> for VmView {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, agent: &Agent) -> Result<Self, Response> {
+        let (view, Path(GuestPath { node, engine, key })) =
+            <(View, Path<GuestPath>)>::from_request_parts(parts, agent).await?;
+        let detail = view.call(GetGuest { node, engine, key }).await;
+        let guest = detail.map_err(|error| view.render_error_page(&error))?.guest;
+        let (Engine::Libvirt, Ok(uuid)) = (engine, guest.key.parse()) else {
+            return Err(Redirect::to(&guest_url(&guest)).into_response());
+        };
+        match view.call(GetVm { node: guest.node_id.clone(), uuid }).await {
+            Ok(vm) => Ok(Self { view, guest, vm }),
+            Err(error) => Err(render_unavailable(&view, &guest, &error)),
+        }
+    }
+}
+
+fn render_unavailable(view: &View, guest: &Guest, error: &ApiError) -> Response {
+    let labels = &view.messages().vms;
+    // The API has no code of its own for this refusal, but it names the command.
+    let is_unmanaged = error.hint.iter().chain([&error.message]).any(|it| it.contains(" adopt"));
+    let content = html! {
+        header.head { (render_title(view, guest, labels.hardware)) }
+        div.stack {
+            @if is_unmanaged {
+                section.panel #unmanaged { div.nil {
+                    h2 { (labels.unmanaged) }
+                    p { ((labels.adopt_how)(&guest.node)) }
+                    code.break #adopt-command { "peerage guest adopt " (guest.key) }
+                    (view.render_copy_button("adopt-command"))
+                } }
+            } @else { (view.render_error(error)) }
+        }
+    };
+    // A host without managed VMs is an ordinary state of this page.
+    let is_failure = view.is_form_response || !(is_unmanaged || error.code == ErrorCode::Refused);
+    with_error_status(is_failure.then_some(error), view.render_guest_layout(guest, &content))
+}
+
+fn render_title(view: &View, guest: &Guest, title: &str) -> Markup {
+    html! {
+        div {
+            h1.break { (title) }
+            ul.facts { li.break { (guest.name) (view.messages().guests.on_node) (render_node_link(&guest.node_id, &guest.node)) } }
+        }
+    }
+}
+
+impl VmView {
+    pub(super) fn without_live_updates(self) -> Self {
+        Self { view: self.view.without_live_updates(), ..self }
+    }
+
+    pub(super) fn hardware_url(&self) -> String {
+        format!("{}/hardware", guest_url(&self.guest))
+    }
+
+    pub(super) async fn host(&self) -> ApiResult<VmHost> {
+        self.view.call(GetVmHost { node: self.guest.node_id.clone() }).await
+    }
+
+    /// Returns `form`, or in its place why the user may not use it.
+    pub(super) fn if_permitted(&self, verb: Verb, form: Markup) -> Markup {
+        self.view.render_denied_notice(verb.on(self.guest.resource())).unwrap_or(form)
+    }
+
+    pub(super) fn render_stop_advice(&self) -> Markup {
+        let text = html! { (self.view.messages().vms.stop_first) " " a href=(guest_url(&self.guest)) { (self.vm.name) } };
+        html! { @if self.vm.running { (render_warning(&text)) } }
+    }
+
+    pub(super) fn render_page(&self, title: &str, beside: &Markup, content: &Markup) -> Response {
+        let content = html! { header.head { (render_title(&self.view, &self.guest, title)) (beside) } (content) };
+        self.view.render_guest_layout(&self.guest, &content)
+    }
+}

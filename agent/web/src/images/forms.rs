@@ -1,0 +1,95 @@
+//! The forms that add an image. `assets/upload.js` runs the upload.
+
+use maud::{Markup, html};
+use peerage_api::images::{
+    DownloadImage, ImageLocation, ImageName, UPLOAD_CHUNK_BYTES, UPLOAD_WINDOW_BYTES,
+};
+use peerage_api::text::url_encoded;
+use peerage_api::{ApiError, ErrorCode, ROOT};
+use serde::Deserialize;
+
+use super::url_on_node;
+use crate::page::{render_field, with_inline_code};
+use crate::view::View;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DownloadForm {
+    url: String,
+    name: String,
+    sha256: String,
+}
+
+impl DownloadForm {
+    pub(super) fn to_request(
+        &self,
+        storage: &str,
+        node: Option<String>,
+    ) -> Result<DownloadImage, ApiError> {
+        let optional = |text: &str| Some(text.trim().to_owned()).filter(|it| !it.is_empty());
+        let name = optional(&self.name).map(ImageName::try_from).transpose();
+        Ok(DownloadImage {
+            node,
+            storage: storage.to_owned().into(),
+            url: self.url.clone(),
+            name: name.map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?,
+            sha256: optional(&self.sha256),
+        })
+    }
+
+    pub(super) fn render(
+        &self,
+        view: &View,
+        location: &ImageLocation,
+        error: Option<&ApiError>,
+    ) -> Markup {
+        let labels = &view.messages().images;
+        let url = html! { input #download-url name="url" type="url" value=(self.url) placeholder="https://" autocomplete="off" required autofocus[error.is_some()]; };
+        html! {
+            form.panel #download method="post" action=(url_on_node(&location.storage, "", &location.node)) {
+                header { h2 { (labels.download_title) } }
+                div.body.fields {
+                    @if let Some(error) = error { (view.render_error(error)) }
+                    (render_field("download-url", labels.url, labels.url_help, &url))
+                    (render_options(view, "download", &self.name, &self.sha256))
+                }
+                div.foot { button.btn.primary { (labels.download) } }
+            }
+        }
+    }
+}
+
+pub(super) fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {
+    let labels = &view.messages().images;
+    let file = html! { input #upload-file type="file" accept=".iso,.qcow2,.raw,.img" required; };
+    html! {
+        form.panel #upload data-keep data-url={ (ROOT) "images/" (url_encoded(&location.storage, false)) } data-node=(location.node)
+            data-window=(UPLOAD_WINDOW_BYTES) data-chunk=(UPLOAD_CHUNK_BYTES) data-verifying=(labels.verifying)
+            data-cancelled=(labels.cancelled) data-lost=(labels.lost) data-unreadable=(labels.unreadable)
+        {
+            header { h2 { (labels.upload_title) } }
+            p.body.no-js { (with_inline_code(labels.needs_script)) }
+            div.body.fields.js-only {
+                div #upload-error {}
+                (render_field("upload-file", labels.file, labels.file_help, &file))
+                (render_options(view, "upload", "", ""))
+            }
+            div.foot.js-only {
+                button.btn.primary #upload-start { (labels.upload) }
+                button.btn #upload-cancel type="button" hidden { (view.messages().shell.cancel) }
+                progress #upload-progress aria-label=(view.messages().tasks.progress) hidden {}
+                span #upload-status role="status" {}
+            }
+        }
+    }
+}
+
+fn render_options(view: &View, form: &str, name: &str, sha256: &str) -> Markup {
+    let labels = &view.messages().images;
+    html! {
+        @for (field, label, help, value) in [("name", labels.name, labels.name_help, name), ("sha256", "SHA-256", labels.checksum_help, sha256)] {
+            @let id = format!("{form}-{field}");
+            (render_field(&id, label, help, &html! { input id=(id) name=(field) value=(value) autocomplete="off" spellcheck="false"; }))
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The Content page of a storage: its images, and the forms that add and remove them.
+
+mod forms;
+mod removal;
+mod storages;
+mod table;
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+use maud::{Markup, html};
+use peerage_api::ApiError;
+use peerage_api::images::{
+    ImageLocation, ImageStorage, ImageTask, ListImageStorages, ListImages, StorageId,
+};
+use peerage_api::jobs::FollowTask;
+use peerage_api::tasks::TaskStatus;
+use peerage_api::text::url_encoded;
+use peerage_model::access::Verb;
+use peerage_server::api::Agent;
+
+use self::forms::DownloadForm;
+use super::assets::UPLOAD_SCRIPT;
+use super::menu::IMAGE_STORAGES;
+use super::page::with_error_status;
+use super::tasks::render_status;
+use super::view::View;
+
+const GUIDE_TOPIC: &str = "images";
+
+pub(super) fn routes() -> Router<Agent> {
+    Router::new()
+        .route(IMAGE_STORAGES, get(storages::show_storages))
+        .route("/storage/{storage}/content", get(show_content).post(start_download))
+        .route(
+            "/storage/{storage}/content/{name}/remove",
+            get(removal::show_confirmation).post(removal::remove_image),
+        )
+}
+
+/// Returns the address of a storage's Content page.
+pub(super) fn content_url(storage: &str) -> String {
+    format!("/storage/{}/content", url_encoded(storage, false))
+}
+
+/// Returns the address of the Content page, or of the page `below` it, for one node.
+fn url_on_node(storage: &str, below: &str, node: &str) -> String {
+    format!("{}{below}?node={}", content_url(storage), url_encoded(node, false))
+}
+
+fn redirect_to_task(ImageTask { location, task, .. }: &ImageTask) -> Response {
+    let page = url_on_node(&location.storage, "", &location.node);
+    Redirect::to(&format!("{page}&task={}", url_encoded(task, false))).into_response()
+}
+
+async fn show_content(view: View, Path(storage): Path<String>) -> Response {
+    render_content(&view, &storage, &DownloadForm::default(), None).await
+}
+
+async fn start_download(
+    view: View,
+    Path(storage): Path<String>,
+    Form(form): Form<DownloadForm>,
+) -> Response {
+    let request = form.to_request(&storage, view.query_value("node"));
+    match async { view.call(request?).await }.await {
+        Ok(started) => redirect_to_task(&started),
+        Err(error) => render_content(&view, &storage, &form, Some(&error)).await,
+    }
+}
+
+async fn render_content(
+    view: &View,
+    id: &str,
+    form: &DownloadForm,
+    error: Option<&ApiError>,
+) -> Response {
+    // The task comes first, so that the list is never older than its state.
+    let (labels, task) = (&view.messages().images, render_task(view).await);
+    let request = ListImages { node: view.query_value("node"), storage: id.to_owned() };
+    let (list, storages) =
+        tokio::join!(view.call(request), view.visible_items(ListImageStorages {}));
+    let storage = storages.iter().find(|it| it.id == id);
+    let node =
+        list.as_ref().ok().map(|it| it.location.node.clone()).or_else(|| view.query_value("node"));
+    let storage_id = StorageId::from(id.to_owned());
+    let denial = view.render_denied_notice(Verb::SETTINGS_IMAGES.on(storage_id.resource()));
+    let content = html! {
+        header.head { div {
+            h1 { (labels.content) }
+            ul.facts {
+                li { (id) }
+                @if let Some(storage) = storage { li { (if storage.shared { labels.shared } else { labels.not_shared }) } }
+            }
+        } }
+        @if let Some(storage) = storage.filter(|it| !it.shared || list.is_err()) { (render_node_tabs(view, storage, node.as_deref())) }
+        script type="module" src=(UPLOAD_SCRIPT.path()) {}
+        div.stack #content {
+            (task)
+            @match &list {
+                Ok(list) => {
+                    (table::render_images(view, list, denial.is_none()))
+                    (denial.unwrap_or_else(|| render_forms(view, &list.location, form, error)))
+                }
+                Err(error) => (view.render_error(error)),
+            }
+        }
+    };
+    let page = view.page_with_sidebar(labels.content, GUIDE_TOPIC, None, &content);
+    with_error_status(error.or(list.as_ref().err()), page)
+}
+
+fn render_forms(
+    view: &View,
+    location: &ImageLocation,
+    form: &DownloadForm,
+    error: Option<&ApiError>,
+) -> Markup {
+    html! {
+        div.image-forms #add-image {
+            // The script would upload with the privileges of the user who has signed in.
+            @if view.impersonator.is_none() { (forms::render_upload_form(view, location)) }
+            (form.render(view, location, error))
+        }
+    }
+}
+
+fn render_node_tabs(view: &View, storage: &ImageStorage, current: Option<&str>) -> Markup {
+    html! {
+        nav.tabs #storage-nodes aria-label=(view.messages().nodes.node) {
+            @for node in storage.nodes.iter().chain(&storage.other_nodes) {
+                a href=(url_on_node(&storage.id, "", node)) aria-current=[(current == Some(node)).then_some("page")] { (node) }
+            }
+        }
+    }
+}
+
+/// Renders the task that the user has just started.
+async fn render_task(view: &View) -> Markup {
+    let Some(id) = view.query_value("task") else { return Markup::default() };
+    let details = match view.call(FollowTask::after(&id, 0)).await {
+        Ok(details) => details,
+        Err(error) => return view.render_error(&error),
+    };
+    let record = &details.task.record;
+    html! {
+        section.panel #image-task data-live[record.status == TaskStatus::Running] {
+            header { h2.break { (record.target) } (render_status(view, &details)) }
+            div.body.break { @for line in record.output.lines() { p { (view.render_message(line)) } } }
+        }
+    }
+}

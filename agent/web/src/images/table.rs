@@ -1,0 +1,64 @@
+//! The table of a storage's images.
+
+use maud::{Markup, html};
+use peerage_api::images::{Image, ImageList};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Resource, Verb};
+
+use super::removal::removal_url;
+use crate::table::{Column, SortKey};
+use crate::view::View;
+
+pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> Markup {
+    let labels = &view.messages().images;
+    let age = |image: &Image| view.agent.now_ms().saturating_sub(image.modified_ms) as f64 / 1e3;
+    let mut images = Vec::from_iter(&list.images);
+    view.sort_rows(&mut images, |image, column| {
+        Some(match column {
+            "size" => SortKey::number(Some(image.size.0 as f64)),
+            "age" => SortKey::number(Some(age(image))),
+            _ => SortKey::text(image.name.as_str()),
+        })
+    });
+    let (storage, node) = (&list.location.storage, &list.location.node);
+    let can_create = view.denial_reason(Verb::GUEST_CREATE.on(Resource::Node(node))).is_none();
+    let columns = [
+        Column::new("name", labels.name),
+        Column::new("", labels.format),
+        Column::new("size", labels.size),
+        Column::new("", labels.disk_size),
+        Column::new("", labels.used_by),
+        Column::new("age", labels.age),
+        Column::actions(view),
+    ];
+    html! {
+        section.panel #images aria-label=(labels.images) {
+            @if images.is_empty() { div.body { p.soft { (labels.none) } } } @else {
+                table.list.cards {
+                    thead { tr { (view.render_headings(&columns)) } }
+                    tbody { @for image in images {
+                        tr data-key=(image.name) {
+                            td.lead-c.break {
+                                b { (image.name) }
+                                @if let Some(problem) = &image.problem { span.sub2 { (view.render_message(problem)) } }
+                                @if let Some(sha256) = &image.sha256 { span.sub2 title="SHA-256" { (sha256) } }
+                            }
+                            td { @match image.format { Some(format) => (format.as_str()), None => span.s.warn { (labels.unusable) } } }
+                            td.nowrap data-th=(labels.size) { (image.size) }
+                            td.nowrap data-th=(labels.disk_size) { @if image.format.is_some() { (image.virtual_size) } }
+                            td data-th=(labels.used_by) { (image.used_by) }
+                            td.nowrap data-th=(labels.age) { (view.render_age(age(image))) }
+                            td.do {
+                                @if can_create && image.format.is_some() {
+                                    @let reference = url_encoded(&format!("{storage}/{}", image.name), false);
+                                    a.btn.quiet.s-btn href={ "/guests/new?node=" (url_encoded(node, false)) "&image=" (reference) } { (view.messages().vms.create_vm) }
+                                }
+                                @if can_remove { a.btn.quiet.s-btn href=(removal_url(&list.location, &image.name)) { (labels.remove) } }
+                            }
+                        }
+                    } }
+                }
+            }
+        }
+    }
+}
