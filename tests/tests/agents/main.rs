@@ -28,6 +28,7 @@ mod guide;
 mod host_files;
 mod hostile;
 mod identity;
+mod images;
 mod input;
 mod invitations;
 mod joining_under_strain;

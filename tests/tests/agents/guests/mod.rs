@@ -9,6 +9,7 @@ mod sharing;
 #[cfg(feature = "system")]
 mod system;
 mod tasks_and_logs;
+mod vms;
 
 use peerage_tests::dockerd::Dockerd;
 use peerage_tests::wait::{LATER, until};

@@ -52,7 +52,8 @@ test_with_each_release!(
     new_nodes_join_old_cluster,
     old_nodes_join_new_cluster,
     old_and_new_nodes_share_a_sparse_overlay,
-    rolling_upgrade_under_load_loses_nothing
+    rolling_upgrade_under_load_loses_nothing,
+    vm_administrator_spares_a_custom_role_and_binds_old_nodes
 );
 
 fn console_names_the_node_or_helper_to_upgrade(old: &Path) {
@@ -69,6 +70,29 @@ fn console_names_the_node_or_helper_to_upgrade(old: &Path) {
         let _helper = peerage_tests::helper::HelperProcess::start_binary(old, None, &fleet[0], "");
         shell("pve-1").assert_stderr_contains(&["helper is older than the agent"]);
     }
+}
+
+fn vm_administrator_spares_a_custom_role_and_binds_old_nodes(old: &Path) {
+    let fleet =
+        Fleet::create_from_agents(vec![Agent::new("pve-1"), Agent::new("pve-2").with_binary(old)]);
+    let created = fleet[0].client().post("vms", &json!({"node": "pve-2", "name": "web"}));
+    created.unwrap_err().assert_contains(&["upgrade peerage on pve-2"]);
+    let run = |node: usize, line: &str| {
+        fleet[node].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+        fleet.wait_converged();
+    };
+    let can = |node: usize, verb: &str| {
+        let path = format!("access/users/ada/can?right={verb}&path=/");
+        fleet[node].client().get(&path).unwrap()["allowed"].as_bool().unwrap()
+    };
+    run(1, "role add VmAdministrator guest.audit");
+    run(0, "user add ada");
+    run(0, "grant add --to user:ada --role VmAdministrator --path /");
+    assert!(can(1, "guest.audit") && !can(0, "guest.create"));
+    run(0, "grant add --to user:ada --role VmAdministrator~built-in --path /");
+    assert!(can(1, "guest.power") && can(0, "guest.create"));
+    run(0, "grant add --to user:ada --role VmAdministrator~built-in --path / --deny");
+    assert!(!can(1, "guest.audit") && !can(0, "guest.audit"));
 }
 
 fn new_nodes_join_old_cluster(old: &Path) {

@@ -1,0 +1,234 @@
+//! A host with scripted workers, and with as much of libvirt's remote_protocol.x as listing
+//! domains takes. It sends no events, so only a new listing shows a change.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use data_encoding::HEXLOWER;
+use peerage_base::descriptor::send_fd;
+use peerage_tests::Agent;
+use peerage_tests::dockerd::engines_config;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::{Builder, Runtime};
+
+/// Procedure numbers, and a flag of `LIST`.
+const GET_XML: u32 = 14;
+const GET_STATE: u32 = 212;
+const LIST: u32 = 273;
+const AUTOSTART: u32 = 1 << 10;
+
+/// What the workers do.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum WorkerMode {
+    #[default]
+    Succeed,
+    /// A job runs until it is cancelled.
+    AwaitCancellation,
+    /// A job does its work, but sends no result.
+    Die,
+    /// Reads never end.
+    Hang,
+}
+
+#[derive(Default)]
+pub(super) struct HostState {
+    pub(super) mode: WorkerMode,
+    pub(super) free_gib: u64,
+    pub(super) images: Vec<&'static str>,
+    pub(super) problems: Vec<&'static str>,
+    /// The `request` and `context` of each worker.
+    pub(super) workers: Vec<Value>,
+    vms: BTreeMap<String, Value>,
+    removed: Vec<String>,
+}
+
+type Shared = Arc<Mutex<HostState>>;
+
+pub(super) struct MockHost {
+    state: Shared,
+    _runtime: Runtime,
+}
+
+impl MockHost {
+    /// Returns an agent that has not started yet, and its host.
+    pub(super) fn with_agent(name: &str) -> (Agent, Self) {
+        let (agent, state) = (Agent::new(name), Shared::default());
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        for (socket, is_helper) in [("helper.sock", true), ("libvirt.sock", false)] {
+            let (_context, state) = (runtime.enter(), state.clone());
+            let listener = UnixListener::bind(agent.temp_file_path(socket)).unwrap();
+            runtime.spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    match is_helper {
+                        true => tokio::spawn(serve_helper(stream, state.clone())),
+                        false => tokio::spawn(serve_libvirt(stream, state.clone())),
+                    };
+                }
+            });
+        }
+        let config = engines_config(&[("libvirt", agent.temp_file_path("libvirt.sock"))]);
+        (agent.with_config(&config), Self { state, _runtime: runtime })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, HostState> {
+        self.state.lock().unwrap()
+    }
+}
+
+async fn send(stream: &mut UnixStream, message: Value) -> io::Result<()> {
+    stream.write_all(format!("{message}\n").as_bytes()).await
+}
+
+async fn serve_helper(mut stream: UnixStream, state: Shared) -> io::Result<()> {
+    let mut line = String::new();
+    BufReader::new(&mut stream).read_line(&mut line).await?;
+    let request: Value = serde_json::from_str(&line)?;
+    let response = match request["activate_directory"]["id"].as_str() {
+        Some("broken") => json!({"failed": "its server is down"}),
+        Some(id) => json!({"active": {"total": if id == "roomy" { 900 } else { 100 }, "used": 1}}),
+        None if request["check_storage_type"].is_string() => json!("allowed"),
+        None if request["vm"].is_object() => {
+            let (ours, theirs) = UnixStream::pair()?;
+            send_fd(&stream, theirs.into_std()?.into()).await?;
+            tokio::spawn(run_worker(ours, request["vm"].clone(), state));
+            json!({"Ok": null})
+        }
+        None => json!({"failed": "the mock cannot do this"}),
+    };
+    send(&mut stream, response).await
+}
+
+async fn run_worker(mut socket: UnixStream, input: Value, state: Shared) -> io::Result<()> {
+    let (request, context) = (&input["request"], &input["context"]);
+    let is_job = context["is_dry_run"] == false && request.is_object() && request["show"].is_null();
+    let mode = state.lock().unwrap().mode;
+    state.lock().unwrap().workers.push(input.clone());
+    send(&mut socket, json!({"progress": [1, 4]})).await?;
+    send(&mut socket, json!({"output": "copying disk0"})).await?;
+    let result = match mode {
+        WorkerMode::Hang => std::future::pending().await,
+        WorkerMode::AwaitCancellation if is_job => {
+            socket.read_to_end(&mut Vec::new()).await?;
+            Err(json!({"kind": "cancelled", "message": "it was undone"}))
+        }
+        _ => state.lock().unwrap().execute(request, context, is_job),
+    };
+    if mode == WorkerMode::Die && is_job {
+        return Ok(());
+    }
+    send(&mut socket, json!({"done": result})).await
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+impl HostState {
+    fn execute(&mut self, request: &Value, context: &Value, is_job: bool) -> Result<Value, Value> {
+        let Some((kind, arguments)) = request.as_object().and_then(|it| it.iter().next()) else {
+            return Ok(match request == "recover" {
+                true => {
+                    json!({"recovered": {"removed": self.removed, "problems": self.problems, "is_busy": false}})
+                }
+                false => json!({"host": {
+                    "kvm": true, "free_memory": self.free_gib << 30, "max_memory": 1, "max_cores": 1,
+                    "cpus": [], "networks": ["backend", "br0", "br1"],
+                    "storages": Vec::from_iter(items(&context["storages"]).map(|it| &it["id"])),
+                }}),
+            });
+        };
+        let missing =
+            |what: &str| json!({"kind": "not_found", "message": format!("there is no {what}")});
+        let first = arguments.as_str().or(arguments[0].as_str()).unwrap();
+        let mut vm = match (kind.as_str(), arguments[1]["image"].as_str()) {
+            (_, Some(image)) if !self.images.contains(&image) => return Err(missing(image)),
+            ("create", _) => new_vm(first, &arguments[1]),
+            _ => self.vms.get(first).cloned().ok_or_else(|| missing(first))?,
+        };
+        match kind.as_str() {
+            "clone" => {
+                (vm["id"], vm["name"], vm["onboot"]) =
+                    (new_id(), arguments[1].clone(), json!(false))
+            }
+            "change" if arguments[1]["onboot"] == true => vm["onboot"] = json!(true),
+            _ => {}
+        }
+        if is_job && kind == "remove" {
+            self.removed.extend(self.vms.remove_entry(first).map(|(id, _)| id));
+        } else if is_job {
+            self.vms.insert(vm["id"].as_str().unwrap().to_owned(), vm.clone());
+        }
+        Ok(json!({"vm": vm}))
+    }
+
+    fn call_libvirt(&self, procedure: u32, arguments: &[u8]) -> Vec<u8> {
+        let uuid = |id: &str| HEXLOWER.decode(id.replace('-', "").as_bytes()).unwrap();
+        if procedure == LIST {
+            let flags = read_word(&arguments[4..]);
+            let listed = self
+                .vms
+                .iter()
+                .filter(|(_, vm)| flags == 0 || flags == AUTOSTART && vm["onboot"] == true);
+            let listed = Vec::from_iter(listed.map(|(id, vm)| {
+                [encode_text(vm["name"].as_str().unwrap()), uuid(id), vec![0; 4]].concat()
+            }));
+            return [encode_words(&[listed.len() as u32]), listed.concat()].concat();
+        }
+        let named = self.vms.iter().find(|(id, _)| arguments.windows(16).any(|it| it == uuid(id)));
+        match (procedure, named) {
+            (GET_XML, Some((_, vm))) => {
+                encode_text(&format!("<mac address='{MAC}'/>\n").repeat(items(&vm["nets"]).count()))
+            }
+            (GET_STATE, Some((_, vm))) => {
+                encode_words(&[if vm["running"] == true { 1 } else { 5 }, 0])
+            }
+            _ => encode_words(&[0, 0]),
+        }
+    }
+}
+
+const MAC: &str = "bc:24:11:00:00:01";
+
+fn new_id() -> Value {
+    json!(format!("{:08x}-0000-4000-8000-000000000000", rand::random::<u32>()))
+}
+
+fn new_vm(name: &str, options: &Value) -> Value {
+    let disk = |it: &Value| json!({"name": "disk0", "storage": it["storage"], "path": "/", "size": 1, "detached": false});
+    let net = |it: &Value| json!({"name": "net0", "network": it["network"], "mac": MAC});
+    json!({
+        "id": new_id(), "name": name, "running": options["start"], "memory": 1, "cores": 1,
+        "cpu": "Westmere", "machine": "q35", "kvm": true, "os": "linux", "firmware": "bios",
+        "disks": Vec::from_iter(items(&options["disks"]).map(disk)), "iso": options["iso"],
+        "nets": Vec::from_iter(items(&options["nets"]).map(net)), "onboot": options["onboot"],
+        "tpm": false, "boot": [], "protection": false, "template": false, "pending": [], "warnings": [],
+    })
+}
+
+async fn serve_libvirt(mut stream: UnixStream, state: Shared) -> io::Result<()> {
+    loop {
+        let mut call = vec![0; stream.read_u32().await? as usize - 4];
+        stream.read_exact(&mut call).await?;
+        let [program, procedure, serial] = [0, 8, 16].map(|at| read_word(&call[at..]));
+        let body = state.lock().unwrap().call_libvirt(procedure, &call[24..]);
+        let head = encode_words(&[28 + body.len() as u32, program, 1, procedure, 1, serial, 0]);
+        stream.write_all(&[head, body].concat()).await?;
+    }
+}
+
+fn read_word(bytes: &[u8]) -> u32 {
+    u32::from_be_bytes(*bytes.first_chunk().unwrap())
+}
+
+fn encode_words(words: &[u32]) -> Vec<u8> {
+    words.iter().flat_map(|it| it.to_be_bytes()).collect()
+}
+
+fn encode_text(text: &str) -> Vec<u8> {
+    let mut bytes = [&encode_words(&[text.len() as u32]), text.as_bytes()].concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
+}

@@ -1,0 +1,102 @@
+//! Defaults, the choice of a node, and names.
+
+use peerage_tests::wait::{LATER, until};
+use serde_json::{Value, json};
+
+use super::{add_storage, create_vm, fleet_with_hosts, run};
+use crate::guests::list_guests;
+
+#[test]
+fn defaults_and_errors_name_only_what_is_active_on_the_node() {
+    let (fleet, hosts) = fleet_with_hosts(2);
+    fleet[0].set_fields(
+        "network/lan",
+        json!({"type": "bridge", "iface": "backend", "nodes": ["pve-2"]}),
+    );
+    add_storage(&fleet, "broken", json!({}));
+    add_storage(&fleet, "far", json!({"nodes": ["pve-1"]}));
+    hosts[1].state().images = vec!["nas1/a.raw"];
+    let client = fleet[0].client();
+    let plan = |options: Value| {
+        client.post(
+            "vms",
+            &json!({"node": "pve-2", "name": "web", "options": options, "dry_run": true}),
+        )
+    };
+    let mac_prefix = || hosts[1].state().workers.last().unwrap()["context"]["mac_prefix"].clone();
+
+    let default = plan(json!({})).unwrap();
+    assert_eq!(default["plan"]["disks"][0]["storage"], "roomy");
+    assert_eq!(default["plan"]["nets"][0]["network"], "br0");
+    assert!(default["task"].is_null() && default["notes"][1].is_string(), "{default}");
+    assert_eq!(mac_prefix(), "BC:24:11");
+    run(&fleet, "settings set options mac_prefix=02:AA");
+    let from_image = plan(json!({"image": "nas1/a.raw", "nets": []})).unwrap();
+    assert_eq!(from_image["plan"]["disks"][0]["storage"], "nas1");
+    assert_eq!((&from_image["plan"]["nets"], mac_prefix()), (&json!([]), json!("02:AA")));
+
+    for (id, cause) in
+        [("broken", "its server is down"), ("far", "not enabled on pve-2"), ("nas", "there is no")]
+    {
+        plan(json!({"disks": [{"storage": id}]}))
+            .unwrap_err()
+            .assert_contains(&[cause, ": roomy, nas1"]);
+    }
+    for (name, cause) in [
+        ("lan", "not active on pve-2"),
+        ("backend", "lan is not active"),
+        ("br2", "has no network"),
+    ] {
+        plan(json!({"nets": [{"network": name}]}))
+            .unwrap_err()
+            .assert_contains(&[cause, ": br0, br1"]);
+    }
+    let offer = client.get("hosts/pve-2/vm-host").unwrap();
+    assert_eq!(
+        [&offer["storages"], &offer["networks"]],
+        [&json!(["roomy", "nas1"]), &json!(["br0", "br1"])]
+    );
+    assert_eq!(client.get("tasks?action=guest").unwrap()["tasks"], json!([]));
+}
+
+#[test]
+fn node_with_the_most_free_memory_that_can_run_the_vm_is_chosen() {
+    let (fleet, hosts) = fleet_with_hosts(3);
+    add_storage(&fleet, "far", json!({"nodes": ["pve-1"]}));
+    hosts.iter().zip([1, 2, 3]).for_each(|(host, free)| host.state().free_gib = free);
+    hosts[..2].iter().for_each(|host| host.state().images = vec!["nas1/a.raw"]);
+    let place = |options: Value| {
+        fleet[0].client().post("vms", &json!({"name": "web", "options": options, "dry_run": true}))
+    };
+
+    let chosen =
+        place(json!({"image": "nas1/a.raw", "cloud_init": {"password": "violet-tram"}})).unwrap();
+    assert!(chosen["notes"][0].as_str().unwrap().starts_with("pve-2 was chosen"), "{chosen}");
+    let got_password =
+        hosts.iter().map(|host| json!(host.state().workers).to_string().contains("violet-tram"));
+    assert_eq!(Vec::from_iter(got_password), [false, true, false]);
+    assert_eq!(place(json!({})).unwrap()["node"], "pve-3");
+    assert_eq!(place(json!({"disks": [{"storage": "far"}]})).unwrap()["node"], "pve-1");
+    assert_eq!(place(json!({"image": "nas1/b.raw"})).unwrap_err().code(), "not_found");
+    run(&fleet, "node drain pve-3 --yes");
+    assert_eq!(place(json!({})).unwrap()["node"], "pve-2");
+    place(json!({"image": "nas1/b.raw"}))
+        .unwrap_err()
+        .assert_contains(&["pve-2: there is no nas1/b.raw", "pve-3 is in maintenance"]);
+}
+
+#[test]
+fn name_is_refused_while_its_node_answers_and_otherwise_both_vms_live() {
+    let (mut fleet, _hosts) = fleet_with_hosts(2);
+    let first = create_vm(&fleet[0], "pve-2", "web", &json!({}));
+    let again = fleet[0].client().post("vms", &json!({"node": "pve-1", "name": "WEB"}));
+    again.unwrap_err().assert_contains(&["pve-2 already has a VM named WEB"]);
+    fleet[1].stop();
+    let second = create_vm(&fleet[0], "pve-1", "web", &json!({}));
+    fleet[1].restart();
+    fleet.wait_all_alive();
+    until("both are listed", LATER, || list_guests(&fleet[0], "state:stopped"), |it| it.len() == 2);
+    for (name, id) in [("pve-2/web", first), ("pve-1/web", second)] {
+        assert!(run(&fleet, &format!("guest show {name} --json")).stdout.contains(&id));
+    }
+}
