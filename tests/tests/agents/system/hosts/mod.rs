@@ -16,4 +16,5 @@ mod terminal;
 mod unit;
 mod updates;
 mod vm_consoles;
+mod vms;
 pub(crate) mod writer;

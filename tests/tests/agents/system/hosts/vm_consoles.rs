@@ -38,6 +38,13 @@ const DOMAIN: &str = "<domain type='qemu'><name>vm</name><memory unit='MiB'>32</
 const PASSWORD: &str = "violet tram under cheese";
 const STATUS: &str = "#console-status";
 
+pub(super) fn boot_disk() -> Vec<u8> {
+    let mut disk = BOOT_SECTOR.concat();
+    disk.resize(1 << 20, 0);
+    disk[510..512].copy_from_slice(b"\x55\xaa");
+    disk
+}
+
 fn attach(host: &Host, options: &[&str]) -> TerminalSession {
     TerminalSession::attach(
         host.command(&[&["peerage", "guest", "console", "pve-1/vm"], options].concat()),
@@ -45,7 +52,7 @@ fn attach(host: &Host, options: &[&str]) -> TerminalSession {
 }
 
 /// Types until the guest answers, because a serial port drops what it gets during the boot.
-fn wait_for_boot(serial: &mut TerminalSession) {
+pub(super) fn wait_for_boot(serial: &mut TerminalSession) {
     until(
         "the guest has booted",
         LATER,
@@ -60,10 +67,7 @@ fn serial_port_and_screen_work_through_another_node() {
     let mut site = Site::with_cluster(&kit, 2);
     let network = site.network().host(1).clone();
     let (host, other) = (&site[0], &site[1]);
-    let mut disk = BOOT_SECTOR.concat();
-    disk.resize(1 << 20, 0);
-    disk[510..512].copy_from_slice(b"\x55\xaa");
-    fs::write(host.path("/srv/vm.img"), disk).unwrap();
+    fs::write(host.path("/srv/vm.img"), boot_disk()).unwrap();
     fs::write(host.path("/srv/vm.xml"), DOMAIN).unwrap();
     host.shell("virsh define /srv/vm.xml; virsh start vm; peerage helper allow guests --yes");
     let guest = other.wait_for_guest("libvirt", "vm", |it| it["state"] == "running");

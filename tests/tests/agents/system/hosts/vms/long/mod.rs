@@ -1,0 +1,8 @@
+//! The tests of VMs with several hosts, a real guest, or many crashes.
+
+mod cloud_init;
+mod crashes;
+mod guest_agents;
+mod hosts;
+mod pages;
+mod virsh;

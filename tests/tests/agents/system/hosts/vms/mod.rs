@@ -1,0 +1,7 @@
+//! VMs that peerage creates, on real libvirt and QEMU.
+
+mod adoption;
+mod guards;
+mod life_cycle;
+mod long;
+mod site;
