@@ -39,6 +39,7 @@ pub mod servers;
 pub mod sim;
 pub mod skip;
 pub mod soak;
+pub mod sshd;
 pub mod state_reports;
 pub mod stats;
 pub mod table;
