@@ -1,6 +1,6 @@
 //! The agent's side of the VMs and images on this node.
 //!
-//! The helper's workers own all state. This service tells them the settings, runs them as jobs, and
+//! The helper's workers own all state. This service gives them the settings, runs them as jobs, and
 //! has their unfinished work recovered. The API handlers authorize the requests.
 
 mod identity;

@@ -20,10 +20,10 @@ use super::worker::{unexpected_outcome, wait_for_result};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 
-/// The number of failed attempts after which the operator is told. A restart of libvirt takes fewer.
+/// The number of failed attempts after which a notice is raised. A restart of libvirt takes fewer.
 const REPORTED_AFTER: u32 = 4;
 
-/// The operator is also told of an attempt that takes this long. No second one starts meanwhile.
+/// An attempt that takes this long also raises the notice. No second one starts meanwhile.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
 
 /// The cache file that says that this agent has started a worker. With an allowlist at another path,

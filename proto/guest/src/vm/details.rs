@@ -85,7 +85,7 @@ pub struct NicDetails {
     pub tag: Option<u16>,
     /// Its MAC address.
     pub mac: String,
-    /// The MTU that the guest is told.
+    /// The MTU that the card advertises to the guest.
     pub mtu: Option<u32>,
 }
 

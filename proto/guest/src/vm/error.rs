@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct VmError {
-    /// What callers can tell apart.
+    /// The category, on which callers can match.
     pub kind: VmErrorKind,
     /// What happened, and what to do.
     pub message: String,

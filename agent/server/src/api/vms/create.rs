@@ -107,7 +107,7 @@ impl Agent {
     }
 
     /// Refuses the name of a libvirt VM on any node that answers. This is no lock: two nodes can
-    /// still create the same name at once, and their VMs are then told apart by node or UUID.
+    /// still create the same name at once, and their VMs then differ by node or UUID.
     pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> ApiResult<()> {
         let mut nodes = self.matching_nodes(&Selector::default());
         nodes.retain(|it| it.state == MemberState::Alive);
