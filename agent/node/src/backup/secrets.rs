@@ -9,7 +9,7 @@ use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Edit, Field, Path, Replica};
-use peerage_model::access::{Access, Subject};
+use peerage_model::access::{Access, REALM_RECORDS, Subject};
 use peerage_model::certs::{Source, StoredCertificate};
 use peerage_types::hash::sha256;
 use peerage_types::sealing::is_sealed;
@@ -104,7 +104,10 @@ pub(super) fn missing(
                 let name = &access.account(&id)?.name.shown;
                 Some(format!("the TOTP key of {name}; `peerage user totp {name}` sets a new one"))
             }
-            _ => Some(format!("{path}: the secret {field}; set it again")),
+            _ => Some(match path.as_str().strip_prefix(REALM_RECORDS) {
+Some(name) => format!("the secret of the realm {name}; `peerage realm set {name} --secret-stdin` sets it again"),
+None => format!("{path}: the secret {field}; set it again"),
+}),
         });
     let keys = StoredCertificate::all(replica)
         .filter(|it| it.issued.source == Source::Imported && !meta.contains_key(&key_name(it)))
@@ -117,7 +120,7 @@ pub(super) fn missing(
 }
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
-    let documents = replica.documents("").chain(replica.documents(USERS));
+    let documents = ["", USERS, REALM_RECORDS].into_iter().flat_map(|it| replica.documents(it));
     documents.flat_map(|(path, document)| {
         let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
         sealed.map(move |(field, value, _)| (path, field, value))

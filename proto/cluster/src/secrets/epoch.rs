@@ -333,9 +333,10 @@ pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure
     };
     let epochs: BTreeMap<_, _> = epochs(replica).map(gone).collect();
     let mut exposed = Vec::new();
-    // Secrets are stored in the settings and in user records (TOTP keys).
-    for (path, document) in
-        ["", "@access/user/", "@backup/"].into_iter().flat_map(|it| replica.documents(it))
+    // Secrets are stored in the settings, user records (TOTP keys), realms and the backup schedule.
+    for (path, document) in ["", "@access/user/", "@access/realm/", "@backup/"]
+        .into_iter()
+        .flat_map(|it| replica.documents(it))
     {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };

@@ -17,6 +17,7 @@ use super::account::{
 use super::caller::Rank;
 use super::grant::{Grant, Grantee};
 use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
+use super::realm::Realms;
 use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
 use super::role::{BuiltIn, RoleRef, Verbs};
@@ -140,6 +141,7 @@ pub struct Access {
     tokens: BTreeMap<TokenId, Arc<Token>>,
     revoked_sessions: BTreeMap<SessionId, u64>,
     pve_hosts: PveHosts,
+    realms: Realms,
 }
 
 impl Access {
@@ -159,6 +161,12 @@ impl Access {
         &self.pve_hosts
     }
 
+    /// Returns the realms, and the users' links to them.
+    #[doc(hidden)]
+    pub fn realms(&self) -> &Realms {
+        &self.realms
+    }
+
     /// Returns a copy updated for the changes at these paths. The result is the same as a full
     /// rebuild with [`of`](Self::of).
     pub fn with_changes<'p>(
@@ -169,6 +177,7 @@ impl Access {
         let mut access = self.clone();
         for path in changed {
             access.pve_hosts.reload(replica, path);
+            access.realms.reload(replica, path);
             let Some(subject) = Subject::at(path) else { continue };
             access.load_record(subject, read_record(replica, subject).as_ref());
         }
@@ -195,6 +204,7 @@ impl Access {
         }
         match subject {
             Subject::User(id) => {
+                self.realms.load_user(id, record);
                 insert_or_remove(
                     &mut self.accounts,
                     id,
@@ -246,7 +256,7 @@ impl Access {
         resolve_name_conflicts(&mut self.groups);
         resolve_name_conflicts(&mut self.roles);
         resolve_name_conflicts(&mut self.tokens);
-        update_inherited_groups(&mut self.accounts, &self.groups);
+        update_inherited_groups(&mut self.accounts, &self.groups, &self.realms);
         self
     }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use peerage_crdt::Edit;
 use peerage_types::id::{GroupId, UserId};
+use peerage_types::time::Hlc;
 use serde_json::json;
 
 use super::names::{Name, Named};
-use super::record::{AuditStamp, Record, parse_field};
+use super::realm::{LINK_FIELDS, REALM_MARK, RealmLink, Realms};
+use super::record::{AuditStamp, REMOVED, Record, parse_field};
 use super::totp::TotpState;
 
 /// Maximum nesting depth of groups.
@@ -25,7 +27,6 @@ const EXPIRES: &str = "expires_ms";
 const DISABLED: &str = "disabled";
 const PASSWORD: &str = "password";
 const GENERATION: &str = "generation";
-const REMOVED: &str = "removed";
 /// Prefix of the group membership fields, one field per group.
 const IN: &str = "in:";
 
@@ -115,21 +116,24 @@ pub struct Account {
 impl Account {
     pub(super) fn from_record(id: UserId, record: &Record) -> Self {
         let given = record.text(NAME).unwrap_or_default();
+        let is_local = !RealmLink::is_in(record);
+        // After a partition, a local user keeps a name that a realm's user has too.
+        let named_at = if is_local { record.written_at(NAME) } else { Hlc::at(u64::MAX) };
         Self {
             id,
-            name: Name::new(given, record.written_at(NAME)),
+            name: Name::new(given, named_at),
             disabled: record.is_set_by_any(DISABLED),
             comment: record.text(COMMENT),
             mail: record.text(MAIL),
             expires_ms: record.earliest_time(EXPIRES),
-            password: record.agreed_text(PASSWORD),
+            password: record.agreed_text(PASSWORD).filter(|_| is_local),
             password_contested: record.is_set_by_any(PASSWORD)
                 && record.agreed_text(PASSWORD).is_none(),
             codes: TotpState::from_record(record),
             generation: record.joined_text(GENERATION),
             groups: Groups::from_record(record),
             all_groups: Groups::default(),
-            removed: record.is_set_by_any(REMOVED),
+            removed: record.concurrent_values(REMOVED).any(|it| it != REALM_MARK),
         }
     }
 
@@ -195,13 +199,16 @@ impl Named for Group {
     }
 }
 
-/// Recomputes each account's inherited groups.
+/// Recomputes each account's inherited groups, and those that its realm gives it.
 pub(super) fn update_inherited_groups(
     accounts: &mut BTreeMap<UserId, Arc<Account>>,
     groups: &BTreeMap<GroupId, Arc<Group>>,
+    realms: &Realms,
 ) {
     for account in accounts.values_mut() {
-        let all = account.groups.with_ancestors(groups);
+        let ([sure, maybe], own) = (realms.mapped_groups(&account.id), &account.groups);
+        let all =
+            Groups { sure: &sure | &own.sure, maybe: &maybe | &own.maybe }.with_ancestors(groups);
         if all != account.all_groups {
             Arc::make_mut(account).all_groups = all;
         }
@@ -308,7 +315,7 @@ impl AccountUpdate {
         let known = record.existing_fields(&[COMMENT, MAIL, PASSWORD, GENERATION]);
         Edit {
             set: [(parse_field(REMOVED), stamp.to_json())].into(),
-            unset: known.chain(codes).collect(),
+            unset: known.chain(codes).chain(record.existing_fields(&LINK_FIELDS)).collect(),
             ..Edit::default()
         }
     }

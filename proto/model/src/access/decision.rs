@@ -145,14 +145,16 @@ impl<'a> RbacPrincipal<'a> {
         by: Option<TokenId>,
     ) -> Result<Self, DenyReason<'a>> {
         let account = policy.access.account(&id).ok_or(DenyReason::Gone)?;
-        if account.disabled {
+        if account.disabled || policy.access.realms().refusal(&id).is_some() {
             return Err(DenyReason::Disabled);
         }
         if account.has_expired(policy.now_ms) {
             return Err(DenyReason::Expired);
         }
         let token = by.map(|by| {
-            let token = policy.access.token(&by).filter(|token| token.user == id);
+            let is_confirmed =
+                policy.access.realms().tokens_end_ms(&id).is_none_or(|end| policy.now_ms < end);
+            let token = policy.access.token(&by).filter(|token| token.user == id && is_confirmed);
             token.filter(|token| token.is_valid_at(policy.now_ms)).ok_or(DenyReason::TokenGone)
         });
         Ok(Self::User(account, token.transpose()?))
@@ -553,6 +555,11 @@ impl Refusal<'_> {
             (DenyReason::Gone, _) => {
                 "a removed user cannot be restored: create a new one with `peerage user add`"
                     .to_owned()
+            }
+            (DenyReason::Disabled, caller)
+                if caller.user().is_some_and(|it| access.realms().refusal(&it.id).is_some()) =>
+            {
+                "the user's realm gives no access: `peerage user list` shows why".to_owned()
             }
             (DenyReason::Disabled | DenyReason::Expired, caller) => {
                 let name = caller.user().map_or("NAME", |user| &user.name);

@@ -7,6 +7,7 @@ use peerage_crdt::SignedChange;
 
 use super::access_map::Access;
 use super::grant::{Grant, SUSPENDED};
+use super::realm::{REALM_MARK, REALM_RECORDS};
 use super::record::Subject;
 
 impl Grant {
@@ -31,7 +32,10 @@ impl Access {
     pub fn describe_change(&self, change: &SignedChange, roster: &Roster) -> Option<String> {
         let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let sets = |name: &str| change.set.contains_key(name);
-        let what = if sets("removed") {
+        let realm = change.path.as_str().strip_prefix(REALM_RECORDS);
+        let what = if change.set.get("removed").is_some_and(|it| it != REALM_MARK)
+            || realm.is_some() && change.set.is_empty()
+        {
             "removed".to_owned()
         } else if sets("revoked") {
             "revoked".to_owned()
@@ -44,6 +48,11 @@ impl Access {
             }
             format!("changed ({})", labels.into_iter().collect::<Vec<_>>().join(", "))
         };
+        let on = roster.name_of(&change.dot.writer.node);
+        if let Some(name) = realm {
+            let about = format!("the realm {name} was {what}");
+            return Some(format!("{about}, by {} on {on}", change.actor.who));
+        }
         let about = match Subject::at(&change.path)? {
             Subject::User(id) => format!("the user {} was {what}", self.name_of(&id)),
             Subject::Group(id) => format!("the group {} was {what}", self.name_of_group(&id)),
@@ -61,7 +70,6 @@ impl Access {
             }
             Subject::Ended => "a session was ended".to_owned(),
         };
-        let on = roster.name_of(&change.dot.writer.node);
         Some(format!("{about}, by {} on {on}", change.actor.who))
     }
 }
@@ -69,7 +77,9 @@ impl Access {
 /// Returns a field's label in events, or `None` if changes to it are not reported.
 fn field_label(field: &str) -> Option<&str> {
     match field {
-        "used_ms" => None,
+        "used_ms" | "removed" | "realm_signed_in_ms" => None,
+        "realm_groups" => Some("groups"),
+        "realm_left" => Some("state in the directory"),
         "totp" => Some("codes"),
         // These fields track used TOTP and recovery codes. Every TOTP sign-in changes one, so they
         // are not reported.

@@ -21,6 +21,8 @@ mod names;
 mod password;
 mod policy;
 mod private;
+mod realm;
+mod realm_users;
 mod record;
 mod resource_path;
 mod restore;
@@ -47,6 +49,11 @@ pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
 pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password};
 pub use policy::{Host, Policy};
 pub use private::private_cluster_permission_edits;
+pub use realm::{
+    BoundSecret, MappingRule, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm, RealmError, RealmLink,
+    RealmOptions, RealmStatus, RealmType, RealmUserState, Realms, SyncRecord, realm_name,
+};
+pub use realm_users::{Identity, ProvisionError, REALM_USERS_MAX, RealmUsers};
 pub use record::{AuditStamp, Subject};
 pub use resource_path::{ResourcePath, ResourcePathError};
 pub use restore::AccessRestorePlan;

@@ -20,6 +20,9 @@ const ENDED: &str = "@access/ended";
 /// The JSON key under which a stored [`AuditStamp`] names the node on which the request was made.
 pub(super) const MADE_ON: &str = "by";
 
+/// The write-once field that marks a record as removed.
+pub(super) const REMOVED: &str = "removed";
+
 /// The entity that an RBAC record describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
@@ -98,6 +101,11 @@ impl Record {
             let at = conflict.winner.change.at;
             fields.insert(conflict.field.to_string(), ConcurrentValues { values, at });
         }
+        // A write-once field has no conflicts, and its first value would hide the later ones.
+        if let Some(entry) = fields.get_mut(REMOVED) {
+            entry.values =
+                document.siblings(REMOVED).map(|it| it.set.get(REMOVED).cloned()).collect();
+        }
         (!fields.is_empty()).then_some(Self { fields })
     }
 
@@ -175,14 +183,18 @@ impl Record {
         field: &str,
         name: &str,
     ) -> impl Iterator<Item = Option<u64>> {
-        let values = self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten();
-        values.map(move |value| value.get(name).and_then(Value::as_u64))
+        self.concurrent_values(field).map(move |value| value.get(name).and_then(Value::as_u64))
     }
 
     /// Returns the latest of the concurrent times.
     pub(super) fn latest_time(&self, field: &str) -> Option<u64> {
         let values = &self.fields.get(field)?.values;
         values.iter().flatten().filter_map(Value::as_u64).max()
+    }
+
+    /// Returns the concurrent values, without deletions.
+    pub(super) fn concurrent_values(&self, field: &str) -> impl Iterator<Item = &Value> {
+        self.fields.get(field).into_iter().flat_map(|entry| &entry.values).flatten()
     }
 
     /// Whether any concurrent write sets the field.

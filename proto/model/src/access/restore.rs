@@ -14,6 +14,7 @@ use super::access_map::{Access, CustomRole};
 use super::account::{Account, AccountUpdate, Group, Groups};
 use super::grant::{Grant, Grantee};
 use super::names::Name;
+use super::realm::Realm;
 use super::record::{AuditStamp, Subject};
 use super::role::RoleRef;
 use super::totp::TotpState;
@@ -78,7 +79,14 @@ impl Access {
             let mut edit = update.create_edit(stamp);
             let codes = account.codes.as_ref().map(TotpState::restore_edit);
             edit.set.extend(codes.into_iter().flat_map(|codes| codes.set));
+            self.realms().link(&account.id).inspect(|link| link.write(None, &mut edit));
             plan.edits.push((Subject::User(account.id).path(), edit));
+        }
+        for realm in self.realms().all() {
+            let mut restored = Realm::clone(realm);
+            restored.options.enabled = Some(realm.is_in_use());
+            let (path, edit) = restored.edit(None);
+            plan.edits.push((path, stamp.stamp_creation(edit)));
         }
         let mut roles: Vec<&CustomRole> = self.custom_roles().collect();
         roles.sort_by_key(|role| is_later(&role.name));

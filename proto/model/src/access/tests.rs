@@ -1,6 +1,8 @@
 //! Authorization tests: for each kind of caller, against a naive reference implementation, and with
 //! conflicting edits from a partition.
 
+mod realms;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -236,6 +236,13 @@ impl Ticket {
                 let account =
                     policy.access.account(id).ok_or_else(|| gone("there is no such user"))?;
                 account.check(now_ms).map_err(TicketError::NoAccount)?;
+                let realms = policy.access.realms();
+                if realms.refusal(id).is_some() {
+                    return Err(gone("your realm no longer gives you access"));
+                }
+                if realms.session_end_ms(id, begun_ms).is_some_and(|end| end <= now_ms) {
+                    return Err(gone("the session has reached the time limit of your realm"));
+                }
                 if account.generation != *generation {
                     return Err(TicketError::Ended);
                 }

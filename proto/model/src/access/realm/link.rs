@@ -1,0 +1,140 @@
+//! The fields of a user's record that tie it to a realm.
+
+use std::collections::BTreeSet;
+
+use peerage_crdt::Edit;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::definition::Realm;
+use crate::access::record::{REMOVED, Record, parse_field};
+
+/// The value of the field `removed` in the record of a realm's user. A version without realms
+/// would ignore mapped deny rules and let the user set a password, so it must see no such user.
+/// The field is write-once, so that version cannot undo this, and neither can unlinking.
+pub(in crate::access) const REALM_MARK: &str = "realm";
+
+const IDENTITY: &str = "realm";
+const GROUPS: &str = "realm_groups";
+const LEFT: &str = "realm_left";
+const SIGNED_IN: &str = "realm_signed_in_ms";
+
+pub(in crate::access) const LINK_FIELDS: [&str; 4] = [IDENTITY, GROUPS, LEFT, SIGNED_IN];
+
+/// Whether a realm gives one of its users access.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RealmUserState {
+    /// It does.
+    Active,
+    /// The directory no longer has the user, or has disabled the account.
+    Left,
+    /// The realm is disabled, removed or in conflict.
+    RealmDisabled,
+    /// The realm has another issuer or ID attribute now, or the user was linked twice in a partition.
+    NeedsLink,
+}
+
+impl RealmUserState {
+    /// Returns why the user has no access.
+    pub fn refusal(self) -> Option<&'static str> {
+        match self {
+            Self::Active => None,
+            Self::Left => Some("removed or disabled in the directory"),
+            Self::RealmDisabled => Some("the realm is disabled or removed"),
+            Self::NeedsLink => Some("must be linked to the realm again"),
+        }
+    }
+}
+
+/// A user's identity in a realm, and what the provider last said about it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RealmLink {
+    /// The realm.
+    pub realm: String,
+    /// The [`Realm::authority`] that gave out the subject. Empty if concurrent links disagree.
+    pub authority: String,
+    /// The `sub` claim, or the value of the ID attribute, escaped as in an LDAP filter.
+    pub subject: String,
+    /// The provider's groups that a rule named, according to all concurrent writes.
+    pub sure_groups: BTreeSet<String>,
+    /// Those according to any concurrent write.
+    pub maybe_groups: BTreeSet<String>,
+    /// Whether the user has left the directory.
+    pub has_left: bool,
+    /// The last sign-in with OpenID Connect, in Unix milliseconds.
+    pub signed_in_ms: Option<u64>,
+}
+
+impl RealmLink {
+    pub(in crate::access) fn new(realm: &Realm, subject: &str) -> Self {
+        Self {
+            realm: realm.name.clone(),
+            authority: realm.authority().to_owned(),
+            subject: subject.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(in crate::access) fn is_in(record: &Record) -> bool {
+        record.is_set_by_any(IDENTITY)
+    }
+
+    /// Returns `None` for a local or removed user.
+    pub(super) fn from_record(record: &Record) -> Option<Self> {
+        if !Self::is_in(record) || record.concurrent_values(REMOVED).any(|it| it != REALM_MARK) {
+            return None;
+        }
+        let text = |identity: Option<&Value>, name| {
+            identity.and_then(|it| it.get(name)?.as_str()).unwrap_or_default().to_owned()
+        };
+        let identity = record.concurrent_values(IDENTITY).next();
+        let groups = || {
+            record
+                .concurrent_values(GROUPS)
+                .map(|it| BTreeSet::<String>::deserialize(it).unwrap_or_default())
+        };
+        Some(Self {
+            realm: text(identity, "name"),
+            authority: text(record.agreed_value(IDENTITY), "authority"),
+            subject: text(identity, "subject"),
+            sure_groups: groups().reduce(|all, more| &all & &more).unwrap_or_default(),
+            maybe_groups: groups().flatten().collect(),
+            has_left: record.concurrent_values(LEFT).any(|it| it != false),
+            signed_in_ms: record.latest_time(SIGNED_IN),
+        })
+    }
+
+    /// Whether the subject is one of this realm, as it is defined now.
+    pub fn is_of(&self, realm: &Realm) -> bool {
+        self.realm == realm.name && self.authority == realm.authority()
+    }
+
+    /// Adds to `edit` the fields in which this link differs from `before`.
+    pub(in crate::access) fn write(&self, before: Option<&Self>, edit: &mut Edit) {
+        let fields = |it: &Self| {
+            [
+                (
+                    IDENTITY,
+                    json!({"name": it.realm, "authority": it.authority, "subject": it.subject}),
+                ),
+                (GROUPS, json!(it.sure_groups)),
+                (LEFT, json!(it.has_left)),
+                (SIGNED_IN, json!(it.signed_in_ms.unwrap_or_default())),
+                (REMOVED, json!(REALM_MARK)),
+            ]
+        };
+        let stored = Vec::from_iter(before.into_iter().flat_map(fields));
+        let resolves_groups = before.is_some_and(|it| it.maybe_groups != self.maybe_groups);
+        let changed = fields(self)
+            .into_iter()
+            .filter(|it| !stored.contains(it) || it.0 == GROUPS && resolves_groups);
+        edit.set.extend(changed.map(|(name, value)| (parse_field(name), value)));
+    }
+
+    /// Adds to `edit` what makes the user a local one.
+    pub(in crate::access) fn erase(edit: &mut Edit) {
+        edit.unset.extend(LINK_FIELDS.map(parse_field));
+    }
+}

@@ -1,0 +1,87 @@
+//! The checks of a realm that need no parser for URLs or filters.
+
+use super::options::{RealmOptions, RealmType, parse_duration};
+
+const NAME_BYTES_MAX: usize = 32;
+const OPTION_BYTES_MAX: usize = 2048;
+
+/// Proxmox VE's own realms, whose imported users are local ones, and the label of local users.
+const RESERVED_NAMES: [&str; 3] = ["local", "pam", "pve"];
+
+/// An invalid name or option of a realm.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RealmError(pub String);
+
+/// Validates the name of a realm, and converts it to lowercase.
+///
+/// # Errors
+/// It is malformed or reserved.
+pub fn realm_name(text: &str) -> Result<String, RealmError> {
+    let name = text.trim().to_ascii_lowercase();
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|it: char| it.is_ascii_alphabetic())
+        && name.ends_with(|it: char| it.is_ascii_alphanumeric())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+    match is_valid {
+        true if RESERVED_NAMES.contains(&&*name) => {
+            Err(RealmError(format!("the name {name} is reserved for local users: choose another")))
+        }
+        true => Ok(name),
+        false => Err(RealmError(format!(
+            "the name of a realm has up to {NAME_BYTES_MAX} letters and digits, with '.', '_' or '-' between them, and begins with a letter"
+        ))),
+    }
+}
+
+impl RealmOptions {
+    /// Checks the options of a realm of this type.
+    ///
+    /// # Errors
+    /// The first problem. Its message begins with the option.
+    pub fn validate(&self, kind: RealmType) -> Result<(), RealmError> {
+        let (map, known, type_name) = (self.to_map(), kind.defaults(), kind.as_str());
+        for (name, text) in map.iter().filter_map(|(name, value)| Some((name, value.as_str()?))) {
+            if !known.iter().any(|it| it.0 == name) {
+                return Err(RealmError(format!(
+                    "{name} has no effect in a realm of the type {type_name}: leave it out"
+                )));
+            }
+            if text.len() > OPTION_BYTES_MAX || text.contains(char::is_control) {
+                return Err(RealmError(format!(
+                    "{name} must be one line of at most {OPTION_BYTES_MAX} bytes"
+                )));
+            }
+            if name.ends_with("_attribute")
+                && !text.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+            {
+                return Err(RealmError(format!(
+                    "{name} must be the name of one attribute, such as uid"
+                )));
+            }
+            if ["base_dn", "group_dn"].contains(&name.as_str()) && !text.contains('=') {
+                return Err(RealmError(format!(
+                    "{name} must be a distinguished name, such as dc=example,dc=org"
+                )));
+            }
+        }
+        if let Some(name) = kind.required().iter().find(|name| !map.contains_key(**name)) {
+            return Err(RealmError(format!(
+                "{name} is required in a realm of the type {type_name}"
+            )));
+        }
+        for (name, text, least, most) in [
+            ("session_lifetime", &self.session_lifetime, "1s", "24h"),
+            ("token_lifetime", &self.token_lifetime, "0s", "365d"),
+            ("sync_interval", &self.sync_interval, "1s", "24h"),
+        ] {
+            let [min, max] = [least, most].map(|it| humantime::parse_duration(it).ok());
+            if text.is_some() && !(min..=max).contains(&parse_duration(text.as_ref())) {
+                return Err(RealmError(format!(
+                    "{name} must be a duration from {least} to {most}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}

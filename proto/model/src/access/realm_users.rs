@@ -1,0 +1,291 @@
+//! Turns what a provider says about its users into edits of their records.
+
+use std::collections::BTreeSet;
+
+use peerage_crdt::{Edit, Path, Replica, to_nfc};
+use peerage_types::hash::sha256;
+use peerage_types::id::UserId;
+
+use super::access_map::Access;
+use super::account::{Account, AccountUpdate, COMMENT_CHARS_MAX};
+use super::names::ACCESS_NAME_CHARS_MAX;
+use super::realm::{Realm, RealmLink, RealmStatus};
+use super::record::{AuditStamp, Subject};
+use super::token::Token;
+use crate::system_record;
+
+/// Maximum number of users in a realm. A public provider could otherwise fill every node's store.
+pub const REALM_USERS_MAX: usize = 2000;
+
+type Edits = Vec<(Path, Edit)>;
+
+/// A person as the provider knows them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// See [`RealmLink::subject`].
+    pub subject: String,
+    /// The name at the provider. It only serves to name a new user.
+    pub login: String,
+    /// The e-mail address.
+    pub mail: Option<String>,
+    /// The provider's groups that a rule names.
+    pub groups: BTreeSet<String>,
+}
+
+/// Why an identity gets no user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProvisionError {
+    /// The realm creates no users.
+    #[error("{name} is not a user of this cluster yet: ask an administrator to run `{command}`")]
+    NotLinked {
+        /// The name that the user would have.
+        name: String,
+        /// The command that links the user.
+        command: String,
+    },
+    /// Another user has the name.
+    #[error(
+        "another user is already named {name}: ask an administrator to rename that user, or, if it is yours, to run `{command}`"
+    )]
+    NameTaken {
+        /// The name.
+        name: String,
+        /// The command that links the user.
+        command: String,
+    },
+    /// The identity belongs to this other user.
+    #[error(
+        "this account of the realm is already linked to the user {0}: remove or unlink that user first"
+    )]
+    AlreadyLinked(String),
+    /// The realm has [`REALM_USERS_MAX`] users.
+    #[error(
+        "the realm has reached its limit of {REALM_USERS_MAX} users: ask an administrator to remove some"
+    )]
+    Full,
+}
+
+/// Plans the changes to one realm's users within a transaction.
+#[derive(Clone, Copy)]
+pub struct RealmUsers<'a> {
+    /// The replica.
+    pub replica: &'a Replica,
+    /// Its access control.
+    pub access: &'a Access,
+    /// The realm.
+    pub realm: &'a Realm,
+    /// Who makes the changes, and when.
+    pub stamp: &'a AuditStamp,
+    /// A random [`Account::generation`], for the users whose sessions end.
+    pub generation: &'a str,
+}
+
+impl Realm {
+    /// Returns the name of the user for a name at the provider, such as `ada@corp`.
+    pub fn user_name(&self, login: &str) -> String {
+        let login = to_nfc(login);
+        let chars = login.trim_start_matches(|it: char| !it.is_alphanumeric()).chars();
+        let valid =
+            chars.map(|it| if it.is_alphanumeric() || "._-+@".contains(it) { it } else { '_' });
+        let login = String::from_iter(valid.take(ACCESS_NAME_CHARS_MAX - 1 - self.name.len()));
+        format!("{}@{}", if login.is_empty() { "user" } else { &login }, self.name)
+    }
+
+    /// Returns the part of a name before this realm's suffix, if it has that suffix.
+    pub fn login_in<'n>(&self, name: &'n str) -> Option<&'n str> {
+        name.rsplit_once('@').filter(|it| it.1.eq_ignore_ascii_case(&self.name)).map(|it| it.0)
+    }
+
+    /// Returns the users with this subject. There are two if an administrator linked one during a
+    /// partition while a sign-in created another, and the linked one comes first.
+    pub fn users_with<'a>(&self, access: &'a Access, subject: &str) -> Vec<&'a Account> {
+        let links = access
+            .realms()
+            .users(&self.name)
+            .filter(|(_, link)| link.is_of(self) && link.subject == subject);
+        let mut users = Vec::from_iter(links.filter_map(|(id, _)| access.account(&id)));
+        users.sort_by_key(|user| user.id == self.user_id(subject, 0));
+        users
+    }
+
+    /// Derives a user's ID from the identity, so that nodes in a partition create the same user.
+    /// A removal is permanent, so each return of the person takes the next `number`.
+    fn user_id(&self, subject: &str, number: u32) -> UserId {
+        let key = serde_json::json!([self.name, self.authority(), subject, number]).to_string();
+        UserId(*sha256(&[key.as_bytes()]).first_chunk().expect("a hash is longer than an ID"))
+    }
+}
+
+impl RealmUsers<'_> {
+    /// Finds or creates the user for someone whom the provider has just authenticated.
+    ///
+    /// # Errors
+    /// [`ProvisionError`].
+    pub fn sign_in(&self, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
+        let signed_in_ms = (!self.realm.kind.is_directory()).then_some(self.stamp.at_ms);
+        let link = RealmLink { signed_in_ms, ..self.link_for(identity) };
+        let users = self.realm.users_with(self.access, &identity.subject);
+        if let Some(user) = users.first() {
+            return Ok((user.id, users.iter().flat_map(|user| self.update(user, &link)).collect()));
+        }
+        let name = self.realm.user_name(&identity.login);
+        let command = self.link_command(&name, identity);
+        match self.access.account_of(&name) {
+            Some(_) => Err(ProvisionError::NameTaken { name, command }),
+            None if self.realm.options.autocreate != Some(true) => {
+                Err(ProvisionError::NotLinked { name, command })
+            }
+            None => self.create(name, identity, &link),
+        }
+    }
+
+    /// Links the user of this name to an identity, and creates it if there is none. The user's
+    /// password and sessions end.
+    ///
+    /// # Errors
+    /// [`ProvisionError::AlreadyLinked`] or [`ProvisionError::Full`].
+    pub fn link(&self, name: &str, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
+        let (account, link) = (self.access.account_named(name), self.link_for(identity));
+        match (self.realm.users_with(self.access, &identity.subject).first(), account) {
+            (Some(holder), Some(account)) if holder.id == account.id => {
+                Ok((account.id, Vec::new()))
+            }
+            (Some(holder), _) => Err(ProvisionError::AlreadyLinked(holder.name.shown.clone())),
+            (None, None) => self.create(name.to_owned(), identity, &link),
+            (None, Some(account)) => {
+                let before = self.access.realms().link(&account.id);
+                let update = AccountUpdate {
+                    password: Some(String::new()),
+                    ..self.account_update(account, true)
+                };
+                let (path, mut edit) = self.edit(account.id, &update);
+                link.write(before, &mut edit);
+                // With OpenID Connect, the second factor is the provider's.
+                let codes = account.codes.as_ref().filter(|_| !self.realm.kind.is_directory());
+                edit.unset.extend(codes.into_iter().flat_map(|it| it.disable_edit().unset));
+                // Another identity may be another person.
+                let is_other = before.is_some_and(|it| it.subject != link.subject);
+                Ok((
+                    account.id,
+                    self.revoke_tokens(account.id)
+                        .filter(|_| is_other)
+                        .chain([(path, edit)])
+                        .collect(),
+                ))
+            }
+        }
+    }
+
+    /// Makes a user a local one, without a password, sessions or tokens.
+    pub fn unlink(&self, account: &Account) -> Edits {
+        let update =
+            AccountUpdate { password: Some(String::new()), ..self.account_update(account, true) };
+        let (path, mut edit) = self.edit(account.id, &update);
+        RealmLink::erase(&mut edit);
+        self.revoke_tokens(account.id).chain([(path, edit)]).collect()
+    }
+
+    /// Stores a user's link as the provider has confirmed it. Losing a group ends the sessions.
+    /// Leaving, or losing the last mapped group, also revokes the tokens.
+    pub fn update(&self, account: &Account, link: &RealmLink) -> Edits {
+        let Some(before) = self.access.realms().link(&account.id) else { return Vec::new() };
+        let is_mapped = |group: &String| self.realm.rules.iter().any(|rule| rule.from == *group);
+        let loses_group = before.maybe_groups.difference(&link.maybe_groups).any(is_mapped);
+        // A return ends sessions too: the other side of a partition may have begun one.
+        let ends_sessions = loses_group || before.has_left != link.has_left;
+        let (path, mut edit) = self.edit(account.id, &self.account_update(account, ends_sessions));
+        link.write(Some(before), &mut edit);
+        let revokes = link.has_left || loses_group && link.maybe_groups.is_empty();
+        let edit = Some((path, edit)).filter(|it| !it.1.set.is_empty() || !it.1.unset.is_empty());
+        self.revoke_tokens(account.id).filter(|_| revokes).chain(edit).collect()
+    }
+
+    /// Ends the sessions of all the realm's users.
+    pub fn sign_out_all(&self) -> Edits {
+        let update = AccountUpdate {
+            generation: Some(self.generation.to_owned()),
+            ..AccountUpdate::default()
+        };
+        self.access.realms().users(&self.realm.name).map(|(id, _)| self.edit(id, &update)).collect()
+    }
+
+    /// Removes the realm. Its users stay, without access, sessions or tokens.
+    pub fn remove_realm(&self) -> Edits {
+        let tokens =
+            self.access.realms().users(&self.realm.name).flat_map(|(id, _)| self.revoke_tokens(id));
+        let exists = |path: &Path| {
+            self.replica.document(path).is_some_and(|it| it.fields().next().is_some())
+        };
+        let records = [self.realm.path(), RealmStatus::path(self.realm)].into_iter().filter(exists);
+        records.map(system_record::remove).chain(self.sign_out_all()).chain(tokens).collect()
+    }
+
+    fn create(
+        &self,
+        name: String,
+        identity: &Identity,
+        link: &RealmLink,
+    ) -> Result<(UserId, Edits), ProvisionError> {
+        if self.access.realms().users(&self.realm.name).count() >= REALM_USERS_MAX {
+            return Err(ProvisionError::Full);
+        }
+        let mut ids = (0..u32::MAX).map(|number| self.realm.user_id(&identity.subject, number));
+        let id = ids
+            .find(|id| self.replica.document(&Subject::User(*id).path()).is_none())
+            .ok_or(ProvisionError::Full)?;
+        let mail = identity
+            .mail
+            .clone()
+            .filter(|it| it.len() <= COMMENT_CHARS_MAX && !it.contains(char::is_control));
+        // The user has no generation yet, so the sessions of both sides of a partition survive the merge.
+        let mut edit = AccountUpdate { name: Some(name), mail, ..AccountUpdate::default() }
+            .create_edit(self.stamp);
+        link.write(None, &mut edit);
+        Ok((id, vec![(Subject::User(id).path(), edit)]))
+    }
+
+    fn link_for(&self, identity: &Identity) -> RealmLink {
+        RealmLink {
+            sure_groups: identity.groups.clone(),
+            maybe_groups: identity.groups.clone(),
+            ..RealmLink::new(self.realm, &identity.subject)
+        }
+    }
+
+    /// Returns the command that links an identity. The provider's text is quoted for a shell.
+    fn link_command(&self, name: &str, identity: &Identity) -> String {
+        let command = format!("peerage realm link {} {name}", self.realm.name);
+        let (option, value) = match self.realm.kind.is_directory() {
+            true if self.realm.login_in(name) == Some(&identity.login) => return command,
+            true => ("login", &identity.login),
+            false => ("subject", &identity.subject),
+        };
+        let value = value.replace(|it: char| it.is_control() || it == '`', "?");
+        format!("{command} --{option}='{}'", value.replace('\'', r"'\''"))
+    }
+
+    /// Returns the update that drops a user's own memberships in the groups that the rules manage.
+    /// They would outlast a removal from the provider's group.
+    fn account_update(&self, account: &Account, ends_sessions: bool) -> AccountUpdate {
+        AccountUpdate {
+            generation: ends_sessions.then(|| self.generation.to_owned()),
+            quits: account
+                .groups
+                .maybe
+                .iter()
+                .copied()
+                .filter(|it| self.realm.manages(it))
+                .collect(),
+            ..AccountUpdate::default()
+        }
+    }
+
+    fn edit(&self, user: UserId, update: &AccountUpdate) -> (Path, Edit) {
+        (Subject::User(user).path(), Access::update_edit(self.replica, Subject::User(user), update))
+    }
+
+    fn revoke_tokens(&self, user: UserId) -> impl Iterator<Item = (Path, Edit)> {
+        let tokens = self.access.tokens().filter(move |token| token.user == user);
+        tokens.map(|token| (Subject::Token(token.id).path(), Token::revoke_edit(self.stamp)))
+    }
+}
