@@ -487,6 +487,19 @@ impl Browser {
         let found = found.as_array().cloned().unwrap_or_default();
         found.iter().map(|found| found.as_str().unwrap_or_default().to_owned()).collect()
     }
+
+    /// Saves a screenshot, and asserts that the page is accessible and has logged no error.
+    ///
+    /// # Panics
+    /// If it is not.
+    #[track_caller]
+    pub fn inspect_page(&self, name: &str) {
+        self.save_screenshot(name);
+        assert_eq!(self.accessibility_violations(), [""; 0], "{name}");
+        // A refused form has such a status.
+        let errors = self.console_errors();
+        assert!(errors.iter().all(|it| it.contains("status of 40")), "{errors:?}");
+    }
 }
 
 /// Starts ChromeDriver, and returns it with its port.

@@ -5,7 +5,6 @@ use peerage_tests::wait::LATER;
 
 use crate::long::rollouts::in_browser;
 use crate::system::hosts::vms::backup_site::{TWO_DISKS, backup_site};
-use crate::system::hosts::vms::long::migration::pages::inspect_page;
 use crate::system::hosts::vms::site::{hardware, prints, run, wait_for};
 
 fn finish_job(browser: &Browser, text: &str) {
@@ -36,7 +35,7 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
         browser.wait_for_text("[data-key=two]", "<i>why</i>");
         browser.click("[popovertarget=rollback-one]");
         browser.wait_for_text("#rollback-one", "are lost");
-        inspect_page(browser, "backup-rollback");
+        browser.inspect_page("backup-rollback");
         browser.click("#rollback-one .danger");
         finish_job(browser, "was rolled back");
         browser.wait_for_text("[data-key=one]", "You are here");
@@ -68,7 +67,7 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
         let restore = browser.current_path();
         browser.click("#restore button");
         browser.wait_for_text_within(LATER, "main", "already has a VM named a");
-        inspect_page(browser, "restore-refused");
+        browser.inspect_page("restore-refused");
         browser.fill_field("Name", "b");
         browser.click("#restore button");
         browser.wait_for_text_within(LATER, "#output", "was restored");
@@ -86,7 +85,7 @@ fn vm_is_snapshotted_backed_up_and_restored_by_clicking() {
             browser.set_display_mode(mode);
             for (number, page) in pages.iter().enumerate() {
                 browser.open_page(page);
-                inspect_page(browser, &format!("backup-{number}-{}", mode.as_str()));
+                browser.inspect_page(&format!("backup-{number}-{}", mode.as_str()));
             }
         }
     });

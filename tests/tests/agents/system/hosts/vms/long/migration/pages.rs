@@ -62,14 +62,5 @@ fn vm_is_migrated_by_clicking_and_its_links_and_console_follow() {
 
 #[track_caller]
 pub(super) fn inspect(browser: &Browser, name: &str) {
-    inspect_page(browser, &format!("migration-{name}"));
-}
-
-#[track_caller]
-pub(crate) fn inspect_page(browser: &Browser, name: &str) {
-    browser.save_screenshot(name);
-    assert_eq!(browser.accessibility_violations(), [""; 0], "{name}");
-    // A refused form has such a status.
-    let errors = browser.console_errors();
-    assert!(errors.iter().all(|it| it.contains("status of 40")), "{errors:?}");
+    browser.inspect_page(&format!("migration-{name}"));
 }
