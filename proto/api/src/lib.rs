@@ -49,6 +49,7 @@ pub mod node;
 pub mod openapi;
 mod operation;
 mod params;
+pub mod realms;
 mod recording;
 pub mod resources;
 pub mod rollback;
