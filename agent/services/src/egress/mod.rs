@@ -17,6 +17,7 @@ mod smtp;
 mod tls;
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,6 +105,26 @@ impl Egress {
     #[must_use]
     pub fn for_cluster(&self, replica: ReplicaHandle) -> Self {
         Self { replica: Some(replica), ..self.clone() }
+    }
+
+    /// Returns a client that trusts these PEM certificates besides the host's.
+    pub(crate) fn also_trusting(&self, certificates: &str) -> Self {
+        Self { roots: tls::Roots::with_additional(certificates).into(), ..self.clone() }
+    }
+
+    /// Adds verified TLS to a connection. `plain_hint` is the remedy if the server does not speak TLS.
+    pub(crate) async fn secure_tcp(
+        &self,
+        stream: TcpStream,
+        host: &str,
+        plain_hint: &str,
+    ) -> Result<TlsStream<TcpStream>, String> {
+        self.roots.handshake(stream, host, true).await.map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
+                format!("the server closed the connection during the TLS handshake: {plain_hint}")
+            }
+            _ => tls::describe_failure(&error, plain_hint),
+        })
     }
 
     /// Sends a string over a new TCP connection.

@@ -9,6 +9,7 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{
     WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
 };
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -41,9 +42,18 @@ impl TrustStore {
 
 /// A cache of the host's root certificates, with their load time.
 #[derive(Debug, Default)]
-pub(super) struct Roots(Mutex<Option<(Instant, Arc<TrustStore>)>>);
+pub(super) struct Roots {
+    cache: Mutex<Option<(Instant, Arc<TrustStore>)>>,
+    /// The certificates that are trusted besides the host's.
+    additional: Vec<CertificateDer<'static>>,
+}
 
 impl Roots {
+    pub(super) fn with_additional(pem: &str) -> Self {
+        let additional = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+        Self { additional, ..Self::default() }
+    }
+
     /// Performs a TLS handshake with `host`. Verifies its certificate if `verify_certificate` is
     /// set.
     pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
@@ -57,18 +67,18 @@ impl Roots {
         if secured.is_err() {
             // Clear the cached roots after a failure, in case the missing CA is installed before
             // the next attempt.
-            *self.0.lock().await = None;
+            *self.cache.lock().await = None;
         }
         secured
     }
 
     async fn cached_or_load(&self) -> io::Result<Arc<TrustStore>> {
-        let mut cached = self.0.lock().await;
+        let mut cached = self.cache.lock().await;
         if let Some((_, roots)) = cached.as_ref().filter(|(read, _)| read.elapsed() < ROOTS_TTL) {
             return Ok(roots.clone());
         }
-        let roots =
-            TrustStore::new(spawn_blocking(rustls_native_certs::load_native_certs).await?.certs);
+        let native = spawn_blocking(rustls_native_certs::load_native_certs).await?.certs;
+        let roots = TrustStore::new(native.into_iter().chain(self.additional.clone()).collect());
         Ok(cached.insert((Instant::now(), roots.into())).1.clone())
     }
 }

@@ -1,0 +1,66 @@
+//! The checks of a directory, for `realm test` and `doctor`.
+
+use futures_util::future::join_all;
+use peerage_api::doctor::Finding;
+
+use super::directory::{Directory, QUERY_TIMEOUT};
+use super::groups::GroupResolver;
+use super::users::UserQuery;
+use crate::realms::provider::{Provider, excerpt};
+
+impl Provider {
+    /// Checks each server up to its first failure.
+    pub(in crate::realms) async fn check_directory(&self, login: Option<&str>) -> Vec<Finding> {
+        let mut checks = Vec::new();
+        for address in self.servers() {
+            checks.push(async move {
+                let mut findings = Vec::new();
+                let result = self
+                    .on_server(address, QUERY_TIMEOUT, |it| it.check(login, &mut findings))
+                    .await;
+                findings.extend(result.err());
+                findings
+            });
+        }
+        join_all(checks).await.concat()
+    }
+}
+
+impl Directory<'_> {
+    async fn check(
+        mut self,
+        login: Option<&str>,
+        findings: &mut Vec<Finding>,
+    ) -> Result<(), Finding> {
+        let (address, realm) = (self.address, &self.provider.realm);
+        findings.push(Finding::ok("certificate", format!("{address} has a trusted certificate")));
+        findings.extend(
+            realm
+                .options
+                .bind_dn
+                .as_ref()
+                .map(|_| Finding::ok("bind", format!("{address} accepts the search account"))),
+        );
+        self.check_users_are_visible().await?;
+        findings.push(Finding::ok("filter", format!("{address} has users who match the filter")));
+        self.check_groups_are_visible().await?;
+        let warnings = GroupResolver::new(&mut self).await?.warnings;
+        if warnings.is_empty() && !realm.rules.is_empty() {
+            findings.push(Finding::ok("groups", format!("{address} has the groups of all rules")));
+        }
+        findings.extend(warnings);
+        let Some(login) = login else { return Ok(()) };
+        let user = self.find_user(UserQuery::Login(login)).await??;
+        let (dn, groups) =
+            (excerpt(&user.dn), Vec::from_iter(self.identity_of(&user).await?.groups).join("; "));
+        findings.push(match groups.is_empty() {
+            true => Finding::warning(
+                "user",
+                format!("{dn} is in no mapped group"),
+                "add the user to one in the directory, or add a rule",
+            ),
+            false => Finding::ok("user", format!("{dn} is in these mapped groups: {groups}")),
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,216 @@
+//! Binds and searches on one server, and the failover to the second.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use ldap3::controls::{Control, ControlType, PagedResults};
+use ldap3::{Ldap, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult};
+use peerage_api::doctor::Finding;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::connection::Server;
+use super::entry::Entry;
+use crate::realms::provider::{Provider, excerpt, option};
+
+/// Timeout for TCP, TLS and the bind of the search account together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Timeout for a sign-in or a check on one server, and for one request of a sync.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+const PAGE_ENTRIES: i32 = 100;
+const SAMPLE_ENTRIES: i32 = 3;
+
+/// Requests no attributes (RFC 4511, section 4.5.1.8).
+pub(super) const NO_ATTRIBUTES: &[&str] = &["1.1"];
+
+/// Result codes (RFC 4511, appendix A).
+const SUCCESS: u32 = 0;
+const SIZE_LIMIT_EXCEEDED: u32 = 4;
+/// `referral`, `noSuchObject` and `invalidDNSyntax`.
+const NO_SUCH_ENTRY: [u32; 3] = [10, 32, 34];
+/// The codes with which servers refuse a wrong password, or a locked or expired account.
+const BIND_REFUSED: [u32; 6] = [19, 32, 48, 49, 50, 53];
+
+/// A connection that is bound as the search account.
+pub(super) struct Directory<'p> {
+    pub(super) provider: &'p Provider,
+    pub(super) address: &'p str,
+    ldap: Ldap,
+    _driver: AbortOnDropHandle<()>,
+}
+
+impl Provider {
+    /// Returns the servers in their configured order.
+    pub(super) fn servers(&self) -> Vec<&str> {
+        [&self.realm.options.server, &self.realm.options.fallback_server]
+            .into_iter()
+            .flatten()
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Runs `work` on one server.
+    pub(super) async fn on_server<'p, T, F: Future<Output = Result<T, Finding>>>(
+        &'p self,
+        address: &'p str,
+        limit: Duration,
+        work: impl FnOnce(Directory<'p>) -> F,
+    ) -> Result<T, Finding> {
+        let run = async {
+            let directory =
+                self.within(CONNECT_TIMEOUT, address, Directory::open(self, address)).await?;
+            self.within(limit, address, work(directory)).await
+        };
+        // ldap3 panics on a malformed answer.
+        AssertUnwindSafe(Box::pin(run)).catch_unwind().await.map_err(|_| {
+            self.connection_failure(address, "the server's answer is not valid LDAP")
+        })?
+    }
+
+    /// Runs `work` on the server that answered last, and after an error on the other.
+    pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, Finding>>>(
+        &'p self,
+        limit: Duration,
+        work: impl Fn(Directory<'p>) -> F,
+    ) -> Result<T, Finding> {
+        let (servers, preference) = (self.servers(), &self.state.prefers_fallback);
+        let first = usize::from(preference.load(Relaxed)) % servers.len();
+        match self.on_server(servers[first], limit, &work).await {
+            Err(error) if servers.len() > 1 => {
+                let result =
+                    self.on_server(servers[1 - first], limit, &work).await.map_err(|_| error)?;
+                preference.store(first == 0, Relaxed);
+                Ok(result)
+            }
+            result => result,
+        }
+    }
+}
+
+impl<'p> Directory<'p> {
+    async fn open(provider: &'p Provider, address: &'p str) -> Result<Self, Finding> {
+        let failed = |why: &str| provider.connection_failure(address, why);
+        let server = Server::parse(address)
+            .ok_or_else(|| failed("this is not the address of an LDAP server"))?;
+        let (ldap, _driver) = server.connect(&provider.egress).await.map_err(|why| failed(&why))?;
+        let mut directory = Self { provider, address, ldap, _driver };
+        directory.bind_search_account().await?;
+        Ok(directory)
+    }
+
+    /// Binds as the search account, or anonymously if the realm has none.
+    pub(super) async fn bind_search_account(&mut self) -> Result<(), Finding> {
+        let (provider, address) = (self.provider, self.address);
+        let failed = |why: String| Finding::failed("bind", why, provider.secret_remedy("bind_dn"));
+        let (dn, password) = match (&provider.realm.options.bind_dn, option(&provider.secret)) {
+            (None, _) => ("", ""),
+            (Some(_), "") => return Err(failed("the search account has no password".to_owned())),
+            (Some(dn), password) => (dn.as_str(), password),
+        };
+        match self.bind(dn, password).await? {
+            result if result.rc == SUCCESS => Ok(()),
+            result => {
+                Err(failed(format!("{address} refused the search account: {}", describe(&result))))
+            }
+        }
+    }
+
+    /// Returns whether this is the entry's password. The connection is then no longer the search account's.
+    pub(super) async fn verify_password(
+        &mut self,
+        entry: &Entry,
+        password: &str,
+    ) -> Result<bool, Finding> {
+        // Either one would make it an anonymous bind, which succeeds (RFC 4513, section 5.1).
+        if password.is_empty() || password.starts_with('\0') || entry.dn.is_empty() {
+            return Ok(false);
+        }
+        match self.bind(&entry.dn, password).await? {
+            result if result.rc == SUCCESS || BIND_REFUSED.contains(&result.rc) => {
+                Ok(result.rc == SUCCESS)
+            }
+            result => Err(self.provider.connection_failure(self.address, &describe(&result))),
+        }
+    }
+
+    async fn bind(&mut self, dn: &str, password: &str) -> Result<LdapResult, Finding> {
+        self.ldap.simple_bind(dn, password).await.map_err(|_| self.connection_lost())
+    }
+
+    /// Returns all matches below `base`, page by page (RFC 2696). A partial answer is an error.
+    /// References to other servers are not followed, since they would get the passwords.
+    pub(super) async fn search(
+        &mut self,
+        base: &str,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<Entry>, Finding> {
+        let (mut all, mut cookie) = (Vec::new(), Vec::new());
+        loop {
+            self.ldap.with_controls(PagedResults { size: PAGE_ENTRIES, cookie });
+            let (entries, result) =
+                self.request(base, Scope::Subtree, filter, attributes, &[]).await?;
+            all.extend(entries);
+            let page = result
+                .ctrls
+                .iter()
+                .find(|it| matches!(it, Control(Some(ControlType::PagedResults), _)));
+            cookie = page.map(|it| it.1.parse::<PagedResults>().cookie).unwrap_or_default();
+            if cookie.is_empty() {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Returns a few of the matches below `base`.
+    pub(super) async fn sample(
+        &mut self,
+        base: &str,
+        filter: &str,
+        attributes: &[&str],
+    ) -> Result<Vec<Entry>, Finding> {
+        self.ldap.with_search_options(SearchOptions::new().sizelimit(SAMPLE_ENTRIES));
+        Ok(self.request(base, Scope::Subtree, filter, attributes, &[SIZE_LIMIT_EXCEEDED]).await?.0)
+    }
+
+    /// Returns the entry `dn`, if it exists and matches.
+    pub(super) async fn read(&mut self, dn: &str, filter: &str) -> Result<Option<Entry>, Finding> {
+        Ok(self.request(dn, Scope::Base, filter, NO_ATTRIBUTES, &NO_SUCH_ENTRY).await?.0.pop())
+    }
+
+    async fn request(
+        &mut self,
+        base: &str,
+        scope: Scope,
+        filter: &str,
+        attributes: &[&str],
+        tolerated: &[u32],
+    ) -> Result<(Vec<Entry>, LdapResult), Finding> {
+        let attributes = Vec::from_iter(attributes.iter().map(|it| (*it).to_owned()));
+        let answer =
+            self.ldap.with_timeout(QUERY_TIMEOUT).search(base, scope, filter, attributes).await;
+        let SearchResult(entries, result) = answer.map_err(|_| self.connection_lost())?;
+        if result.rc != SUCCESS && !tolerated.contains(&result.rc) {
+            let (address, why) = (self.address, describe(&result));
+            return Err(Finding::failed(
+                "search",
+                format!("the search below {base} failed on {address}: {why}"),
+                "check base_dn and group_dn, and the permissions and limits of the search account",
+            ));
+        }
+        Ok((entries.into_iter().map(|it| SearchEntry::construct(it).into()).collect(), result))
+    }
+
+    fn connection_lost(&self) -> Finding {
+        self.provider.connection_failure(self.address, "the server stopped answering")
+    }
+}
+
+/// Returns a result's code and name, and the server's text.
+fn describe(result: &LdapResult) -> String {
+    let whole = result.to_string();
+    excerpt(format!("{} {}", whole.split(',').next().unwrap_or_default(), result.text).trim())
+}

@@ -1,0 +1,109 @@
+//! An entry of a directory, and the attributes that say whether an account is in use.
+
+use std::collections::BTreeMap;
+
+use ldap3::SearchEntry;
+
+/// The attributes that are read of every user, besides the realm's own.
+pub(super) const USER_ATTRIBUTES: [&str; 8] = [
+    "uid",
+    "mail",
+    "objectSid",
+    "primaryGroupID",
+    "userAccountControl",
+    "accountExpires",
+    "nsAccountLock",
+    "pwdAccountLockedTime",
+];
+
+/// The flag `ADS_UF_ACCOUNT_DISABLE` (MS-ADTS, section 2.2.16).
+const ACCOUNT_DISABLED: u64 = 2;
+
+/// Active Directory counts time in units of 100 ns since 1601.
+const TICKS_PER_SECOND: u64 = 10_000_000;
+const SECONDS_BEFORE_1970: u64 = 11_644_473_600;
+
+/// Marks a lock by an administrator (slapo-ppolicy(5)). Any other value is a lockout after wrong
+/// passwords, which anyone can cause.
+const LOCKED_FOR_GOOD: &str = "000001010000Z";
+
+pub(super) struct Entry {
+    pub(super) dn: String,
+    /// The values by lowercase name. Whether a GUID happens to be valid UTF-8 must not matter.
+    attributes: BTreeMap<String, Vec<Vec<u8>>>,
+}
+
+impl From<SearchEntry> for Entry {
+    fn from(entry: SearchEntry) -> Self {
+        let texts = entry
+            .attrs
+            .into_iter()
+            .map(|(name, values)| (name, values.into_iter().map(String::into_bytes).collect()));
+        let attributes =
+            texts.chain(entry.bin_attrs).map(|(name, values)| (name.to_ascii_lowercase(), values));
+        Self { dn: entry.dn, attributes: attributes.collect() }
+    }
+}
+
+impl Entry {
+    pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &[u8]> + use<'_> {
+        self.attributes.get(&name.to_ascii_lowercase()).into_iter().flatten().map(Vec::as_slice)
+    }
+
+    pub(super) fn texts(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.values(name).filter_map(|it| str::from_utf8(it).ok())
+    }
+
+    fn number(&self, name: &str) -> Option<u64> {
+        self.texts(name).next()?.parse().ok()
+    }
+
+    /// Whether the account is disabled, or has expired at `now_s`.
+    pub(super) fn is_disabled(&self, now_s: u64) -> bool {
+        self.number("userAccountControl").is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
+            || self.number("accountExpires").is_some_and(|ticks| {
+                ticks != 0 && ticks / TICKS_PER_SECOND <= now_s + SECONDS_BEFORE_1970
+            })
+            || self.texts("nsAccountLock").any(|it| it.eq_ignore_ascii_case("true"))
+            || self.texts("pwdAccountLockedTime").any(|it| it == LOCKED_FOR_GOOD)
+    }
+
+    /// Returns the SID of the primary group, which does not list the user as a member. It is the
+    /// user's own SID with another last part.
+    pub(super) fn primary_group_sid(&self) -> Option<Vec<u8>> {
+        let (domain, _) = self.values("objectSid").next()?.split_last_chunk::<4>()?;
+        Some([domain, &u32::try_from(self.number("primaryGroupID")?).ok()?.to_le_bytes()].concat())
+    }
+}
+
+/// Escapes a value for a filter (RFC 4515, section 3). Stored subjects have this form.
+pub(super) fn escape(value: impl AsRef<[u8]>) -> String {
+    let escape_byte = |byte: &u8| match byte.is_ascii_alphanumeric() || *byte == b'-' {
+        true => char::from(*byte).to_string(),
+        false => format!("\\{byte:02x}"),
+    };
+    value.as_ref().iter().map(escape_byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn account_is_disabled_by_an_administrator_but_not_by_wrong_passwords() {
+        for (name, value, expected) in [
+            ("userAccountControl", "514", true),
+            ("userAccountControl", "528", false),
+            ("accountExpires", "133000000000000000", true),
+            ("accountExpires", "9223372036854775807", false),
+            ("accountExpires", "0", false),
+            ("nsaccountlock", "TRUE", true),
+            ("pwdAccountLockedTime", "000001010000Z", true),
+            ("pwdAccountLockedTime", "20270101000000Z", false),
+        ] {
+            let attrs = [(name.to_owned(), vec![value.to_owned()])].into();
+            let entry = Entry::from(SearchEntry { dn: String::new(), attrs, bin_attrs: [].into() });
+            assert_eq!(entry.is_disabled(1_800_000_000), expected, "{name} {value}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Finds and authenticates the users of a directory.
+
+use peerage_api::doctor::Finding;
+use peerage_model::access::{Identity, same_name};
+
+use super::directory::{Directory, QUERY_TIMEOUT};
+use super::entry::{Entry, USER_ATTRIBUTES, escape};
+use super::groups::GroupResolver;
+use crate::realms::provider::{Provider, excerpt, option};
+
+const FILTER_REMEDY: &str =
+    "check base_dn, user_filter, user_attribute and the permissions of the search account";
+
+/// Maximum length of the value that identifies a user, in bytes.
+const ID_BYTES_MAX: usize = 255;
+
+/// Selects one user.
+#[derive(Clone, Copy)]
+pub(crate) enum UserQuery<'q> {
+    /// The name that someone has entered.
+    Login(&'q str),
+    /// The subject of a linked user.
+    Subject(&'q str),
+}
+
+impl Provider {
+    /// Returns the identity, or `None` if the user is unknown or disabled, or the password is wrong.
+    pub(crate) async fn authenticate(
+        &self,
+        query: UserQuery<'_>,
+        password: &str,
+    ) -> Result<Option<Identity>, Finding> {
+        let work = |mut directory| async move {
+            let Ok(user) = Directory::find_user(&mut directory, query).await? else {
+                return Ok(None);
+            };
+            if !directory.verify_password(&user, password).await? {
+                return Ok(None);
+            }
+            directory.bind_search_account().await?;
+            directory.identity_of(&user).await.map(Some)
+        };
+        self.with_failover(QUERY_TIMEOUT, work).await
+    }
+
+    pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, Finding> {
+        let work = |mut directory| async move {
+            let user = Directory::find_user(&mut directory, UserQuery::Login(login)).await??;
+            directory.identity_of(&user).await
+        };
+        self.with_failover(QUERY_TIMEOUT, work).await
+    }
+}
+
+impl<'p> Directory<'p> {
+    /// Returns the one enabled user who matches. The inner error says why there is none.
+    pub(super) async fn find_user(
+        &mut self,
+        query: UserQuery<'_>,
+    ) -> Result<Result<Entry, Finding>, Finding> {
+        let attribute = option(&self.provider.realm.options.user_attribute);
+        let (name, mut found) = match query {
+            UserQuery::Subject(subject) => (subject, self.users_with_subjects(&[subject]).await?),
+            UserQuery::Login(login) => {
+                let mut found =
+                    self.search_users(&format!("({attribute}={})", escape(login))).await?;
+                // A server also matches other spellings, each of which would get its own rate limit.
+                found.retain(|user| user.texts(attribute).any(|it| same_name(it, login)));
+                (login, found)
+            }
+        };
+        let (name, address) = (excerpt(name), self.address);
+        Ok(match (found.pop(), found.pop()) {
+            (Some(user), None) if !user.is_disabled(self.provider.now_s) => Ok(user),
+            (Some(_), None) => Err(Finding::failed(
+                "user",
+                format!("{name} is disabled or has expired on {address}"),
+                "enable the account in the directory",
+            )),
+            (None, _) => Err(Finding::failed(
+                "filter",
+                format!("{address} has no user with {attribute}={name}"),
+                FILTER_REMEDY,
+            )),
+            _ => Err(Finding::failed(
+                "filter",
+                format!("{address} has several users with {attribute}={name}"),
+                FILTER_REMEDY,
+            )),
+        })
+    }
+
+    pub(super) async fn users_with_subjects(
+        &mut self,
+        subjects: &[&str],
+    ) -> Result<Vec<Entry>, Finding> {
+        let attribute = option(&self.provider.realm.options.id_attribute);
+        let terms =
+            String::from_iter(subjects.iter().map(|subject| format!("({attribute}={subject})")));
+        self.search_users(&format!("(|{terms})")).await
+    }
+
+    /// Checks that the server shows any user besides the search account, and finds it by its ID.
+    pub(super) async fn check_users_are_visible(&mut self) -> Result<(), Finding> {
+        let (options, address) = (&self.provider.realm.options, self.address);
+        let (base, filter) = (
+            option(&options.base_dn),
+            format!("(&{}({}=*))", option(&options.user_filter), option(&options.user_attribute)),
+        );
+        let own = option(&options.bind_dn).replace(' ', "");
+        let sample = self.sample(base, &filter, &self.user_attributes()).await?;
+        let other = sample.into_iter().find(|it| !same_name(&it.dn.replace(' ', ""), &own));
+        let user = other.ok_or_else(|| {
+            Finding::failed(
+                "filter",
+                format!("{address} shows no user below {base} who matches {filter}"),
+                FILTER_REMEDY,
+            )
+        })?;
+        match self.users_with_subjects(&[&self.subject_of(&user)?]).await?.len() {
+            1 => Ok(()),
+            _ => Err(self.unusable_id(&user)),
+        }
+    }
+
+    pub(super) fn subject_of(&self, user: &Entry) -> Result<String, Finding> {
+        match Vec::from_iter(user.values(option(&self.provider.realm.options.id_attribute)))[..] {
+            [id] if (1..=ID_BYTES_MAX).contains(&id.len()) => Ok(escape(id)),
+            _ => Err(self.unusable_id(user)),
+        }
+    }
+
+    pub(super) async fn identity_of(&mut self, user: &Entry) -> Result<Identity, Finding> {
+        let subject = self.subject_of(user)?;
+        // Two entries with one ID would be the same user here.
+        if self.users_with_subjects(&[&subject]).await?.len() != 1 {
+            return Err(self.unusable_id(user));
+        }
+        let groups = GroupResolver::new(self).await?.groups_of(self, user).await?;
+        if groups.is_empty() {
+            self.check_groups_are_visible().await?;
+        }
+        let first = |name| user.texts(name).next().map(str::to_owned);
+        Ok(Identity {
+            subject,
+            login: first(option(&self.provider.realm.options.user_attribute)).unwrap_or_default(),
+            mail: first("mail"),
+            groups,
+        })
+    }
+
+    fn unusable_id(&self, user: &Entry) -> Finding {
+        let (dn, attribute) =
+            (excerpt(&user.dn), option(&self.provider.realm.options.id_attribute));
+        Finding::failed(
+            "attribute",
+            format!("the user {dn} has no unique and searchable {attribute}"),
+            "set id_attribute to one that never changes, and let the search account read it",
+        )
+    }
+
+    async fn search_users(&mut self, term: &str) -> Result<Vec<Entry>, Finding> {
+        let options = &self.provider.realm.options;
+        self.search(
+            option(&options.base_dn),
+            &format!("(&{}{term})", option(&options.user_filter)),
+            &self.user_attributes(),
+        )
+        .await
+    }
+
+    fn user_attributes(&self) -> Vec<&'p str> {
+        let options = &self.provider.realm.options;
+        let mut names = [
+            &USER_ATTRIBUTES[..],
+            &[option(&options.user_attribute), option(&options.id_attribute)],
+        ]
+        .concat();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+}

@@ -1,0 +1,208 @@
+//! What a node needs to talk to the provider of one realm.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use peerage_api::doctor::Finding;
+use peerage_crdt::{Path, Replica};
+use peerage_model::access::{Attempts, BoundSecret, Realm, Realms};
+use peerage_model::settings::applies_to_node;
+use peerage_node::membership::Membership;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use crate::egress::Egress;
+
+/// Maximum number of a realm's sign-ins that talk to the provider at once.
+const SIGN_INS_MAX: usize = 8;
+
+/// How long a further sign-in waits for one of those to end.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum length of a provider's text in a message, in characters.
+const EXCERPT_CHARS_MAX: usize = 200;
+
+/// The state of a realm on this node.
+pub(crate) struct RealmState {
+    pub(crate) attempts: Mutex<Attempts>,
+    sign_ins: Semaphore,
+    /// Held during a sync, so that an older answer cannot overwrite a newer one.
+    pub(super) sync: Semaphore,
+    /// Whether the second server has answered when the first did not.
+    pub(super) prefers_fallback: AtomicBool,
+    /// The certificates from `trust/`, and the client that trusts them.
+    egress: Mutex<(String, Egress)>,
+}
+
+impl Default for RealmState {
+    fn default() -> Self {
+        Self {
+            attempts: Mutex::default(),
+            sign_ins: Semaphore::new(SIGN_INS_MAX),
+            sync: Semaphore::new(1),
+            prefers_fallback: AtomicBool::default(),
+            egress: Mutex::default(),
+        }
+    }
+}
+
+impl RealmState {
+    /// Waits briefly until another sign-in may talk to the provider.
+    pub(crate) async fn admit_sign_in(&self) -> Option<SemaphorePermit<'_>> {
+        timeout(QUEUE_TIMEOUT, self.sign_ins.acquire()).await.ok()?.ok()
+    }
+
+    fn egress_trusting(&self, certificates: String) -> Egress {
+        let mut cached = self.egress.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.0 != certificates {
+            let egress = cached.1.also_trusting(&certificates);
+            *cached = (certificates, egress);
+        }
+        cached.1.clone()
+    }
+}
+
+/// A realm with its decrypted secret and its client.
+pub(crate) struct Provider {
+    pub(super) realm: Arc<Realm>,
+    pub(super) state: Arc<RealmState>,
+    pub(super) secret: Option<String>,
+    pub(super) egress: Egress,
+    /// This node's time when the provider was loaded, in Unix seconds.
+    pub(super) now_s: u64,
+    /// The `trust/` documents that realms may not use.
+    unapproved: Vec<String>,
+}
+
+impl Provider {
+    pub(super) async fn load(
+        membership: &Membership,
+        realm: &Arc<Realm>,
+        state: Arc<RealmState>,
+        now_ms: u64,
+    ) -> Result<Self, Finding> {
+        let (stored, roster, me) = (realm.clone(), membership.roster(), membership.me);
+        let read = membership.replica.read(move |replica: &Replica| {
+            let applies = |path: &Path| {
+                let fields = replica.document(path).into_iter().flat_map(|it| it.fields());
+                applies_to_node(
+                    &BTreeMap::from_iter(fields.map(|it| (it.0.to_string(), it.1.clone()))),
+                    &roster,
+                    &me,
+                )
+            };
+            let (approved, unapproved): (Vec<_>, Vec<_>) =
+                Realms::trust_documents(replica).filter(|it| applies(it.0)).partition(|it| it.2);
+            let certificates =
+                Vec::from_iter(approved.iter().filter_map(|it| it.1.as_str())).join("\n");
+            (
+                open_secret(replica, &stored),
+                certificates,
+                unapproved.iter().map(|it| it.0.to_string()).collect(),
+            )
+        });
+        let (secret, certificates, unapproved) = read.await.map_err(node_failure)?;
+        let egress = state.egress_trusting(certificates).for_cluster(membership.replica.clone());
+        Ok(Self {
+            realm: realm.clone(),
+            state,
+            secret: secret?,
+            egress,
+            now_s: now_ms / 1000,
+            unapproved,
+        })
+    }
+
+    /// Describes a failure of the connection to `address`, given the error of [`Egress`].
+    pub(super) fn connection_failure(&self, address: &str, why: &str) -> Finding {
+        let (message, name) = (format!("{address}: {why}"), &self.realm.name);
+        if why.contains("UnknownIssuer") && !self.unapproved.is_empty() {
+            let paths = self.unapproved.join(", ");
+            return Finding::failed(
+                "certificate",
+                message,
+                format!(
+                    "realms do not use {paths} until an administrator has checked it and run `peerage realm set {name} --approve-trust`"
+                ),
+            );
+        }
+        match why {
+            _ if why.contains("UnknownIssuer") => Finding::failed(
+                "certificate",
+                message,
+                "add the CA: `peerage settings set trust/NAME certificates=@FILE`",
+            ),
+            _ if why.contains("certificate") => Finding::failed(
+                "certificate",
+                message,
+                "use a name that the certificate lists as an alternative name, and compare its dates with this node's clock",
+            ),
+            _ => Finding::failed(
+                "connection",
+                message,
+                "check the address, the firewall, and that the server runs",
+            ),
+        }
+    }
+
+    /// Runs `work` against the server at `address`, for at most `limit`.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        address: &str,
+        work: impl Future<Output = Result<T, Finding>>,
+    ) -> Result<T, Finding> {
+        let seconds = limit.as_secs();
+        timeout(limit, work).await.map_err(|_| {
+            self.connection_failure(
+                address,
+                &format!("the server did not answer within {seconds} s"),
+            )
+        })?
+    }
+
+    /// Returns the remedy for a secret that the provider has refused.
+    pub(super) fn secret_remedy(&self, option: &str) -> String {
+        let name = &self.realm.name;
+        format!(
+            "check {option}, and enter the secret again: `peerage realm set {name} --secret-stdin`"
+        )
+    }
+}
+
+fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, Finding> {
+    let Some(sealed) = &realm.secret else { return Ok(None) };
+    let name = &realm.name;
+    let failed = |why| {
+        Finding::failed(
+            "secret",
+            why,
+            format!("enter it again: `peerage realm set {name} --secret-stdin`"),
+        )
+    };
+    let opened = replica.open(&realm.path(), &Realm::secret_field(), sealed).ok();
+    let secret: BoundSecret = opened
+        .and_then(|it| serde_json::from_value(it).ok())
+        .ok_or_else(|| failed("this node cannot decrypt the realm's secret"))?;
+    match realm.options.destinations().iter().all(|it| secret.destinations.contains(it)) {
+        true => Ok(Some(secret.value)),
+        false => Err(failed("the realm's secret was entered for another server")),
+    }
+}
+
+/// Describes a failure of this node, and not of the provider.
+pub(super) fn node_failure(why: impl ToString) -> Finding {
+    Finding::failed("agent", why.to_string(), "see `peerage guide troubleshooting`")
+}
+
+/// Shortens a provider's text, and removes what a terminal or a page would interpret.
+pub(super) fn excerpt(text: &str) -> String {
+    text.chars().filter(|it| !it.is_control() && *it != '`').take(EXCERPT_CHARS_MAX).collect()
+}
+
+/// Returns an option that is required or has a default.
+pub(super) fn option(value: &Option<String>) -> &str {
+    value.as_deref().unwrap_or_default()
+}
