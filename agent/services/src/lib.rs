@@ -17,6 +17,8 @@ mod field_tests;
 pub mod guests;
 pub mod images;
 pub mod overdue_nodes;
+pub mod realms;
+mod replication;
 pub mod resources;
 pub mod rollout;
 pub mod scheduled_backups;

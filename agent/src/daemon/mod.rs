@@ -234,6 +234,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
+    tokio::spawn(agent.sign_in().realms().clone().run_syncs());
     tokio::spawn(agent.vms().clone().run_recovery());
     tokio::spawn(agent.vms().clone().run_backup_jobs());
     tokio::spawn(agent.vms().clone().run_migrations(bulk_connections));

@@ -8,6 +8,7 @@ mod context;
 mod host_user;
 mod login_links;
 mod passwords;
+mod realm_sign_in;
 mod rights;
 mod sessions;
 mod sign_in;

@@ -14,6 +14,7 @@ use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::feed::FeedEvent;
 use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, SessionId, TokenId};
+use peerage_types::time::Now;
 use tracing::debug;
 
 use super::host_user::HostUser;
@@ -22,6 +23,7 @@ use super::passwords::{Overloaded, PasswordHashPool};
 use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
+use crate::realms::{RealmService, UserQuery};
 
 /// Maximum number of API tokens whose last use is cached, to avoid writing the same last-use time
 /// twice.
@@ -81,6 +83,7 @@ pub struct SignIn(Arc<SignInState>);
 struct SignInState {
     node: Arc<Node>,
     rights: Rights,
+    realms: RealmService,
     passwords: PasswordHashPool,
     attempts: Mutex<Attempts>,
     links: Mutex<LoginLinks>,
@@ -95,6 +98,7 @@ impl SignIn {
     /// Creates the authenticator for `node`.
     pub fn new(node: Arc<Node>, rights: Rights) -> Self {
         Self(Arc::new(SignInState {
+            realms: RealmService::new(node.clone()),
             node,
             rights,
             passwords: PasswordHashPool::new(),
@@ -111,6 +115,12 @@ impl SignIn {
         &self.0.rights
     }
 
+    /// Returns the service that talks to the providers of realms.
+    #[doc(hidden)]
+    pub fn realms(&self) -> &RealmService {
+        &self.0.realms
+    }
+
     /// Signs a user in by password, and by TOTP code if the user has one configured.
     ///
     /// # Errors
@@ -125,9 +135,12 @@ impl SignIn {
         // Phone keyboards and password managers add spaces.
         let name = name.trim();
         let state = &self.0;
+        let policy = state.rights.policy();
+        if let Some(directory) = Self::directory_for(&policy.access, name) {
+            return self.by_directory(directory, name, &password, code, client).await;
+        }
         let (now, source) = (state.node.now(), Source::from(client.address));
         let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, now.mono)?;
-        let policy = state.rights.policy();
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
         let is_right = state.passwords.verify_password(password, hash).await;
@@ -167,7 +180,7 @@ impl SignIn {
             give_back();
         }
         let bearer = Bearer::User { id: account.id, generation: account.generation.clone() };
-        Ok(self.begin_session(bearer, &account.name.shown, &by, client))
+        Ok(self.begin_session(SessionId(rand::random()), bearer, &account.name.shown, &by, client))
     }
 
     /// Verifies a TOTP or recovery code and marks it as used. Returns a description of the kind of
@@ -237,20 +250,20 @@ impl SignIn {
             .ok_or(SignInError::NoLink)?;
         let name = process.to_string();
         let bearer = Bearer::Local { uid: process.uid, name: process.user };
-        Ok(self.begin_session(bearer, &name, "a sign-in link", client))
+        Ok(self.begin_session(SessionId(rand::random()), bearer, &name, "a sign-in link", client))
     }
 
     /// Starts a session for an authenticated user, emits a sign-in event and returns the first
     /// ticket.
-    fn begin_session(
+    pub(super) fn begin_session(
         &self,
+        session: SessionId,
         bearer: Bearer,
         name: &str,
         method: &str,
         client: &ClientInfo,
     ) -> IssuedTicket {
         let now_ms = self.0.node.now().wall_ms;
-        let session = SessionId(rand::random());
         let ticket = Ticket::new(self.0.node.id(), self.datacenter(), session, bearer, now_ms);
         lock_ignoring_poison(&self.0.sessions).record_use(&ticket, name, client, now_ms);
         self.report(
@@ -336,10 +349,16 @@ impl SignIn {
             one == other.as_bytes() && token.is_valid_at(policy.now_ms)
         });
         let token = token.ok_or(SignInError::TokenGone)?;
+        let name = policy.access.name_of(&token.user);
+        if policy.access.realms().tokens_end_ms(&token.user).is_some_and(|end| end <= policy.now_ms)
+        {
+            return Err(SignInError::Barred(format!(
+                "this token is suspended until {name} signs in to the web UI again, because of the realm's token_lifetime"
+            )));
+        }
         if token.should_record_use(policy.now_ms) {
             self.record_token_use(token.id, policy.now_ms);
         }
-        let name = policy.access.name_of(&token.user);
         Ok(Caller::User(User { id: token.user, name, by: AuthMethod::Token(token.id) }))
     }
 
@@ -379,7 +398,8 @@ impl SignIn {
     /// enough to take over the account.
     ///
     /// # Errors
-    /// [`SignInError::Wrong`], [`SignInError::TooMany`] or [`SignInError::Crowded`].
+    /// [`SignInError::Wrong`], [`SignInError::TooMany`] or [`SignInError::Crowded`], and
+    /// [`SignInError::Barred`] if the user's directory is not available.
     pub async fn confirm_password(
         &self,
         account: &Account,
@@ -388,7 +408,15 @@ impl SignIn {
         let state = &self.0;
         let attempt = lock_ignoring_poison(&state.attempts)
             .begin_reauth(account.id, state.node.now().mono)?;
-        let is_right = state.passwords.verify_password(password, account.password.clone()).await;
+        let access = state.rights.policy().access;
+        let directory = access.realms().of_user(&account.id).filter(|it| it.kind.is_directory());
+        let is_right = match directory.zip(access.realms().link(&account.id)) {
+            Some((realm, link)) => Ok(self
+                .ask_directory(realm, UserQuery::Subject(&link.subject), &password)
+                .await?
+                .is_some()),
+            None => state.passwords.verify_password(password, account.password.clone()).await,
+        };
         if is_right != Ok(false) {
             lock_ignoring_poison(&state.attempts).refund(attempt);
             return is_right.map(|_| ()).map_err(SignInError::from);
@@ -411,6 +439,17 @@ impl SignIn {
         lock_ignoring_poison(&self.0.sessions).end_session(session);
     }
 
+    /// Whether this node knows that the session has begun or ended.
+    pub(super) fn has_seen_session(&self, session: &SessionId) -> bool {
+        let is_revoked = self.0.rights.policy().access.is_session_revoked(session);
+        let sessions = lock_ignoring_poison(&self.0.sessions);
+        is_revoked || sessions.contains(session) || sessions.has_ended(session)
+    }
+
+    pub(super) fn now(&self) -> Now {
+        self.0.node.now()
+    }
+
     fn datacenter(&self) -> Option<DataCenterId> {
         self.0.node.membership().map(|membership| membership.datacenter)
     }
@@ -421,8 +460,17 @@ impl SignIn {
 
     /// Emits an event for a failed sign-in: the first one immediately, repeats as a count. An
     /// unknown name is not included, because people type passwords into the name field.
-    fn report_failure(&self, account: Option<&Account>, source: Option<Source>, why: &str) {
+    pub(super) fn report_failure(
+        &self,
+        account: Option<&Account>,
+        source: Option<Source>,
+        why: &str,
+    ) {
         let name = account.map_or("an unknown name", |account| &account.name.shown);
+        self.report_failure_of(name, source, why);
+    }
+
+    pub(super) fn report_failure_of(&self, name: &str, source: Option<Source>, why: &str) {
         if let Some(repeated) = self.0.failures.record((name.to_owned(), source)) {
             self.report(
                 name,
@@ -448,6 +496,6 @@ impl SignIn {
     }
 }
 
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

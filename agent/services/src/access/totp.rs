@@ -1,17 +1,12 @@
 //! Verifies TOTP and recovery codes, and ensures that each is used only once.
 
-use std::time::Duration;
-
 use peerage_cluster::secrets::DecryptError;
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::{Account, Subject, TotpKey, TotpState, VerifiedCode};
 use peerage_node::node::Node;
 use peerage_node::replica::{TransactionError, Views};
-use tokio::time::Instant;
 
-/// Timeout for the online members to confirm that a code was used. It is bounded so that a member
-/// that responds but cannot write does not block all sign-ins.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::replication::wait_for_online_members;
 
 /// The reason why a code was not accepted.
 #[derive(Debug)]
@@ -75,11 +70,7 @@ pub(super) async fn verify_and_consume_code(
         TransactionError::Decided(()) => WRONG,
         TransactionError::Failed(why) => unable(&why),
     })?;
-    if let Some(receipts) = written.1.receipts {
-        let alive = membership.members.alive();
-        let deadline = Instant::now() + REPLICATION_TIMEOUT;
-        receipts.wait_for_confirmations(deadline, |nodes| alive.is_subset(nodes)).await;
-    }
+    wait_for_online_members(&membership, written.1).await;
     let access = replica.views().borrow().access.clone();
     let codes = access.account(&user).and_then(|account| account.codes.as_ref());
     let codes = codes.filter(|codes| codes.is_sole_claim(&matched, &by)).ok_or(WRONG)?;

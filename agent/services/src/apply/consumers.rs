@@ -17,7 +17,7 @@ use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::NoticeKind;
 use serde_json::Value;
 use tokio::sync::{self, Notify};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -315,9 +315,8 @@ impl Consumers {
         });
         let join = |(what, hint): (String, String), (more, _)| (format!("{what}; {more}"), hint);
         let state = failure_notice(&failing).into_iter().chain(detached).reduce(join);
-        let state = state.map(|(what, hint)| NoticeText::new(what, hint));
-        node.notices().set(NoticeKind::Consumers, state);
-        node.notices().share_current(NoticeKind::Consumers);
+        let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
+        node.notices().set_part(NoticeKind::Consumers, "consumers", state);
         if let Some((what, hint)) =
             failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
         {

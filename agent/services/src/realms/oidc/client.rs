@@ -1,0 +1,287 @@
+//! The requests to an OpenID Connect provider.
+//!
+//! Each sign-in fetches the discovery document and the keys again. A new key thus works at once,
+//! and a withdrawn one stops at once.
+
+use std::time::{Duration, SystemTime};
+
+use data_encoding::BASE64;
+use hyper::header::DATE;
+use hyper::{Response, StatusCode};
+use peerage_api::doctor::Finding;
+use peerage_types::text::url_encoded;
+use peerage_types::web_request::WebRequest;
+use serde_json::Value;
+use url::Url;
+
+use super::claims::{Claims, strings};
+use super::flow::{Callback, Flow};
+use super::id_token::Expectation;
+use crate::egress::Session;
+use crate::realms::provider::{Provider, excerpt, option};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) const LOG_REMEDY: &str = "see the provider's log";
+
+/// A provider whose discovery document has been read.
+pub(crate) struct OidcClient<'p> {
+    pub(super) provider: &'p Provider,
+    session: Session,
+    pub(super) metadata: Value,
+}
+
+impl Provider {
+    /// Reads the discovery document (OpenID Connect Discovery 1.0, section 4).
+    pub(crate) async fn discover(&self) -> Result<OidcClient<'_>, Finding> {
+        let issuer = option(&self.realm.options.issuer);
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let mut client = OidcClient {
+            provider: self,
+            session: self.egress.session(None),
+            metadata: Value::Null,
+        };
+        let (head, metadata) = client.get(&url, None).await?.into_parts();
+        match metadata["issuer"].as_str().filter(|_| head.status.is_success()) {
+            Some(own) if own == issuer => Ok(OidcClient { metadata, ..client }),
+            Some(own) => Err(Finding::failed(
+                "issuer",
+                format!("the provider's issuer is {}, and not {issuer}", excerpt(own)),
+                "set issuer to exactly that URL, including any final slash",
+            )),
+            None => Err(Finding::failed(
+                "issuer",
+                format!("{url} is not a discovery document ({})", head.status),
+                "copy the issuer's URL from the provider's settings",
+            )),
+        }
+    }
+}
+
+impl<'p> OidcClient<'p> {
+    /// Returns the address at which the browser signs in.
+    pub(crate) fn authorization_url(&self, flow: &Flow) -> Result<Url, Finding> {
+        let (mut url, options) =
+            (self.endpoint("authorization_endpoint")?, &self.provider.realm.options);
+        let scopes =
+            option(&options.scopes).split([',', ' ']).filter(|it| !["", "openid"].contains(it));
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", option(&options.client_id)),
+            ("redirect_uri", &flow.redirect_url),
+            ("scope", &Vec::from_iter(["openid"].into_iter().chain(scopes)).join(" ")),
+            ("state", &flow.state()),
+            ("nonce", &flow.nonce()),
+            ("code_challenge", &flow.challenge()),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(url)
+    }
+
+    /// Exchanges the code of a callback for tokens.
+    pub(crate) async fn redeem(
+        &mut self,
+        flow: &Flow,
+        callback: &Callback,
+    ) -> Result<Value, Finding> {
+        // RFC 9207.
+        if callback.iss.is_some() && callback.iss != self.provider.realm.options.issuer {
+            return Err(Finding::failed(
+                "issuer",
+                "the answer is from another issuer",
+                "sign in again",
+            ));
+        }
+        if let Some(error) = &callback.error {
+            return Err(refusal(error, &callback.error_description));
+        }
+        let response = self.request_tokens(flow, &callback.code).await?;
+        match response.body()["error"].as_str() {
+            None if response.status().is_success() => Ok(response.into_body()),
+            Some("invalid_grant") => Err(Finding::failed(
+                "code",
+                "the provider refused the code, which was already used or has expired",
+                "sign in again",
+            )),
+            error => Err(refusal(error.unwrap_or(response.status().as_str()), "")),
+        }
+    }
+
+    /// Validates the ID token, and asks the UserInfo endpoint for the claims that it lacks.
+    pub(crate) async fn read_claims(
+        &mut self,
+        flow: &Flow,
+        tokens: &Value,
+    ) -> Result<Claims<'p>, Finding> {
+        let (realm, keys) = (&*self.provider.realm, self.fetch_keys().await?);
+        let (issuer, client_id) = (option(&realm.options.issuer), option(&realm.options.client_id));
+        let expectation = Expectation {
+            keys: &keys,
+            issuer,
+            client_id,
+            nonce: &flow.nonce(),
+            now_s: self.provider.now_s,
+        };
+        let id_token = expectation.validate(tokens["id_token"].as_str().unwrap_or_default())?;
+        let mut claims = Claims { realm, id_token, user_info: Value::Null };
+        if claims.missing_groups().or(claims.missing_name()).is_some()
+            && self.metadata["userinfo_endpoint"].is_string()
+        {
+            match self.fetch_user_info(tokens, &claims.id_token["sub"]).await {
+                Ok(user_info) => claims.user_info = user_info,
+                // An outage must not look like the loss of all groups.
+                Err(finding) if claims.missing_groups().is_some() => return Err(finding),
+                Err(_) => {}
+            }
+        }
+        Ok(claims)
+    }
+
+    async fn fetch_user_info(&mut self, tokens: &Value, subject: &Value) -> Result<Value, Finding> {
+        let (head, body) = self
+            .get(self.endpoint("userinfo_endpoint")?.as_str(), tokens["access_token"].as_str())
+            .await?
+            .into_parts();
+        match head.status.is_success() && body["sub"] == *subject {
+            true => Ok(body),
+            false => Err(Finding::failed(
+                "claim",
+                format!("the UserInfo endpoint sent no claims about this user ({})", head.status),
+                "have the provider put the groups into the ID token, or send UserInfo as plain JSON",
+            )),
+        }
+    }
+
+    pub(super) async fn fetch_keys(&mut self) -> Result<Vec<Value>, Finding> {
+        let (head, body) = self.get(self.endpoint("jwks_uri")?.as_str(), None).await?.into_parts();
+        match head.status.is_success() {
+            true => Ok(body["keys"].as_array().cloned().unwrap_or_default()),
+            false => Err(Finding::failed(
+                "keys",
+                format!("the provider did not send its keys ({})", head.status),
+                LOG_REMEDY,
+            )),
+        }
+    }
+
+    /// Sends a token request. A client is often registered for only one way to authenticate, and a
+    /// refused client does not use up the code, so each way that the provider offers is tried.
+    pub(super) async fn request_tokens(
+        &mut self,
+        flow: &Flow,
+        code: &str,
+    ) -> Result<Response<Value>, Finding> {
+        let (url, provider) = (self.endpoint("token_endpoint")?, self.provider);
+        let encode = |text: &str| url_encoded(text, false);
+        let form = format!(
+            "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
+            encode(code),
+            encode(&flow.redirect_url),
+            flow.verifier()
+        );
+        let post = |more: &str| {
+            WebRequest::post(
+                url.to_string(),
+                "application/x-www-form-urlencoded",
+                format!("{form}{more}"),
+            )
+        };
+        let id = encode(option(&provider.realm.options.client_id));
+        let offers = |method| {
+            strings(&self.metadata["token_endpoint_auth_methods_supported"]).contains(&method)
+        };
+        let requests = match provider.secret.as_deref().map(encode) {
+            None => vec![post(&format!("&client_id={id}"))],
+            Some(secret) => {
+                let (mut basic, in_form) =
+                    (post(""), post(&format!("&client_id={id}&client_secret={secret}")));
+                basic.headers.push((
+                    "authorization".into(),
+                    ["Basic", &BASE64.encode(format!("{id}:{secret}").as_bytes())].join(" "),
+                ));
+                match (offers("client_secret_basic"), offers("client_secret_post")) {
+                    (true, true) => vec![basic, in_form],
+                    (false, true) => vec![in_form],
+                    (_, false) => vec![basic],
+                }
+            }
+        };
+        for request in requests {
+            let response = self.send(request).await?;
+            let is_refused = match response.body()["error"].as_str() {
+                Some("invalid_client" | "unauthorized_client") => true,
+                error => {
+                    response.status() == StatusCode::UNAUTHORIZED && error != Some("invalid_grant")
+                }
+            };
+            if !is_refused {
+                return Ok(response);
+            }
+        }
+        Err(Finding::failed(
+            "client",
+            "the provider refused the client ID or its secret",
+            provider.secret_remedy("client_id"),
+        ))
+    }
+
+    fn endpoint(&self, name: &str) -> Result<Url, Finding> {
+        let url = self.metadata[name]
+            .as_str()
+            .and_then(|it| Url::parse(it).ok())
+            .filter(|it| it.scheme() == "https");
+        url.ok_or_else(|| {
+            Finding::failed(
+                "issuer",
+                format!("the discovery document has no https:// URL as its {name}"),
+                "if the provider is behind a proxy, configure its public address",
+            )
+        })
+    }
+
+    pub(super) async fn get(
+        &mut self,
+        url: &str,
+        token: Option<&str>,
+    ) -> Result<Response<Value>, Finding> {
+        let headers = Vec::from_iter(
+            token.map(|token| ("authorization".to_owned(), ["Bearer", token].join(" "))),
+        );
+        self.send(WebRequest {
+            method: "GET".into(),
+            headers,
+            ..WebRequest::post(url.to_owned(), "", String::new())
+        })
+        .await
+    }
+
+    /// Sends a request. A body that is not JSON becomes null.
+    async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, Finding> {
+        request.headers.push(("accept".into(), "application/json,*/*;q=0.1".into()));
+        let (provider, address) =
+            (self.provider, excerpt(request.url.split('?').next().unwrap_or_default()));
+        // A token request cannot be repeated, so it must not meet a connection that is being closed.
+        self.session.disconnect();
+        let sending = async {
+            self.session
+                .send(&request)
+                .await
+                .map_err(|why| provider.connection_failure(&address, &why))
+        };
+        Ok(provider
+            .within(REQUEST_TIMEOUT, &address, Box::pin(sending))
+            .await?
+            .map(|body| serde_json::from_slice(&body).unwrap_or_default()))
+    }
+}
+
+/// Returns the provider's time from a response, in Unix seconds.
+pub(super) fn response_time_s(response: &Response<Value>) -> Option<u64> {
+    let date = httpdate::parse_http_date(response.headers().get(DATE)?.to_str().ok()?).ok()?;
+    Some(date.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
+}
+
+pub(super) fn refusal(error: &str, description: &str) -> Finding {
+    let why = excerpt(format!("{error} {description}").trim());
+    Finding::failed("provider", format!("the provider refused the sign-in: {why}"), LOG_REMEDY)
+}

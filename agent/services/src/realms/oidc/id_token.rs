@@ -1,0 +1,171 @@
+//! Validates an ID token (OpenID Connect Core 1.0, section 3.1.3.7).
+
+use data_encoding::BASE64URL_NOPAD;
+use peerage_api::doctor::Finding;
+use ring::signature::{
+    self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use serde_json::Value;
+
+use super::claims::strings;
+use crate::realms::provider::excerpt;
+
+/// The difference between this node's clock and the provider's that is tolerated, in seconds.
+pub(super) const CLOCK_LEEWAY_S: u64 = 120;
+
+pub(super) const CLOCK_REMEDY: &str = "synchronize the clocks of this node and of the provider";
+pub(super) const ALGORITHM_REMEDY: &str =
+    "have the provider sign this client's ID tokens with RS256 or ES256, without encryption";
+
+/// A signature algorithm of RFC 7518. There is none with a shared key, and no `none`.
+#[derive(Clone, Copy)]
+enum Algorithm {
+    Rsa(&'static RsaParameters),
+    /// With the name of the curve, and the length of a coordinate in bytes.
+    Ecdsa(&'static EcdsaVerificationAlgorithm, &'static str, usize),
+}
+
+static ALGORITHMS: [(&str, Algorithm); 5] = [
+    ("RS256", Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256)),
+    ("RS512", Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA512)),
+    ("PS256", Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA256)),
+    ("ES256", Algorithm::Ecdsa(&signature::ECDSA_P256_SHA256_FIXED, "P-256", 32)),
+    ("ES384", Algorithm::Ecdsa(&signature::ECDSA_P384_SHA384_FIXED, "P-384", 48)),
+];
+
+impl Algorithm {
+    /// Whether a JSON Web Key may be used with this algorithm, which has this name.
+    fn fits(self, name: &str, key: &Value) -> bool {
+        let is_unset_or = |field: &str, value: &str| key[field].is_null() || key[field] == value;
+        let has_type = match self {
+            Self::Rsa(_) => key["kty"] == "RSA",
+            Self::Ecdsa(_, curve, _) => key["kty"] == "EC" && key["crv"] == curve,
+        };
+        has_type && is_unset_or("use", "sig") && is_unset_or("alg", name)
+    }
+
+    fn verify(self, key: &Value, message: &[u8], signature: &[u8]) -> Option<()> {
+        // Some providers add or omit leading zeros.
+        let number = |name: &str| {
+            Some(Vec::from_iter(decode(key[name].as_str()?)?.into_iter().skip_while(|it| *it == 0)))
+        };
+        match self {
+            Self::Rsa(parameters) => RsaPublicKeyComponents { n: number("n")?, e: number("e")? }
+                .verify(parameters, message, signature)
+                .ok(),
+            Self::Ecdsa(algorithm, _, length) => {
+                let padded = |name| {
+                    number(name)
+                        .and_then(|it| Some([vec![0; length.checked_sub(it.len())?], it].concat()))
+                };
+                let uncompressed_point = [vec![4], padded("x")?, padded("y")?].concat();
+                UnparsedPublicKey::new(algorithm, uncompressed_point)
+                    .verify(message, signature)
+                    .ok()
+            }
+        }
+    }
+}
+
+pub(super) fn is_usable_key(key: &Value) -> bool {
+    ALGORITHMS.iter().any(|(name, algorithm)| algorithm.fits(name, key))
+}
+
+/// What an ID token must match.
+pub(super) struct Expectation<'e> {
+    pub(super) keys: &'e [Value],
+    pub(super) issuer: &'e str,
+    pub(super) client_id: &'e str,
+    pub(super) nonce: &'e str,
+    pub(super) now_s: u64,
+}
+
+impl Expectation<'_> {
+    /// Returns the claims of a valid token.
+    pub(super) fn validate(&self, token: &str) -> Result<Value, Finding> {
+        let claims = self.verify_signature(token)?;
+        if claims["iss"] != self.issuer {
+            let other = excerpt(claims["iss"].as_str().unwrap_or_default());
+            return Err(Finding::failed(
+                "issuer",
+                format!("the ID token is from another issuer: {other}"),
+                "have the provider use one issuer in its discovery document and its tokens",
+            ));
+        }
+        if !strings(&claims["aud"]).contains(&self.client_id)
+            || !claims["azp"].is_null() && claims["azp"] != self.client_id
+        {
+            return Err(Finding::failed(
+                "audience",
+                "the audience of the ID token is another client",
+                "check client_id",
+            ));
+        }
+        if claims["nonce"] != self.nonce {
+            return Err(Finding::failed(
+                "nonce",
+                "the nonce of the ID token belongs to another sign-in",
+                "sign in again",
+            ));
+        }
+        let (now_s, leeway_s) = (self.now_s as f64, CLOCK_LEEWAY_S as f64);
+        if claims["exp"].as_f64().is_none_or(|expiry| expiry + leeway_s <= now_s) {
+            return Err(Finding::failed(
+                "clock",
+                "the ID token has expired by this node's clock",
+                CLOCK_REMEDY,
+            ));
+        }
+        if ["iat", "nbf"]
+            .iter()
+            .filter_map(|name| claims[name].as_f64())
+            .any(|start| start - leeway_s > now_s)
+        {
+            return Err(Finding::failed(
+                "clock",
+                "the ID token is not valid yet by this node's clock",
+                CLOCK_REMEDY,
+            ));
+        }
+        Ok(claims)
+    }
+
+    fn verify_signature(&self, token: &str) -> Result<Value, Finding> {
+        let json = |part| serde_json::from_slice::<Value>(&decode(part)?).ok();
+        let parts = token.rsplit_once('.').and_then(|(signed, signature)| {
+            let (header, claims) = signed.split_once('.')?;
+            Some((
+                json(header).filter(|it| it["crit"].is_null())?,
+                json(claims)?,
+                signed,
+                decode(signature)?,
+            ))
+        });
+        let (header, claims, signed, signature) = parts.ok_or_else(|| {
+            Finding::failed("algorithm", "the provider sent no signed ID token", ALGORITHM_REMEDY)
+        })?;
+        let Some((name, algorithm)) = ALGORITHMS.iter().find(|it| header["alg"] == it.0) else {
+            let name = excerpt(header["alg"].as_str().unwrap_or_default());
+            return Err(Finding::failed(
+                "algorithm",
+                format!("the ID token has the unsupported algorithm {name}"),
+                ALGORITHM_REMEDY,
+            ));
+        };
+        let mut keys = self.keys.iter().filter(|key| {
+            algorithm.fits(name, key) && (header["kid"].is_null() || header["kid"] == key["kid"])
+        });
+        match keys.find_map(|key| algorithm.verify(key, signed.as_bytes(), &signature)) {
+            Some(()) => Ok(claims),
+            None => Err(Finding::failed(
+                "signature",
+                "the signature of the ID token matches none of the provider's keys",
+                "have the provider publish its signing key; an RSA key needs at least 2048 bits",
+            )),
+        }
+    }
+}
+
+fn decode(text: &str) -> Option<Vec<u8>> {
+    BASE64URL_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()
+}

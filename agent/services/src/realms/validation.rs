@@ -1,0 +1,62 @@
+//! Checks a realm's URLs and filters with the parsers that later use them.
+
+use peerage_model::access::{RealmError, RealmOptions};
+use url::Url;
+
+use super::ldap::Server;
+
+/// Checks the syntax of the options that are set.
+///
+/// # Errors
+/// The first problem. Its message begins with the option.
+pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), RealmError> {
+    for (name, value) in options.to_map() {
+        let text = value.as_str().unwrap_or_default();
+        let problem = match name.as_str() {
+            "server" | "fallback_server" if Server::parse(text).is_none() => {
+                format!(
+                    "{name} must be ldaps://HOST, or ldap://HOST for StartTLS, with an optional port"
+                )
+            }
+            "user_filter" | "group_filter" if !is_filter(text) => {
+                format!(
+                    "{name} must be an LDAP filter in parentheses, such as (objectClass=person)"
+                )
+            }
+            "user_filter" if ["%s", "{0}", "{user", "%u"].iter().any(|it| text.contains(it)) => {
+                format!("{name} takes no placeholder: the name is matched with user_attribute")
+            }
+            "issuer" if text.contains("/.well-known/") => {
+                format!("{name} must end before /.well-known/")
+            }
+            "issuer" if https_url(text).is_none() => {
+                format!("{name} must be an https:// URL without a query")
+            }
+            "public_url" if web_origin(text).is_none() => {
+                format!("{name} must be https://HOST, with an optional port")
+            }
+            _ => continue,
+        };
+        return Err(RealmError(problem));
+    }
+    Ok(())
+}
+
+/// Maximum number of parentheses in a filter. It bounds the recursion of the parser.
+const FILTER_PARTS_MAX: usize = 64;
+
+fn is_filter(text: &str) -> bool {
+    text.starts_with('(')
+        && text.matches('(').count() <= FILTER_PARTS_MAX
+        && ldap3::parse_filter(text).is_ok()
+}
+
+/// Returns the address of a web UI as a browser spells it, or `None` if it is not an HTTPS origin.
+pub fn web_origin(text: &str) -> Option<String> {
+    https_url(text).filter(|url| url.path() == "/").map(|url| url.origin().ascii_serialization())
+}
+
+fn https_url(text: &str) -> Option<Url> {
+    let is_plain = text.starts_with("https://") && !text.contains(['?', '#', ' ']);
+    Url::parse(text).ok().filter(|url| is_plain && !url.authority().contains('@'))
+}
