@@ -9,7 +9,7 @@ use peerage_cluster::roster::{
 };
 use peerage_crdt::{AuditScope, Edit, Path, Replica, SignedChange, UndoPlan};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Resource, Subject, Verb};
+use peerage_model::access::{Access, Caller, REALM_RECORDS, Resource, Subject, Verb};
 use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
@@ -168,6 +168,9 @@ fn parse_record_id<I: std::str::FromStr>(change: &SignedChange, kind: &str) -> O
 /// Returns the CLI command that undoes an access-control change.
 fn undo_command(change: &SignedChange, access: &Access) -> Option<String> {
     let is_new = ["added", "grant", "token"].iter().any(|name| change.set.contains_key(*name));
+    if let Some(name) = change.path.as_str().strip_prefix(REALM_RECORDS) {
+        return Some(format!("peerage realm set {} --disable", access.realms().named(name)?.name));
+    }
     match Subject::at(&change.path)? {
         Subject::User(id) => {
             let name = &access.account(&id)?.name.shown;

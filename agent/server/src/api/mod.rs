@@ -47,6 +47,7 @@ mod offline;
 mod options;
 mod partition_guard;
 mod quota;
+mod realm_trust;
 mod redaction;
 mod resources;
 mod rights;

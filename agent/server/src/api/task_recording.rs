@@ -16,8 +16,8 @@ use super::rights::authorize_operation;
 use super::{Agent, ApiResult, Reply, ReplyShape, Serve};
 
 /// The fields that name what an operation on users and permissions applies to.
-const ACCESS_TARGETS: [&str; 9] =
-    ["to", "user", "group", "role", "path", "name", "token", "id", "storage"];
+const ACCESS_TARGETS: [&str; 10] =
+    ["realm", "to", "user", "group", "role", "path", "name", "token", "id", "storage"];
 
 /// The fields of a larger request are not looked at.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -196,7 +196,7 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
     let mut values = Vec::from_iter(
         fields
             .iter()
-            .filter(|(name, _)| !["path", "node", "name", "user"].contains(&name.as_str()))
+            .filter(|(name, _)| !["path", "node", "name", "user", "realm"].contains(&name.as_str()))
             .map(|it| it.1),
     );
     let mut secrets = Vec::new();

@@ -4,6 +4,7 @@
 mod grant_warnings;
 mod grants;
 mod groups;
+mod realms;
 mod sessions;
 mod tokens;
 mod totp;

@@ -9,7 +9,8 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Bearer, Caller, Resource, SESSION_LIFETIME_MAX, Subject, Verb, decide, is_allowed_everywhere,
+    Access, Bearer, Caller, Resource, SESSION_LIFETIME_MAX, Subject, Verb, decide,
+    is_allowed_everywhere,
 };
 use peerage_services::access::SessionRecord;
 use peerage_types::address::Address;
@@ -148,7 +149,7 @@ impl Agent {
         let records =
             self.sign_in.sessions().into_iter().filter(|record| wanted.owns_session(record));
         let mut sessions: Vec<_> =
-            records.map(|record| session_to_api(&record, &node, current)).collect();
+            records.map(|record| session_to_api(&record, &node, current, &policy.access)).collect();
         if let SessionOwner::User(id) = &wanted {
             let request = ListSessions { user: Some(id.to_string()) };
             let listed = self.list_from_members(caller, &request, |_| true).await;
@@ -162,15 +163,24 @@ impl Agent {
     }
 }
 
-fn session_to_api(record: &SessionRecord, node: &str, current: Option<SessionId>) -> api::Session {
+fn session_to_api(
+    record: &SessionRecord,
+    node: &str,
+    current: Option<SessionId>,
+    access: &Access,
+) -> api::Session {
     let times = record.ticket.times;
+    let realm_end_ms = match &record.ticket.bearer {
+        Bearer::User { id, .. } => access.realms().session_end_ms(id, times.begun_ms),
+        Bearer::Local { .. } => None,
+    };
     api::Session {
         id: record.ticket.session.to_string(),
         name: record.name.clone(),
         current: current == Some(record.ticket.session),
         begun: rfc3339(times.begun_ms),
         used: rfc3339(record.used_ms),
-        ends: rfc3339(times.ends_ms()),
+        ends: rfc3339(realm_end_ms.unwrap_or(times.ends_ms())),
         address: Some(record.from.address.to_string()),
         browser: record.from.browser.clone(),
         node: node.to_owned(),

@@ -33,7 +33,7 @@ impl Serve<ListUsers> for Agent {
     }
 }
 
-fn user_to_api(account: &Account, access: &Access) -> api::User {
+pub(super) fn user_to_api(account: &Account, access: &Access) -> api::User {
     api::User {
         name: account.name.shown.clone(),
         id: account.id.to_string(),
@@ -61,7 +61,7 @@ fn updated_user_to_api((id, policy): (UserId, Policy)) -> ApiResult<api::User> {
 
 /// Returns a random value for a user's session generation. Sessions are tied to that value, so
 /// storing a new one invalidates the user's existing sessions.
-fn new_session_generation() -> String {
+pub(super) fn new_session_generation() -> String {
     data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>())
 }
 
@@ -139,10 +139,31 @@ impl Serve<SetUser> for Agent {
                 quits: resolve_groups_to_leave(tx.access, &account.groups, &quit)?,
                 ..AccountUpdate::default()
             };
+            check_groups_are_local(tx.access, account, &update)?;
             Ok((id, vec![user_edit(tx, id, &update)]))
         };
         updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
     }
+}
+
+/// Refuses a change to a membership that the rules of the user's realm decide.
+fn check_groups_are_local(
+    access: &Access,
+    account: &Account,
+    update: &AccountUpdate,
+) -> ApiResult<()> {
+    let Some(realm) = access.realms().of_user(&account.id) else { return Ok(()) };
+    let quits = update.quits.iter().filter(|it| !account.groups.maybe.contains(it));
+    let Some(group) = update.enters.iter().chain(quits).find(|it| realm.manages(it)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the realm {} decides which of its users are in the group {}",
+        realm.name,
+        access.name_of_group(group)
+    );
+    Err(ApiError::new(ErrorCode::Refused, message)
+        .hint("change the membership at the provider, or use another group"))
 }
 
 impl Serve<RemoveUser> for Agent {
@@ -176,6 +197,14 @@ impl Serve<ChangePassword> for Agent {
         let revokes = request.revoke_tokens;
         let decide = move |tx: &AccessTxContext<'_>, request: ChangePassword| {
             let id = find_user(tx.access, &request.user)?.id;
+            if let Some(link) = tx.access.realms().link(&id) {
+                let message = format!(
+                    "{name} signs in through the realm {}, and has no local password",
+                    link.realm
+                );
+                return Err(ApiError::new(ErrorCode::Refused, message)
+                    .hint("change the password at the provider"));
+            }
             let mut edits = vec![user_edit(
                 tx,
                 id,
@@ -218,7 +247,9 @@ impl Agent {
         let account = find_user(&access, user)?;
         *user = account.id.to_string();
         let name = account.name.shown.clone();
-        if !is_own_session(caller, account) || account.password.is_none() {
+        let is_in_directory =
+            access.realms().of_user(&account.id).is_some_and(|it| it.kind.is_directory());
+        if !is_own_session(caller, account) || account.password.is_none() && !is_in_directory {
             return Ok(name);
         }
         let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message);

@@ -43,18 +43,19 @@ impl Serve<CheckNode> for Agent {
             return Ok(self.check_paths(caller, Some(self.resolve_node_id(peer)?)).await);
         }
         let status = self.serve(caller, GetStatus {}).await?;
-        let (paths, helper, settings, alerts, config, targets) = tokio::join!(
+        let (paths, helper, settings, alerts, config, targets, realms) = tokio::join!(
             self.check_paths(caller, None),
             self.check_helper(),
             self.check_settings(caller),
             self.check_alerts(caller),
             self.check_config(),
-            self.check_notify_targets(caller)
+            self.check_notify_targets(caller),
+            self.check_realms(caller)
         );
         let (addresses, web_and_clock) =
             (self.check_listen_addresses(), self.check_web_and_clock(&status));
         let mut findings =
-            [paths, vec![helper], alerts, addresses, targets, web_and_clock].concat();
+            [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
         // The findings for single documents say more than their common notice.
         let is_explained = |kind: Option<&str>| {

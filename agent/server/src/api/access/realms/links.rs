@@ -1,0 +1,153 @@
+//! Links users to realms, and lists users with their links.
+
+use peerage_api::access::ListUsers;
+use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
+use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_model::access::{
+    Access, Account, Area, Caller, Groups, Identity, Realm, Resource, Verb, access_name,
+};
+
+use super::details::{bad_request, find_realm, provider_error};
+use super::write::with_users;
+use crate::api::access::users::user_to_api;
+use crate::api::access::write::{AccessTxContext, commit_access_edits, find_user};
+use crate::api::{Agent, ApiResult, List, Serve, authorize};
+
+/// Maximum length of a subject, or of a name in a directory.
+const SUBJECT_BYTES_MAX: usize = 255;
+
+impl Serve<Detailed<ListUsers>> for Agent {
+    async fn serve(&self, _: &Caller, _: Detailed<ListUsers>) -> ApiResult<List<UserDetails>> {
+        let access = self.access();
+        let mut users =
+            Vec::from_iter(access.accounts().map(|account| user_details(account, &access)));
+        users.sort_by(|a, b| a.user.name.cmp(&b.user.name));
+        Ok(List::from_vec(users))
+    }
+}
+
+impl Serve<LinkUser> for Agent {
+    async fn serve(&self, caller: &Caller, request: LinkUser) -> ApiResult<UserDetails> {
+        let access = self.access();
+        let realm = find_realm(&access, &request.realm)?;
+        let name = match find_user(&access, &request.user) {
+            Err(_) if realm.login_in(request.user.trim()).is_some() => {
+                access_name(request.user.trim()).map_err(bad_request)?
+            }
+            found => found
+                .map_err(|it| {
+                    it.hint(format!("to create the user, end its name in @{}", realm.name))
+                })?
+                .name
+                .shown
+                .clone(),
+        };
+        let key = provider_key(&access, &realm, &name, &request)?;
+        let identity = match realm.kind.is_directory() {
+            true => Box::pin(self.sign_in.realms().find_user(&realm, &key))
+                .await
+                .map_err(provider_error)?,
+            false => Identity { subject: key, ..Identity::default() },
+        };
+        let requester = caller.clone();
+        let decide = move |tx: &AccessTxContext<'_>, request: LinkUser| {
+            authorize(
+                tx.policy,
+                &requester,
+                Verb::modify(Area::Access).on(Resource::Account(&name)),
+            )?;
+            if find_realm(tx.access, &request.realm)? != realm {
+                return Err(ApiError::new(
+                    ErrorCode::Refused,
+                    "the realm was changed in the meantime: try again",
+                ));
+            }
+            with_users(tx, &realm, |users| users.link(&name, &identity))
+                .map_err(|it| ApiError::new(ErrorCode::Refused, it.to_string()))
+        };
+        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
+    }
+}
+
+impl Serve<UnlinkUser> for Agent {
+    async fn serve(&self, caller: &Caller, request: UnlinkUser) -> ApiResult<UserDetails> {
+        let requester = caller.clone();
+        let decide = move |tx: &AccessTxContext<'_>, request: UnlinkUser| {
+            authorize(
+                tx.policy,
+                &requester,
+                Verb::modify(Area::Access).on(Resource::Account(&request.user)),
+            )?;
+            let account = find_user(tx.access, &request.user)?;
+            if tx
+                .access
+                .realms()
+                .link(&account.id)
+                .is_none_or(|it| !it.realm.eq_ignore_ascii_case(&request.realm))
+            {
+                let message = format!("{} is not linked to this realm", account.name.shown);
+                return Err(ApiError::new(ErrorCode::NotFound, message)
+                    .hint("`peerage user list` shows the realm of each user"));
+            }
+            // The realm may have been removed.
+            let realm = find_realm(tx.access, &request.realm).unwrap_or_default();
+            Ok((account.id, with_users(tx, &realm, |users| users.unlink(account))))
+        };
+        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
+    }
+}
+
+/// Returns the name in the directory, or the subject, to which a request links the user `name`.
+fn provider_key(
+    access: &Access,
+    realm: &Realm,
+    name: &str,
+    request: &LinkUser,
+) -> ApiResult<String> {
+    let key = match (
+        realm.kind.is_directory(),
+        request.login.as_deref(),
+        request.subject.as_deref(),
+    ) {
+        (true, login, None) => login.or(realm.login_in(name)).unwrap_or(name),
+        (true, ..) => {
+            return Err(bad_request("a directory has no subjects")
+                .hint("specify the name in the directory with `--login`"));
+        }
+        (false, None, Some(subject)) => subject,
+        (false, login, _) => {
+            let link = access
+                .account_of(name)
+                .and_then(|it| access.realms().link(&it.id))
+                .filter(|it| it.realm == realm.name && !it.authority.is_empty());
+            let in_name = realm
+                .login_in(name)
+                .filter(|_| realm.options.username_claim.as_deref() == Some("sub"));
+            link.map(|it| it.subject.as_str()).or(in_name).filter(|_| login.is_none()).ok_or_else(|| {
+                bad_request(format!("the subject of {name} at the provider is required, because a name does not prove who someone is")).hint("have the user try to sign in: the refusal shows the subject")
+            })?
+        }
+    };
+    match (1..=SUBJECT_BYTES_MAX).contains(&key.trim().len()) && !key.contains(char::is_control) {
+        true => Ok(key.trim().to_owned()),
+        false => Err(bad_request(format!(
+            "a login or subject must be one line of 1 to {SUBJECT_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+fn user_details(account: &Account, access: &Access) -> UserDetails {
+    let (realms, id) = (access.realms(), &account.id);
+    let realm = realms.link(id).zip(realms.user_state(id)).map(|(link, state)| {
+        let [sure, maybe] = realms.mapped_groups(id);
+        UserRealm {
+            name: link.realm.clone(),
+            subject: link.subject.clone(),
+            state,
+            groups: access.names_of_groups(&Groups { sure, maybe }),
+        }
+    });
+    UserDetails { user: user_to_api(account, access), realm }
+}

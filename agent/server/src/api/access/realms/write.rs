@@ -1,0 +1,189 @@
+//! Adds, changes and removes realms.
+
+use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::secrets::Sealer;
+use peerage_model::access::{
+    Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmUsers, Realms,
+    realm_name, same_name,
+};
+use peerage_node::replica::Edits;
+use peerage_services::realms::check_realm_syntax;
+use serde_json::json;
+
+use super::details::{bad_request, find_realm};
+use crate::api::access::users::new_session_generation;
+use crate::api::access::write::{
+    AccessTxContext, commit_access_edits, not_found_error, validate_new_name,
+};
+use crate::api::{Agent, ApiResult, Serve};
+
+const SECRET_BYTES_MAX: usize = 4096;
+const PROVIDER_GROUP_BYTES_MAX: usize = 512;
+
+impl Serve<AddRealm> for Agent {
+    async fn serve(&self, caller: &Caller, request: AddRealm) -> ApiResult<RealmDetails> {
+        let decide = |tx: &AccessTxContext<'_>, AddRealm { realm, kind, options, secret, map }| {
+            let existing = || tx.access.realms().all().map(|it| it.name.as_str());
+            let name =
+                validate_new_name(&realm_name(&realm).map_err(bad_request)?, "realm", existing())?;
+            if existing().count() >= REALMS_MAX {
+                return Err(ApiError::new(
+                    ErrorCode::Refused,
+                    format!("a cluster can have at most {REALMS_MAX} realms"),
+                ));
+            }
+            // From the first realm on, the write of a CA decides whether it is approved.
+            let changes = SetRealm {
+                options,
+                secret,
+                map,
+                approve_trust: existing().count() == 0,
+                ..SetRealm::default()
+            };
+            let (realm, mut edits) =
+                apply_changes(tx, Realm { name, kind, ..Realm::default() }, changes)?;
+            let (path, edit) = realm.edit(None);
+            edits.push((path, tx.audit_stamp.stamp_creation(edit)));
+            Ok((realm, edits))
+        };
+        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(self.realm_to_api(caller, &realm))
+    }
+}
+
+impl Serve<SetRealm> for Agent {
+    async fn serve(&self, caller: &Caller, request: SetRealm) -> ApiResult<RealmDetails> {
+        let decide = |tx: &AccessTxContext<'_>, request: SetRealm| {
+            let before = find_realm(tx.access, &request.realm)?;
+            let (realm, mut edits) =
+                apply_changes(tx, Realm { is_contested: false, ..Realm::clone(&before) }, request)?;
+            edits.extend((realm != *before).then(|| realm.edit(Some(&before))));
+            // Enabling a realm must not revive old sessions.
+            if realm.is_in_use() != before.is_in_use() {
+                edits.extend(with_users(tx, &realm, |users| users.sign_out_all()));
+            }
+            Ok((realm, edits))
+        };
+        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(self.realm_to_api(caller, &realm))
+    }
+}
+
+impl Serve<RemoveRealm> for Agent {
+    async fn serve(&self, caller: &Caller, request: RemoveRealm) -> ApiResult<RealmDetails> {
+        let decide = |tx: &AccessTxContext<'_>, request: RemoveRealm| {
+            let realm = find_realm(tx.access, &request.realm)?;
+            Ok((realm.clone(), with_users(tx, &realm, |users| users.remove_realm())))
+        };
+        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        Ok(self.realm_to_api(caller, &realm))
+    }
+}
+
+pub(super) fn with_users<T>(
+    tx: &AccessTxContext<'_>,
+    realm: &Realm,
+    plan: impl FnOnce(RealmUsers<'_>) -> T,
+) -> T {
+    plan(RealmUsers {
+        replica: tx.replica,
+        access: tx.access,
+        realm,
+        stamp: tx.audit_stamp,
+        generation: &new_session_generation(),
+    })
+}
+
+/// Returns the changed realm, and the edits of other records that go with it.
+fn apply_changes(
+    tx: &AccessTxContext<'_>,
+    mut realm: Realm,
+    changes: SetRealm,
+) -> ApiResult<(Realm, Edits)> {
+    let known = realm.options.destinations();
+    realm.options = realm.options.with_changes(&changes.options).with_defaults(realm.kind);
+    realm
+        .options
+        .validate(realm.kind)
+        .and_then(|()| check_realm_syntax(&realm.options))
+        .map_err(bad_request)?;
+    change_rules(&mut realm, tx.access, &changes)?;
+    let (destinations, mut sealer) =
+        (realm.options.destinations(), Sealer::new(tx.replica, &tx.policy.roster));
+    let is_anonymous = realm.kind.is_directory() && realm.options.bind_dn.is_none();
+    realm.secret = match changes.secret {
+        Some(value) if value.is_empty() => None,
+        Some(_) if is_anonymous => return Err(bad_request("bind_dn is required with a password")),
+        Some(value) if value.len() > SECRET_BYTES_MAX => {
+            return Err(bad_request(format!("the secret is longer than {SECRET_BYTES_MAX} bytes")));
+        }
+        Some(value) => Some(sealer.seal(
+            &realm.path(),
+            &Realm::secret_field(),
+            &json!(BoundSecret { value, destinations }),
+            &mut rand::rng(),
+        )),
+        None if is_anonymous => None,
+        None if realm.secret.is_some() && !destinations.iter().all(|it| known.contains(it)) => {
+            return Err(ApiError::new(
+                ErrorCode::Refused,
+                "the stored secret is not sent to a new address: enter it again with this change",
+            )
+            .hint("add `--secret-stdin`"));
+        }
+        None => realm.secret,
+    };
+    if realm.options.bind_dn.is_some() && realm.secret.is_none() && realm.is_in_use() {
+        return Err(bad_request("the password of the search account is required")
+            .hint("add `--secret-stdin`"));
+    }
+    let unapproved = Realms::trust_documents(tx.replica)
+        .filter(|(.., is_approved)| changes.approve_trust && !is_approved);
+    Ok((
+        realm,
+        unapproved
+            .map(|(path, certificates, _)| Realms::trust_edit(path, certificates))
+            .chain(sealer.into_new_epoch())
+            .collect(),
+    ))
+}
+
+fn change_rules(realm: &mut Realm, access: &Access, changes: &SetRealm) -> ApiResult<()> {
+    // The comparison is by name, so that it also finds the rule for a group that was removed.
+    let is_same = |stored: &MappingRule, rule: &GroupRule| {
+        stored.from == rule.from && same_name(&access.name_of_group(&stored.to), &rule.group)
+    };
+    if let Some(rule) =
+        changes.unmap.iter().find(|rule| !realm.rules.iter().any(|it| is_same(it, rule)))
+    {
+        let message = format!("the realm has no rule {:.200}", rule.to_string());
+        return Err(ApiError::new(ErrorCode::NotFound, message)
+            .hint(format!("`peerage realm show {}` lists its rules", realm.name)));
+    }
+    realm.rules.retain(|stored| {
+        !changes.unmap.iter().chain(&changes.map).any(|rule| is_same(stored, rule))
+    });
+    for GroupRule { from, group } in &changes.map {
+        if !(1..=PROVIDER_GROUP_BYTES_MAX).contains(&from.len())
+            || from.contains(char::is_control)
+            || from.trim() != from
+        {
+            return Err(bad_request(format!(
+                "the provider's group in a rule must be one line of 1 to {PROVIDER_GROUP_BYTES_MAX} bytes"
+            )));
+        }
+        let to = access
+            .group_named(group)
+            .ok_or_else(|| {
+                not_found_error("group", group)
+                    .hint("a rule ends in a group of this cluster: add that group first")
+            })?
+            .id;
+        realm.rules.insert(MappingRule { from: from.clone(), to });
+    }
+    match realm.rules.len() {
+        0..=RULES_MAX => Ok(()),
+        _ => Err(bad_request(format!("a realm can have at most {RULES_MAX} rules"))),
+    }
+}
