@@ -24,7 +24,7 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 const READING_VERBS: [&str; 3] = ["list", "ls", "show"];
 
 /// Words that are not commands, and what to run instead.
-const POINTERS: [(&[&str], &str); 18] = [
+const POINTERS: [(&[&str], &str); 19] = [
     (&["add", "addnode"], "run `peerage invite` on a member, then `peerage join` on the new host"),
     (&["nodes"], "run `peerage node list`, which shows the members"),
     (&["delnode"], "run `peerage node remove NODE`"),
@@ -45,6 +45,7 @@ const POINTERS: [(&[&str], &str); 18] = [
     (&["users"], "run `peerage user list`"),
     (&["groups"], "run `peerage group list`"),
     (&["roles"], "run `peerage role list`"),
+    (&["realms", "domains", "ldap", "oidc"], "run `peerage realm --help`"),
     (&["tokens"], "run `peerage token list`"),
     (&["storages"], "run `peerage storage list`"),
     (&["networks", "sdn"], "run `peerage network list`"),

@@ -4,7 +4,7 @@
 use clap::{Command, CommandFactory as _};
 
 use super::settings::objects;
-use super::{CommandLine, examples, habits, images};
+use super::{CommandLine, examples, habits, images, realm};
 
 /// The headings and their commands, in the order in which they are shown.
 const GROUPS: [(&str, &[&str]); 8] = [
@@ -14,14 +14,14 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Maintenance", &["updates", "rollout", "backup", "backup-schedule", "restore"]),
     ("Diagnosis", &["doctor", "task", "events", "logs"]),
     ("Certificates", &["cert", "acme", "ca"]),
-    ("Access", &["ui", "user", "group", "role", "grant", "token"]),
+    ("Access", &["ui", "user", "group", "role", "grant", "token", "realm"]),
     ("Service", &["agent", "helper", "config", "reset", "demo", "guide"]),
 ];
 
 /// Returns all commands, with their synonyms and examples.
 pub fn command_tree() -> Command {
     let root = CommandLine::command().subcommands(objects::added_commands());
-    let root = root.subcommand(images::definition());
+    let root = root.subcommand(images::definition()).subcommand(realm::definition());
     let root = root.mut_subcommands(|noun| match noun.get_name() {
         "storage" => habits::with_synonyms(objects::STORAGE.describe(noun)),
         _ => habits::with_synonyms(noun),

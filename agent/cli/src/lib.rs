@@ -26,6 +26,7 @@ mod details;
 pub mod doctor;
 mod events;
 mod examples;
+mod findings;
 mod follow;
 mod grant;
 mod group;
@@ -52,6 +53,7 @@ mod passphrase;
 mod peer_process;
 mod qr;
 mod reachability;
+mod realm;
 mod reconnect;
 mod reset;
 mod restore;
@@ -330,11 +332,14 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
-        let added = match matches.subcommand_matches(images::NAME) {
-            Some(image) => {
+        let added = match matches.subcommand() {
+            Some((realm::NAME, realm)) => {
+                Some(settings::SettingsCommand::Realm(FromArgMatches::from_arg_matches(realm)?))
+            }
+            Some((images::NAME, image)) => {
                 Some(settings::SettingsCommand::Image(FromArgMatches::from_arg_matches(image)?))
             }
-            None => settings::objects::from_root_matches(matches)
+            _ => settings::objects::from_root_matches(matches)
                 .transpose()?
                 .map(|(kind, command)| settings::SettingsCommand::Object(kind, command)),
         };

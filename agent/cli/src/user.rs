@@ -5,7 +5,8 @@ use peerage_api::access::{
     AddUser, CanUser, ChangePassword, EndSession, ListSessions, ListUsers, PasswordChanged,
     RemoveUser, SetTotp, SetUser, SignOut, User,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::realms::UserDetails;
+use peerage_api::{ApiError, Detailed, ErrorCode};
 
 use super::completion::{group_completer, user_completer};
 use super::confirm::Confirmation;
@@ -326,7 +327,7 @@ async fn configure_totp(args: TotpArgs, client: &Client, console: &mut Console) 
 }
 
 async fn list_users(client: &Client, console: &mut Console) -> CliResult {
-    let users = client.call(&ListUsers {}).await?;
+    let users = client.call(&Detailed(ListUsers {})).await?;
     if console.wants_json() {
         return console.print_json(&users);
     }
@@ -335,11 +336,11 @@ async fn list_users(client: &Client, console: &mut Console) -> CliResult {
         return Ok(());
     }
     let mut table = Table::new(&["NAME", "STATE", "GROUPS", "EXPIRES", "COMMENT"]);
-    for user in &users {
+    for details @ UserDetails { user, .. } in &users {
         table.add_row([
             user.name.as_str(),
-            user_state_label(user),
-            &user.groups.join(" "),
+            &user_state_label(details),
+            &details.all_groups().join(" "),
             or_unknown(user.expires.as_deref()),
             user.comment.as_deref().unwrap_or(""),
         ]);
@@ -347,32 +348,36 @@ async fn list_users(client: &Client, console: &mut Console) -> CliResult {
     console.print_table(&table)
 }
 
-fn user_state_label(user: &User) -> &'static str {
-    match (user.enabled, user.password) {
-        (false, _) => "disabled",
-        (true, false) => "no password",
-        (true, true) => "enabled",
-    }
+fn user_state_label(UserDetails { user, realm }: &UserDetails) -> String {
+    let state = match realm {
+        _ if !user.enabled => "disabled",
+        Some(realm) => realm.state.refusal().unwrap_or("enabled"),
+        None if user.password => "enabled",
+        None => "no password",
+    };
+    realm.as_ref().map_or(state.to_owned(), |realm| format!("{state} (realm {})", realm.name))
 }
 
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
-    let (name, users) = (name.trim(), client.call(&ListUsers {}).await?);
-    let is_it = |user: &&User| user.id.starts_with(name) && name.len() >= 8;
-    let by_name = users.iter().find(|user| user.name.to_lowercase() == name.to_lowercase());
-    let Some(user) = by_name.or_else(|| users.iter().find(is_it)) else {
+    let (name, users) = (name.trim(), client.call(&Detailed(ListUsers {})).await?);
+    let is_it = |it: &&UserDetails| it.user.id.starts_with(name) && name.len() >= 8;
+    let by_name = users.iter().find(|it| it.user.name.to_lowercase() == name.to_lowercase());
+    let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| users.iter().find(is_it))
+    else {
         let error = ApiError::new(ErrorCode::NotFound, format!("there is no user {name:?}"));
         return Err(error.hint("`peerage user list` shows them").into());
     };
     if console.wants_json() {
-        return console.print_json(user);
+        return console.print_json(details);
     }
     let mut table = Table::default();
     table.add_row(["Name", &format!("{} ({})", user.name, abbreviate_id(&user.id))]);
-    table.add_row(["State", user_state_label(user)]);
+    table.add_row(["State", &user_state_label(details)]);
+    realm.iter().for_each(|it| table.add_row(["Subject", &it.subject]));
     if let Some(left) = user.codes {
         table.add_row(["TOTP", &format!("required; {left} recovery codes left")]);
     }
-    let groups = user.groups.join(" ");
+    let groups = details.all_groups().join(" ");
     table.add_row(["Groups", or_unknown((!groups.is_empty()).then_some(groups.as_str()))]);
     table.add_row(["Email", or_unknown(user.mail.as_deref())]);
     table.add_row(["Expires", or_unknown(user.expires.as_deref())]);

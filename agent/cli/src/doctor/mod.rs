@@ -7,14 +7,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use peerage_api::doctor::{CheckNode, Finding, Level};
+use peerage_api::doctor::{CheckNode, Finding};
 use peerage_api::members::{ListMembers, Member, MemberState};
 use peerage_api::node::GetStatus;
 use peerage_api::{ApiError, ErrorCode, Exit};
-use serde::Serialize;
 
 use super::config::Setting;
-use super::text::to_single_line;
+use super::findings::{Row, fail_on_failures, print_rows};
 use super::{CliResult, Client, Console};
 
 /// Without `--all`, this many other nodes probe the port of this one.
@@ -43,14 +42,6 @@ pub struct LocalHost<'h> {
     pub settings: Result<Vec<Setting>, ApiError>,
     /// Checks the host, given whether the agent runs.
     pub check: &'h dyn Fn(bool) -> Vec<Finding>,
-}
-
-/// A finding with the node that made it, which is `None` for the whole cluster or a stopped agent.
-#[derive(Serialize)]
-struct Row {
-    node: Option<String>,
-    #[serde(flatten)]
-    finding: Finding,
 }
 
 /// Runs the checks and prints the findings. It fails if any check does.
@@ -130,14 +121,7 @@ async fn diagnose(
             path.display()
         ));
     }
-    match rows.iter().filter(|row| row.finding.level == Level::Failed).count() {
-        0 => Ok(()),
-        failed => Err(ApiError::new(
-            ErrorCode::Failed,
-            format!("{failed} of {} checks failed", rows.len()),
-        )
-        .into()),
-    }
+    fail_on_failures(&rows)
 }
 
 fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
@@ -179,22 +163,4 @@ fn not_checked(what: &str, error: &ApiError) -> Finding {
         format!("{what} could not be checked: {}", error.message),
         error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
     )
-}
-
-fn print_rows(rows: &[Row], console: &mut Console) -> CliResult {
-    if console.wants_json() {
-        return console.print_json(&rows);
-    }
-    for Row { node, finding } in rows {
-        let level = ["ok", "WARNING", "FAILED"][finding.level as usize];
-        let place = node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-        console.print_line(&format!(
-            "{level:<8} {}",
-            to_single_line(&format!("{}{place}: {}", finding.check, finding.message))
-        ))?;
-        if let Some(remedy) = &finding.remedy {
-            console.print_line(&format!("{:<8} remedy: {}", "", to_single_line(remedy)))?;
-        }
-    }
-    Ok(())
 }

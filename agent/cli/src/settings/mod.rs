@@ -120,6 +120,9 @@ pub enum SettingsCommand {
     /// A subcommand of `peerage image`.
     #[command(skip)]
     Image(crate::images::ImageCommand),
+    /// A subcommand of `peerage realm`.
+    #[command(skip)]
+    Realm(crate::realm::RealmCommand),
 }
 
 pub(super) async fn run_settings_command(
@@ -156,6 +159,9 @@ pub(super) async fn run_settings_command(
         SettingsCommand::Compact(confirmation) => {
             confirmation.ask("Discard the settings history on this node permanently?", console)?;
             compact::compact_settings(client, console).await
+        }
+        SettingsCommand::Realm(command) => {
+            crate::realm::run_realm_command(command, client, console).await
         }
         SettingsCommand::Image(command) => {
             crate::images::run_image_command(command, client, console).await

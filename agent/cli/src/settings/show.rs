@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use peerage_api::audit::ListAuditEntries;
 use peerage_api::is_sealed;
+use peerage_api::realms::REALM_RECORDS;
 use peerage_api::secrets::{BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{
     Conflict, Edit, FieldMeta, Fields, GetDocument, GetHistory, ListConflicts, ListDocuments,
@@ -314,6 +315,12 @@ pub(super) async fn list_exposed_secrets(client: &Client, console: &mut Console)
             }
             if exposed.iter().any(|secret| secret.path == BACKUP_SCHEDULE_PATH) {
                 console.print_info("`peerage backup-schedule set --passphrase-stdin` changes the passphrase of backups");
+            }
+            for name in exposed.iter().filter_map(|secret| secret.path.strip_prefix(REALM_RECORDS))
+            {
+                console.print_info(format_args!(
+                    "`peerage realm set {name} --secret-stdin` stores a new secret"
+                ));
             }
             if exposed.iter().any(|secret| secret.path == "ca") {
                 console

@@ -14,7 +14,8 @@ use crate::import::report::{Outcome, Report};
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// A directory with none of these is not Proxmox VE's.
-const KNOWN_ENTRIES: [&str; 8] = [
+const KNOWN_ENTRIES: [&str; 9] = [
+    "domains.cfg",
     "storage.cfg",
     "datacenter.cfg",
     "user.cfg",
@@ -46,7 +47,6 @@ const UNSUPPORTED_FILES: &[(&str, &str)] = &[
     ("sdn/fabrics.cfg", "peerage has no fabrics"),
     ("ceph.conf", "peerage does not manage Ceph"),
     ("notification-templates/", "peerage has no notification templates"),
-    ("domains.cfg", "peerage has no realms; every user signs in with a password of their own"),
     ("priv/tfa.cfg", "second factors cannot be imported; enroll again: peerage user totp NAME"),
 ];
 

@@ -4,6 +4,7 @@ mod access;
 mod acme;
 mod config_dir;
 mod datacenter;
+mod domains;
 mod jobs;
 mod metrics;
 mod notifications;
@@ -68,6 +69,7 @@ pub(super) async fn import(
 
     let inventory = access::Inventory { nodes: dir.guests_by_node(report), members, resources };
     access::import_access(&users, &inventory, client, report).await?;
+    domains::import_realms(dir, &users, client, report).await?;
     jobs::import_jobs(dir, client, report).await?;
     dir.report_unsupported_files(report);
     Ok(())

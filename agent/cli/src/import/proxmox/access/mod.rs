@@ -14,4 +14,4 @@ mod writer;
 
 pub(super) use scopes::Inventory;
 pub(super) use user_cfg::UserConfig;
-pub(super) use writer::import_access;
+pub(super) use writer::{import_access, is_marked};

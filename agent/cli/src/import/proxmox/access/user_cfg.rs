@@ -57,6 +57,10 @@ impl UserConfig {
         Some(self.users.get(user)?.mail.as_str()).filter(|mail| !mail.is_empty())
     }
 
+    pub(in crate::import::proxmox) fn has_group(&self, name: &str) -> bool {
+        self.groups.contains_key(name)
+    }
+
     fn add_user(
         &mut self,
         [name, enabled, expires, first, last, mail, comment]: [&str; 7],

@@ -29,7 +29,7 @@ const COMMENT_CHARS_MAX: usize = 400;
 /// Maximum length of the name of a user or group, in characters.
 const NAME_CHARS_MAX: usize = 64;
 
-const PASSWORD_STEP: &str = "Passwords cannot be imported. Set one for each user who signs in: \
+const PASSWORD_STEP: &str = "Passwords cannot be imported. Set one for each local user who signs in: \
                              peerage user passwd NAME";
 
 const NAME_TAKEN: &str = "the name is taken by an object that was not imported";
@@ -335,7 +335,8 @@ fn comment_note(comment: &str) -> &'static str {
     if comment.chars().count() > COMMENT_CHARS_MAX { "its comment was shortened" } else { "" }
 }
 
-fn is_marked(comment: &Option<String>) -> bool {
+/// Whether an import has created the object with this comment.
+pub(in crate::import::proxmox) fn is_marked(comment: &Option<String>) -> bool {
     comment.as_ref().is_some_and(|comment| comment.ends_with(MARK))
 }
 

@@ -1,0 +1,99 @@
+//! `peerage realm link`.
+
+use clap::Args;
+use peerage_api::access::ListUsers;
+use peerage_api::realms::{LinkUser, RealmUserState};
+use peerage_api::{ApiError, Detailed, ErrorCode};
+
+use super::output::find_realm;
+use crate::completion::user_completer;
+use crate::confirm::Confirmation;
+use crate::text::{format_count, to_single_line};
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct LinkArgs {
+    /// The realm
+    realm: String,
+    /// The user; one named NAME@REALM is created if it does not exist
+    #[arg(required_unless_present = "all", add = user_completer())]
+    user: Option<String>,
+    /// Link all enabled users named NAME@REALM that are not linked yet
+    #[arg(long, conflicts_with_all = ["user", "login", "subject"])]
+    all: bool,
+    /// LDAP: the name in the directory [default: the user's, without @REALM]
+    #[arg(long, value_name = "NAME")]
+    login: Option<String>,
+    /// OpenID Connect: the user's sub claim
+    #[arg(long, value_name = "SUB")]
+    subject: Option<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub(super) async fn link_users(
+    args: LinkArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let realm = find_realm(&args.realm, client).await?.realm;
+    let names = match args.user {
+        Some(user) => vec![user],
+        None => unlinked_users(&realm, client).await?,
+    };
+    if names.is_empty() {
+        console.print_info(format_args!("no user named NAME@{realm} is left to link"));
+    } else {
+        args.confirmation.ask(
+            &format!("Link {} to {realm}? Local passwords and sessions end.", names.join(", ")),
+            console,
+        )?;
+    }
+    let mut linked = Vec::new();
+    for user in &names {
+        let request = LinkUser {
+            realm: realm.clone(),
+            user: user.clone(),
+            login: args.login.clone(),
+            subject: args.subject.clone(),
+        };
+        match client.call(&request).await {
+            Ok(details) => {
+                console.print_info(format_args!(
+                    "{} now signs in through {realm}, and has no local password",
+                    details.user.name
+                ));
+                linked.push(details);
+            }
+            Err(error) if args.all => {
+                console.warn(to_single_line(&format!("{user} was not linked: {}", error.message)))
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if console.wants_json() {
+        console.print_json(&linked)?;
+    }
+    match names.len() - linked.len() {
+        0 => Ok(()),
+        count => Err(ApiError::new(
+            ErrorCode::Failed,
+            format!("{} could not be linked", format_count(count as u64, "user")),
+        )
+        .hint("link each of them by name, with --login or --subject")
+        .into()),
+    }
+}
+
+async fn unlinked_users(realm: &str, client: &Client) -> Result<Vec<String>, ApiError> {
+    let mut users = client.call(&Detailed(ListUsers {})).await?;
+    users.retain(|it| {
+        it.user.enabled && it.user.name.to_lowercase().ends_with(&format!("@{realm}"))
+    });
+    users.retain(|it| {
+        it.realm
+            .as_ref()
+            .is_none_or(|link| link.name == realm && link.state == RealmUserState::NeedsLink)
+    });
+    Ok(users.into_iter().map(|it| it.user.name).collect())
+}
