@@ -7,7 +7,7 @@ use peerage_api::ApiError;
 use peerage_api::access::{
     CallerInfo, ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Session,
 };
-use peerage_model::access::Verb;
+use peerage_model::access::{RealmType, Verb};
 use serde::Deserialize;
 
 use super::page::{Width, render_field, render_panel, with_error_status};
@@ -100,7 +100,7 @@ async fn render_account_page(
                 header { h2 { (labels.sessions) } }
                 (sessions::render_sessions_table(view, &sessions, end))
             }
-            @if myself.user {
+            @if myself.user && view.own_realm_type().is_none() {
                 form.panel method="post" action="/account" {
                     header { h2 { (labels.new_password) } }
                     div.body.fields.two {
@@ -112,7 +112,7 @@ async fn render_account_page(
                     div.foot { button.btn { (labels.change_it) } span.why { (labels.signs_out) } }
                 }
             }
-            @if myself.user { (totp::render_totp_panel(view, &myself)) }
+            @if myself.user && view.own_realm_type() != Some(RealmType::Oidc) { (totp::render_totp_panel(view, &myself)) }
             @if let Some(own) = own { (own_tokens(view, &tokens, &own)) }
             (render_panel(labels.may, &privileges_table(view, &myself)))
         }

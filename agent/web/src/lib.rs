@@ -47,7 +47,9 @@ mod message;
 mod network;
 mod node;
 mod nodes;
+mod oidc;
 mod operations;
+mod origin;
 mod own_addresses;
 mod own_links;
 mod page;
@@ -224,6 +226,7 @@ fn cluster_routes(agent: &Agent) -> Router<Agent> {
             get(invitations::show_invitations).post(invitations::create_invitation),
         )
         .route("/join-information/revoke", post(invitations::revoke_invitation).get(redirect_home))
+        .merge(permissions::realm_routes())
         .merge(certs::routes())
         .merge(guests::routes())
         .merge(images::routes())
@@ -252,6 +255,8 @@ pub fn pages(agent: Agent) -> Router {
         .route("/preferences", post(preferences::save_preferences))
         .route("/look", post(preferences::save_preferences)) // Old URL, kept for compatibility.
         .route("/sign-in", get(sign_in::show_sign_in_form).post(sign_in::sign_in))
+        .route("/sign-in/{realm}", get(oidc::begin_flow))
+        .route("/sign-in/{realm}/callback", get(oidc::finish_flow))
         .route("/sign-out", post(sign_in::sign_out))
         .merge(of_the_signed_in)
         .with_state(agent)

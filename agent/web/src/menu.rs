@@ -174,7 +174,9 @@ impl Page {
             "nodes" | "rename" | "remove" | "leave" | "reachability" | "join-information" => {
                 Self::Cluster
             }
-            "users" | "groups" | "roles" | "add-administrator" => Self::Permissions,
+            "users" | "groups" | "roles" | "realms" | "edit-realm" | "add-administrator" => {
+                Self::Permissions
+            }
             "acme" | "ca" | "edit-cert" => Self::Certs,
             "add" | "edit" | "settings" | "history" | "apply-status" | "effects"
             | "remove-document" | "reveal" => Self::listing(rest).unwrap_or(Self::Settings),

@@ -1,13 +1,15 @@
-//! The sign-in page, for a one-time link or a password.
+//! The sign-in page, for a one-time link, a password or a realm.
 
 use axum::extract::{Form, Query};
 use axum::http::StatusCode;
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
-use peerage_model::access::TicketError;
+use maud::{Markup, html};
+use peerage_api::text::url_encoded;
+use peerage_model::access::{Realms, TicketError};
 use peerage_server::http::{expired_session_cookie, session_cookie};
-use peerage_services::access::{SignInError, UnauthenticatedReason};
+use peerage_services::access::{IssuedTicket, SignInError, UnauthenticatedReason};
+use peerage_services::realms::web_origin;
 use serde::Deserialize;
 
 use super::impersonate;
@@ -51,6 +53,7 @@ pub(super) struct SignInForm {
     link: Option<String>,
     name: Option<String>,
     password: Option<String>,
+    realm: String,
     code: Option<String>,
     to: Option<String>,
 }
@@ -80,7 +83,7 @@ pub(super) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
         return Redirect::to(redirect.safe_target_path()).into_response();
     };
     let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-    let user_name = submitted.name.clone().unwrap_or_default();
+    let user_name = qualified_name(submitted.name.as_deref().unwrap_or_default(), &submitted.realm);
     let signed_in = match (given(submitted.link), given(submitted.name), given(submitted.password))
     {
         (Some(link), _, _) => {
@@ -89,12 +92,31 @@ pub(super) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
             let secret = link.rsplit('#').next().unwrap_or_default();
             view.agent.sign_in().by_link(secret, from)
         }
-        (None, Some(name), Some(password)) => {
+        (None, Some(_), Some(password)) => {
             let code = given(submitted.code);
-            view.agent.sign_in().by_password(&name, password, code.as_deref(), from).await
+            view.agent.sign_in().by_password(&user_name, password, code.as_deref(), from).await
         }
         _ => return render_sign_in_page(&view, &redirect, &user_name, None),
     };
+    finish_sign_in(&view, &redirect, &user_name, signed_in)
+}
+
+/// Appends the selected realm to a name, unless the user has typed it.
+fn qualified_name(name: &str, realm: &str) -> String {
+    let suffix = format!("@{realm}");
+    match realm.is_empty() || name.is_empty() || name.trim().to_lowercase().ends_with(&suffix) {
+        true => name.to_owned(),
+        false => name.trim().to_owned() + &suffix,
+    }
+}
+
+/// Stores the session and redirects, or shows the form again with the error.
+pub(super) fn finish_sign_in(
+    view: &View,
+    redirect: &SignInRedirect,
+    user_name: &str,
+    signed_in: Result<IssuedTicket, SignInError>,
+) -> Response {
     match signed_in {
         Ok(signed_in) => {
             // 303 makes the browser follow with GET, so the form is not submitted twice.
@@ -106,7 +128,7 @@ pub(super) async fn sign_in(view: View, Form(submitted): Form<SignInForm>) -> Re
             response
         }
         Err(why) => {
-            let mut response = render_sign_in_page(&view, &redirect, &user_name, Some(&why));
+            let mut response = render_sign_in_page(view, redirect, user_name, Some(&why));
             *response.status_mut() = match why {
                 SignInError::TooMany(_) => StatusCode::TOO_MANY_REQUESTS,
                 SignInError::Crowded(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -129,6 +151,33 @@ pub(super) async fn sign_out(view: View) -> Response {
     response
 }
 
+/// Renders a link for each OpenID Connect realm. A form would not do, because some browsers apply
+/// the policy `form-action` to the redirect that follows it.
+fn render_provider_links(view: &View, realms: &Realms, redirect: &SignInRedirect) -> Markup {
+    html! {
+        @for realm in realms.all().filter(|it| it.is_in_use() && !it.kind.is_directory()) {
+            @let origin = realm.options.public_url.as_deref().and_then(web_origin).unwrap_or_default();
+            a.btn.primary data-without-link href={ (origin) "/sign-in/" (realm.name) "?to=" (url_encoded(redirect.safe_target_path(), true)) } {
+                ((view.messages().realms.sign_in_with)(&realm.name))
+            }
+        }
+    }
+}
+
+/// Renders the choice between local users and the directories, if there are any.
+fn render_realm_choice(view: &View, realms: &Realms, selected: Option<&str>) -> Markup {
+    let labels = &view.messages().realms;
+    let directories =
+        Vec::from_iter(realms.all().filter(|it| it.is_in_use() && it.kind.is_directory()));
+    let select = html! {
+        select #realm name="realm" {
+            option value="" { (labels.local) }
+            @for realm in &directories { option selected[selected == Some(&realm.name)] { (realm.name) } }
+        }
+    };
+    html! { @if !directories.is_empty() { (render_field("realm", labels.realm, "", &select)) } }
+}
+
 fn render_sign_in_page(
     view: &View,
     redirect: &SignInRedirect,
@@ -138,6 +187,12 @@ fn render_sign_in_page(
     let labels = &view.messages().sign_in;
     let (node, datacenter) = view.agent.names();
     let is_alone = datacenter.is_none();
+    let access = view.agent.sign_in().rights().policy().access;
+    let mut directories =
+        access.realms().all().filter(|it| it.is_in_use() && it.kind.is_directory());
+    let (login, realm) =
+        directories.find_map(|it| Some((it.login_in(user_name)?, it.name.as_str()))).unzip();
+    let user_name = login.unwrap_or(user_name);
     let to = || html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
     let name =
         html! { input #name name="name" value=(user_name) required autocomplete="username"; };
@@ -188,11 +243,13 @@ fn render_sign_in_page(
             // A standalone node has no users and thus no passwords. A cluster member always shows
             // the form, so that it does not reveal whether users exist.
             @if !is_alone {
+                (render_provider_links(view, access.realms(), redirect))
                 form.panel data-without-link method="post" action="/sign-in" {
                     div.body.fields {
                         (to())
                         (render_field("name", labels.user, "", &name))
                         (render_field("password", labels.password, "", &password))
+                        (render_realm_choice(view, access.realms(), realm))
                         (render_field("code", labels.code, labels.code_help, &code))
                         button.btn.primary { (labels.title) }
                     }

@@ -13,7 +13,7 @@ use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Fields, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation};
-use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
+use peerage_model::access::{Area, Caller, RealmType, Resource, Right, Verb, decide};
 use peerage_server::api::{
     Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
 };
@@ -117,6 +117,12 @@ impl View {
     /// Turns live updates off, for a form whose choices are expensive to list.
     pub(super) fn without_live_updates(self) -> Self {
         Self { is_still: true, ..self }
+    }
+
+    /// Returns the type of the realm through which the user signs in.
+    pub(super) fn own_realm_type(&self) -> Option<RealmType> {
+        let user = self.request_context.who.as_ref().ok()?.user()?;
+        Some(self.agent.sign_in().rights().policy().access.realms().of_user(&user.id)?.kind)
     }
 
     /// Returns the message catalog for the user's language.

@@ -41,6 +41,7 @@ mod migration;
 mod nodes;
 mod permissions;
 mod reachability;
+mod realms;
 mod resources;
 mod settings;
 mod shell;
@@ -174,6 +175,7 @@ pub(super) struct MessageCatalog {
     pub(super) reachability: reachability::Reachability,
     pub(super) settings: settings::Settings,
     pub(super) shell: shell::Shell,
+    pub(super) realms: realms::Realms,
     pub(super) sign_in: sign_in::SignIn,
     pub(super) start: start::Start,
     pub(super) state: state::State,
@@ -206,6 +208,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     reachability: reachability::ENGLISH,
     settings: settings::ENGLISH,
     shell: shell::ENGLISH,
+    realms: realms::ENGLISH,
     sign_in: sign_in::ENGLISH,
     start: start::ENGLISH,
     state: state::ENGLISH,
@@ -238,6 +241,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     reachability: reachability::CHINESE,
     settings: settings::CHINESE,
     shell: shell::CHINESE,
+    realms: realms::CHINESE,
     sign_in: sign_in::CHINESE,
     start: start::CHINESE,
     state: state::CHINESE,

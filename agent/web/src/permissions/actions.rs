@@ -4,6 +4,7 @@ use peerage_api::access::{
     AddGrant, AddGroup, AddRole, AddUser, ChangePassword, EndSession, RemoveGrant, RemoveGroup,
     RemoveRole, RemoveUser, RevokeToken, SetGroup, SetRole, SetUser, SignOut,
 };
+use peerage_api::realms::RemoveRealm;
 use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_server::api::ApiResult;
 
@@ -15,8 +16,8 @@ use crate::input::check_repeated;
 use crate::view::View;
 
 /// The irreversible actions, which need confirmation.
-pub(super) const NEEDS_CONFIRMATION: [&str; 5] =
-    ["end", "revoke", "remove-user", "remove-group", "remove-role"];
+pub(super) const NEEDS_CONFIRMATION: [&str; 6] =
+    ["remove-realm", "end", "revoke", "remove-user", "remove-group", "remove-role"];
 
 /// Runs the action of a submitted form.
 ///
@@ -76,6 +77,7 @@ async fn run_remove_action(
         "remove-user" => view.call(RemoveUser { user: id }).await.map(drop),
         "remove-group" => view.call(RemoveGroup { group: id }).await.map(drop),
         "remove-role" => view.call(RemoveRole { role: id }).await.map(drop),
+        "remove-realm" => view.call(RemoveRealm { realm: id }).await.map(drop),
         _ => Err(unknown_form_error(action)),
     }
 }

@@ -11,6 +11,7 @@ mod confirm;
 mod draft;
 mod grants;
 mod groups;
+mod realms;
 mod return_to;
 mod roles;
 mod tabs;
@@ -24,13 +25,14 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::access::{ListGrants, ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::guests::GetGuest;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
 use serde::Deserialize;
 
 use self::can_i::PermissionCheckQuery;
 use self::confirm::AccessConfirmation;
 use self::draft::{RejectedForm, SubmittedFields};
+pub(super) use self::realms::routes as realm_routes;
 use self::return_to::PermissionsPage;
 use self::tabs::Tab;
 pub(super) use self::tokens::{
@@ -162,6 +164,7 @@ async fn build_confirmation(view: &View, action: &str, id: &str) -> Option<Acces
             let groups = view.visible_items(ListGroups {}).await;
             groups::build_removal_confirmation(view, groups.iter().find(|group| group.id == id)?)
         }
+        "remove-realm" => realms::build_removal_confirmation(view, id).await?,
         "remove-role" => {
             let roles = view.visible_items(ListRoles {}).await;
             roles::build_removal_confirmation(
@@ -222,7 +225,7 @@ async fn render_overview(
     rejected: Option<&RejectedForm>,
 ) -> Response {
     let (users, grants) =
-        (view.visible_items(ListUsers {}).await, view.visible_items(ListGrants {}).await);
+        (view.visible_items(Detailed(ListUsers {})).await, view.visible_items(ListGrants {}).await);
     let tab = rejected.map_or_else(|| Tab::selected(view), |it| Tab::of_action(&it.form_name));
     let labels = &view.messages().permissions;
     let facts =
@@ -245,6 +248,7 @@ async fn render_overview(
             let tokens = view.visible_items(ListTokens {}).await;
             tokens::render_tokens_panel(view, &PermissionsPage::All, &tokens, None, rejected)
         }
+        Tab::Realms if may_look => realms::render_realms_panel(view).await,
         Tab::Check => can_i::render_permission_check_panel(view, check_query).await,
         _ => grants::render_grants_panel(view, &PermissionsPage::All, &grants, rejected).await,
     };

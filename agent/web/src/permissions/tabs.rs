@@ -12,15 +12,23 @@ pub(super) enum Tab {
     Groups,
     Roles,
     Tokens,
+    Realms,
     Check,
 }
 
 impl Tab {
-    const ALL: [Self; 6] =
-        [Self::Permissions, Self::Users, Self::Groups, Self::Roles, Self::Tokens, Self::Check];
+    const ALL: [Self; 7] = [
+        Self::Permissions,
+        Self::Users,
+        Self::Groups,
+        Self::Roles,
+        Self::Tokens,
+        Self::Realms,
+        Self::Check,
+    ];
 
     fn name(self) -> &'static str {
-        ["permissions", "users", "groups", "roles", "tokens", "check"][self as usize]
+        ["permissions", "users", "groups", "roles", "tokens", "realms", "check"][self as usize]
     }
 
     /// Returns the tab that the URL asks for.
@@ -36,6 +44,7 @@ impl Tab {
         match action.trim_start_matches("remove-") {
             "user" => Self::Users,
             "group" => Self::Groups,
+            "realm" => Self::Realms,
             "role" => Self::Roles,
             "token" | "revoke" => Self::Tokens,
             _ => Self::Permissions,
@@ -49,7 +58,7 @@ impl Tab {
         }
     }
 
-    /// Renders all tabs, with this one selected. Groups and roles need `may_list_all`.
+    /// Renders all tabs, with this one selected. Groups, roles and realms need `may_list_all`.
     pub(super) fn render_bar(self, view: &View, may_list_all: bool) -> Markup {
         let labels = &view.messages().permissions;
         let texts = [
@@ -58,12 +67,13 @@ impl Tab {
             labels.groups,
             labels.roles_tab,
             labels.tokens_tab,
+            view.messages().realms.realms,
             labels.can,
         ];
         html! {
             nav.tabs aria-label=(labels.grants_panel) {
                 @for (tab, text) in Self::ALL.into_iter().zip(texts) {
-                    @if may_list_all || !matches!(tab, Self::Groups | Self::Roles) {
+                    @if may_list_all || !matches!(tab, Self::Groups | Self::Roles | Self::Realms) {
                         a id={ "tab-" (tab.name()) } href=(tab.url()) aria-current=[(tab == self).then_some("true")] { (text) }
                     }
                 }

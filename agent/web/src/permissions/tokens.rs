@@ -123,11 +123,12 @@ fn render_token_fields(
 }
 
 /// Returns whether the token form must ask for the caller's password, which is the case if the
-/// token could be for the caller's own account. Local Unix users have no password here and are not
-/// asked.
+/// token could be for the caller's own account. Local Unix users and those of OpenID Connect have no
+/// password here and are not asked.
 fn needs_password(view: &View, user: Option<&str>) -> bool {
     let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
-    own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
+    view.own_realm_type().is_none_or(|it| it.is_directory())
+        && own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
 }
 
 /// Creates a token and returns its secret.

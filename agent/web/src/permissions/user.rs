@@ -5,7 +5,8 @@ use maud::{Markup, html};
 use peerage_api::access::{
     Group, ListGrants, ListGroups, ListSessions, ListTokens, ListUsers, Token, User,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::realms::UserDetails;
+use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_model::access::{Area, Resource, Verb};
 
 use super::choices;
@@ -23,8 +24,10 @@ pub(super) async fn render_user_page(
     id: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let users = view.visible_items(ListUsers {}).await;
-    let Some(user) = users.iter().find(|user| user.id == id || user.name == id) else {
+    let users = view.visible_items(Detailed(ListUsers {})).await;
+    let Some(details @ UserDetails { user, realm }) =
+        users.iter().find(|it| it.user.id == id || it.user.name == id)
+    else {
         return view
             .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such user"));
     };
@@ -42,7 +45,7 @@ pub(super) async fn render_user_page(
     let may_modify = view.denial_reason(Verb::modify(Area::Access).on(Resource::Account(&user.id)));
     let may_keys = view.denial_reason(Verb::KEYS.on(Resource::Account(&user.id)));
     let panels = html! {
-        (render_group_memberships(view, &current_page, user, &groups, rejected))
+        (render_group_memberships(view, &current_page, details, &groups, rejected))
         (grants::render_grants_panel(view, &current_page, &granted, rejected).await)
         (tokens::render_tokens_panel(view, &current_page, &tokens, Some(&user.id), rejected))
         (render_sessions_panel(view, &current_page, user, may_keys.is_none()).await)
@@ -50,7 +53,7 @@ pub(super) async fn render_user_page(
             section.panel {
                 header { h2 { (labels.account) } }
                 div.body { p.soft { (labels.account_help) } }
-                @if may_keys.is_none() { (render_password_form(view, &current_page, user, &tokens, rejected)) }
+                @if may_keys.is_none() && realm.is_none() { (render_password_form(view, &current_page, user, &tokens, rejected)) }
                 @if may_modify.is_none() { (render_details_form(view, &current_page, user, rejected)) }
             }
         }
@@ -62,7 +65,8 @@ pub(super) async fn render_user_page(
             div {
                 h1 { (user.name) }
                 ul.facts {
-                    li { (users::render_account_status(view, user)) }
+                    li { (users::render_account_status(view, details)) }
+                    @if let Some(realm) = realm { li { (view.messages().realms.realm) " " (realm.name) } }
                     @if let Some(ends) = &user.expires { li { (labels.expires) " " (view.render_relative_time(ends)) } }
                     @if let Some(mail) = &user.mail { li { (mail) } }
                     @if let Some(comment) = &user.comment { li { (comment) } }
@@ -85,19 +89,20 @@ pub(super) async fn render_user_page(
 fn render_group_memberships(
     view: &View,
     current_page: &PermissionsPage,
-    user: &User,
+    details: &UserDetails,
     groups: &[Group],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
     let may = view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none();
-    let others = groups.iter().filter(|group| !user.groups.contains(&group.name));
+    let (user, names) = (&details.user, details.all_groups());
+    let others = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
     let mut others = others.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
     let draft = FormRenderer::new(view, "join", current_page, rejected);
     html! {
         section.panel {
             header { h2 { (labels.groups) } }
-            @if user.groups.is_empty() { div.body { p.soft { (labels.in_no_group) } } }
+            @if names.is_empty() { div.body { p.soft { (labels.in_no_group) } } }
             @else {
                 table.cards {
                     tbody {
@@ -114,6 +119,9 @@ fn render_group_memberships(
                                 td { (group.and_then(|group| group.comment.as_deref()).unwrap_or_default()) }
                                 td.num { @if may { (current_page.render_action_button("quit", id, labels.take_out)) } }
                             }
+                        }
+                        @for name in details.realm.iter().flat_map(|it| &it.groups) {
+                            tr { td.lead-c { b { (name) } } td.soft colspan="2" { (view.messages().realms.mapped) } }
                         }
                     }
                 }

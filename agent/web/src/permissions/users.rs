@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::access::{Group, User};
+use peerage_api::realms::UserDetails;
 use peerage_model::access::{Area, Resource, Verb};
 
 use super::confirm::AccessConfirmation;
@@ -13,7 +14,7 @@ use crate::view::View;
 /// Renders the panel of all users that the caller may see.
 pub(super) fn render_users_panel(
     view: &View,
-    users: &[User],
+    users: &[UserDetails],
     groups: &[Group],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
@@ -21,7 +22,7 @@ pub(super) fn render_users_panel(
     let may_add = view.denial_reason(Verb::modify(Area::Access).on(Resource::Access)).is_none();
     let mut users = Vec::from_iter(users);
     view.sort_rows(&mut users, |it, column| {
-        (column == "user-name").then(|| SortKey::text(&it.name))
+        (column == "user-name").then(|| SortKey::text(&it.user.name))
     });
     html! {
         section.panel #users {
@@ -31,13 +32,14 @@ pub(super) fn render_users_panel(
                 table.cards {
                     thead { tr { (view.render_headings(&[Column::new("user-name", labels.name), Column::new("", labels.groups), Column::new("", labels.standing), Column::actions(view)])) } }
                     tbody {
-                        @for user in users {
+                        @for details in users {
+                            @let user = &details.user;
                             tr data-key=(user.id) {
                                 td.lead-c data-th=(labels.name) {
                                     a href=(PermissionsPage::User(user.id.clone()).path()) { b { (user.name) } }
                                 }
-                                td data-th=(labels.groups) { (user.groups.join(", ")) }
-                                td data-th=(labels.standing) { (render_account_status(view, user)) }
+                                td data-th=(labels.groups) { (details.all_groups().join(", ")) }
+                                td data-th=(labels.standing) { (render_account_status(view, details)) }
                                 td.do { @if may_add { (PermissionsPage::User(user.id.clone()).render_row_buttons(view)) } }
                             }
                         }
@@ -50,11 +52,15 @@ pub(super) fn render_users_panel(
 }
 
 /// Renders whether a user can sign in.
-pub(super) fn render_account_status(view: &View, user: &User) -> Markup {
+pub(super) fn render_account_status(
+    view: &View,
+    UserDetails { user, realm }: &UserDetails,
+) -> Markup {
     let labels = &view.messages().permissions;
     html! {
         @if !user.enabled { span.s.refuses { (labels.disabled) } }
-        @else if !user.password { span.soft { (labels.no_password) } }
+        @else if let Some(why) = realm.as_ref().and_then(|it| it.state.refusal()) { span.s.refuses { (view.render_phrase(why)) } }
+        @else if !user.password && realm.is_none() { span.soft { (labels.no_password) } }
         @else { span.s.pass { (labels.enabled) } }
     }
 }

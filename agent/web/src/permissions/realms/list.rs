@@ -1,0 +1,156 @@
+//! The table of realms, and the parts that their pages share.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::doctor::{Finding, Level};
+use peerage_api::realms::{ListRealms, RealmDetails, RealmType};
+use peerage_api::{ApiError, ErrorCode};
+use peerage_model::access::{Area, Resource, Right, Verb};
+
+use crate::page::with_error_status;
+use crate::permissions::confirm::AccessConfirmation;
+use crate::permissions::return_to::PermissionsPage;
+use crate::permissions::tabs::Tab;
+use crate::table::Column;
+use crate::view::View;
+
+/// With the parameter `realm` it edits that realm, and with `type` it adds one.
+pub(super) const FORM_PATH: &str = "/edit-realm";
+
+pub(super) const MANAGE: Right<'static> = Verb::modify(Area::Access).on(Resource::Root);
+
+pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
+    let (labels, may_manage) = (&view.messages().realms, view.denial_reason(MANAGE).is_none());
+    let realms = match view.call(ListRealms {}).await {
+        Ok(realms) => realms,
+        Err(error) => return view.render_error(&error),
+    };
+    let headings = [labels.realm, labels.kind, labels.provider, labels.users, labels.status];
+    let columns = Vec::from_iter(
+        headings.into_iter().map(|it| Column::new("", it)).chain([Column::actions(view)]),
+    );
+    html! {
+        section.panel #realms {
+            header { h2 { (labels.realms) } }
+            @if realms.is_empty() { div.body { p.soft { (labels.none) } } }
+            @else {
+                table.cards {
+                    thead { tr { (view.render_headings(&columns)) } }
+                    tbody {
+                        @for realm in &realms {
+                            tr data-key=(realm.realm) {
+                                td.lead-c data-th=(labels.realm) { a href={ "/realms/" (realm.realm) } { b { (realm.realm) } } }
+                                td data-th=(labels.kind) { (type_label(realm.kind)) }
+                                td.break data-th=(labels.provider) { (realm.options.destinations().join(" ")) }
+                                td data-th=(labels.users) { (realm.users) }
+                                td data-th=(labels.status) { (render_status(view, realm)) }
+                                td.do { @if may_manage { (render_buttons(view, realm)) } }
+                            }
+                        }
+                    }
+                }
+            }
+            @if may_manage {
+                div.foot {
+                    @for kind in RealmType::ALL {
+                        a.btn.s-btn href={ (FORM_PATH) "?type=" (kind.as_str()) } { ((labels.add)(type_label(kind))) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(in crate::permissions) async fn build_removal_confirmation(
+    view: &View,
+    name: &str,
+) -> Option<AccessConfirmation> {
+    let labels = &view.messages().realms;
+    let title = (labels.remove_title)(&find_realm(view, name).await.ok()?.realm);
+    Some(AccessConfirmation {
+        explanation: html! { p { (labels.remove_means) } },
+        button: title.clone(),
+        title,
+        trial: None,
+    })
+}
+
+pub(super) async fn find_realm(view: &View, name: &str) -> Result<RealmDetails, ApiError> {
+    let found = view.call(ListRealms {}).await?.into_iter().find(|it| it.realm == name);
+    found.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "this object no longer exists"))
+}
+
+pub(super) fn type_label(kind: RealmType) -> &'static str {
+    ["OpenID Connect", "LDAP", "Active Directory", "FreeIPA"][kind as usize]
+}
+
+pub(super) fn render_buttons(view: &View, realm: &RealmDetails) -> Markup {
+    let labels = &view.messages().lists;
+    html! {
+        a.btn.quiet.s-btn href={ (FORM_PATH) "?realm=" (realm.realm) } { (labels.edit) }
+        (PermissionsPage::All.render_confirmation_link("remove-realm", &realm.realm, labels.remove))
+    }
+}
+
+/// Renders the worst problem's level, or else when the realm was last seen to work.
+pub(super) fn render_status(view: &View, realm: &RealmDetails) -> Markup {
+    let labels = &view.messages().realms;
+    html! {
+        @match (realm.problems.iter().map(|it| it.level).max(), &realm.last_success) {
+            (Some(level), _) => (render_level(view, level)),
+            _ if realm.options.enabled == Some(false) => span.s.refuses { (labels.disabled) },
+            (None, Some(time)) => span { (if realm.kind.is_directory() { labels.last_sync } else { labels.last_sign_in }) " " (view.render_time(time)) },
+            (None, None) => span.soft { (labels.unknown) },
+        }
+    }
+}
+
+fn render_level(view: &View, level: Level) -> Markup {
+    let labels = &view.messages().realms;
+    let (class, label) =
+        [("pass", labels.ok), ("warn", labels.warning), ("fail", labels.failed)][level as usize];
+    html! { span.s.(class) { (label) } }
+}
+
+pub(super) fn render_findings(view: &View, findings: &[Finding]) -> Markup {
+    html! {
+        table.cards #findings {
+            tbody {
+                @for finding in findings {
+                    tr {
+                        td.lead-c { (render_level(view, finding.level)) }
+                        td.break {
+                            div {
+                                p { (view.render_message(&finding.message)) }
+                                @if let Some(remedy) = &finding.remedy { p.soft { (view.render_message(remedy)) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn render_redirect_urls(view: &View, urls: impl IntoIterator<Item = String>) -> Markup {
+    let (labels, urls) = (&view.messages().realms, std::collections::BTreeSet::from_iter(urls));
+    html! {
+        section.panel #redirects {
+            header { h2 { (labels.redirects) } }
+            div.body {
+                p.soft { (labels.redirects_help) }
+                @for url in urls { p { code.break { (url) } } }
+            }
+        }
+    }
+}
+
+pub(super) fn render_realm_layout(
+    view: &View,
+    title: &str,
+    content: &Markup,
+    error: Option<&ApiError>,
+) -> Response {
+    let content = html! { p.crumb { a href=(Tab::Realms.url()) { (view.messages().realms.realms) } } (content) };
+    with_error_status(error, view.page_with_sidebar(title, "permissions", None, &content))
+}

@@ -1,0 +1,191 @@
+//! The page of one realm: its checks, its users and its options.
+
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+use peerage_api::access::ListUsers;
+use peerage_api::doctor::Finding;
+use peerage_api::realms::{LinkUser, RealmDetails, SyncRealm, TestRealm};
+use peerage_api::{ApiError, Detailed};
+use peerage_services::realms::redirect_url;
+
+use super::form::option_texts;
+use super::list::{
+    MANAGE, find_realm, render_buttons, render_findings, render_realm_layout, render_redirect_urls,
+    render_status, type_label,
+};
+use crate::input::Input;
+use crate::origin::Origin;
+use crate::permissions::draft::SubmittedFields;
+use crate::permissions::return_to::PermissionsPage;
+use crate::permissions::users::render_account_status;
+use crate::view::View;
+
+pub(super) async fn show_realm(
+    view: View,
+    Path(name): Path<String>,
+    Origin(origin): Origin,
+) -> Response {
+    match find_realm(&view, &name).await {
+        Ok(realm) => {
+            render_page(
+                &view,
+                &realm,
+                origin,
+                &SubmittedFields::default(),
+                Ok(realm.problems.clone()),
+            )
+            .await
+        }
+        Err(error) => view.render_error_page(&error),
+    }
+}
+
+pub(super) async fn run_action(
+    view: View,
+    Path(name): Path<String>,
+    Origin(origin): Origin,
+    Form(fields): Form<SubmittedFields>,
+) -> Response {
+    let details = match find_realm(&view, &name).await {
+        Ok(details) => details,
+        Err(error) => return view.render_error_page(&error),
+    };
+    let (realm, text) = (details.realm.clone(), |name| fields.non_empty_value(name));
+    let result = match fields.field_value("do") {
+        "sync" => view.call(SyncRealm { realm, force: false }).await.map(|_| None),
+        "link" => view
+            .call(LinkUser {
+                realm,
+                user: text("user").unwrap_or_default(),
+                login: text("login"),
+                subject: text("subject"),
+            })
+            .await
+            .map(|_| None),
+        _ => view
+            .call(TestRealm {
+                realm,
+                login: text("sample"),
+                url: origin.clone().filter(|_| returns_to_origin(&details)),
+            })
+            .await
+            .map(Some),
+    };
+    match result.transpose() {
+        None => Redirect::to(&format!("/realms/{}", details.realm)).into_response(),
+        Some(result) => render_page(&view, &details, origin, &fields, result).await,
+    }
+}
+
+/// Whether the provider sends users back to whichever address they have opened.
+fn returns_to_origin(realm: &RealmDetails) -> bool {
+    !realm.kind.is_directory() && realm.options.public_url.is_none()
+}
+
+async fn render_page(
+    view: &View,
+    realm: &RealmDetails,
+    origin: Option<String>,
+    fields: &SubmittedFields,
+    result: Result<Vec<Finding>, ApiError>,
+) -> Response {
+    let (labels, may_manage) = (&view.messages().realms, view.denial_reason(MANAGE).is_none());
+    let (findings, is_directory) =
+        (result.as_ref().unwrap_or(&realm.problems), realm.kind.is_directory());
+    let own_url =
+        origin.filter(|_| returns_to_origin(realm)).map(|it| redirect_url(&it, &realm.realm));
+    let users = render_users(view, realm, fields).await;
+    let content = html! {
+        header.head {
+            div { h1 { (realm.realm) } ul.facts { li { (type_label(realm.kind)) } li { (render_status(view, realm)) } } }
+            @if may_manage { div.acts { (render_buttons(view, realm)) } }
+        }
+        div.stack {
+            @if let Err(error) = &result { (view.render_error(error)) }
+            @if may_manage || !findings.is_empty() {
+                form.panel #checks method="post" action={ "/realms/" (realm.realm) } {
+                    header { h2 { (labels.checks) } }
+                    @if !findings.is_empty() { (render_findings(view, findings)) }
+                    @if may_manage && is_directory {
+                        div.body.fields.two { (Input::new("sample", labels.sample, fields.field_value("sample")).render(view, None)) }
+                    }
+                    @if may_manage {
+                        div.foot {
+                            button.btn name="do" value="test" { (labels.test) }
+                            @if is_directory { button.btn name="do" value="sync" { (labels.sync) } }
+                        }
+                    }
+                }
+            }
+            @if !is_directory { (render_redirect_urls(view, realm.redirect_urls.iter().cloned().chain(own_url))) }
+            (users)
+            (render_options(view, realm))
+        }
+    };
+    render_realm_layout(view, &realm.realm, &content, result.as_ref().err())
+}
+
+async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
+    let (labels, mut users) =
+        (&view.messages().realms, view.visible_items(Detailed(ListUsers {})).await);
+    users.retain(|it| it.realm.as_ref().is_some_and(|it| it.name == realm.realm));
+    let input = |name, label, help| Input::new(name, label, fields.field_value(name)).help(help);
+    let key = match realm.kind.is_directory() {
+        true => input("login", labels.login, labels.login_help),
+        false => input("subject", labels.subject, labels.subject_help),
+    };
+    html! {
+        section.panel #users {
+            header { h2 { (labels.users) } }
+            @if users.is_empty() { div.body { p.soft { (labels.no_users) } } }
+            @else {
+                table.cards {
+                    tbody {
+                        @for details in &users {
+                            tr data-key=(details.user.id) {
+                                td.lead-c { a href=(PermissionsPage::User(details.user.id.clone()).path()) { b { (details.user.name) } } }
+                                td { (details.all_groups().join(", ")) }
+                                td { (render_account_status(view, details)) }
+                            }
+                        }
+                    }
+                }
+            }
+            @if view.denial_reason(MANAGE).is_none() {
+                details open[fields.field_value("do") == "link"] data-key="link" {
+                    summary.foot.opens-form { span.btn.s-btn { (labels.link_user) } }
+                    form.body method="post" action={ "/realms/" (realm.realm) } {
+                        div.fields.two {
+                            (input("user", view.messages().sign_in.user, labels.link_help).required().render(view, None))
+                            (key.render(view, None))
+                        }
+                        button.btn.primary name="do" value="link" { (labels.link) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_options(view: &View, realm: &RealmDetails) -> Markup {
+    let (labels, options) = (&view.messages().realms, realm.options.to_map());
+    let texts = realm.kind.defaults().into_iter().filter_map(|(name, _)| {
+        Some((option_texts(view, name).0, options.get(name)?.as_str()?.to_owned()))
+    });
+    let rules =
+        realm.rules.iter().map(|rule| (labels.rules, format!("{} → {}", rule.from, rule.group)));
+    let autocreate =
+        if realm.options.autocreate == Some(true) { labels.enabled } else { labels.disabled };
+    html! {
+        section.panel #options {
+            header { h2 { (labels.options) } }
+            table.cards {
+                tbody {
+                    @for (label, value) in texts.chain(rules) { tr { td.lead-c { (label) } td { code.break { (value) } } } }
+                    tr { td.lead-c { (labels.autocreate) } td { (autocreate) } }
+                }
+            }
+        }
+    }
+}
