@@ -36,6 +36,7 @@ topics![
     "vm-backups",
     "consoles",
     "permissions",
+    "realms",
     "proxmox",
     "troubleshooting",
     "tasks-and-logs",
