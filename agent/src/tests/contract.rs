@@ -16,9 +16,10 @@ use super::example::{Examples, example_request};
 use crate::api;
 use crate::cli::Client;
 
-/// The operations that cannot succeed without an ACME CA or the privileged helper. This test only
-/// checks that they return an error. The system tests cover their success.
+/// The operations that cannot succeed without an ACME CA, a directory or the privileged helper. This
+/// test only checks that they return an error. The system tests cover their success.
 const NEED_CA_OR_HELPER: &[&str] = &[
+    "POST access/realms/{realm}/sync",
     "GET hosts/{node}/vm-host",
     "GET vms/{node}/{uuid}",
     "POST vms",
@@ -138,6 +139,13 @@ where
 /// Returns the commands that create the objects that an operation refers to.
 fn setup_commands(route: &str) -> &'static [&'static str] {
     match route {
+        "POST access/realms/{realm}/sync" => {
+            &["realm add corp --type ldap --server ldaps://127.0.0.1:0 --base-dn dc=org"]
+        }
+        _ if route.contains(" access/realms/") => &[
+            "realm add corp --type oidc --issuer https://127.0.0.1:0 --client-id peerage",
+            "realm link corp alice --subject 1",
+        ],
         _ if route.contains(" backup-jobs/") => &[
             "settings set storage/vault type=dir path=/mnt/vault content=backup",
             "guest backup-job add nightly --storage vault",

@@ -97,6 +97,11 @@ impl Examples {
                 return None;
             }
             "user" => json!("alice"),
+            "realm" => json!("corp"),
+            "type" if is_access => json!("oidc"),
+            "options" if is_access => {
+                json!({"issuer": "https://127.0.0.1:0", "client_id": "peerage"})
+            }
             "group" => json!("ops"),
             "section" => json!("network"),
             "role" if operation == "access/grants" => json!("Auditor"),

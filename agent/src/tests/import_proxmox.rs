@@ -492,3 +492,43 @@ async fn backup_jobs_are_imported_disabled_with_names_for_vmids() {
     );
     assert_eq!(pve.import(&agent, "").await["changed"], 0);
 }
+
+#[tokio::test]
+async fn realms_are_imported_disabled_with_rules_for_imported_groups_only() {
+    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    agent.run_cli_ok("group add own-Corp").await;
+    pve.write("user.cfg", "group:admins-Corp:::\ngroup:own-Corp:::\n").write("priv/realm/Corp.pw", "hush\n").write(
+        "domains.cfg",
+        "pve: pve\n\nad: Corp\n\tdomain lab.test\n\tserver1 127.0.0.1\n\tserver2 ::1\n\tport PORT\n\tsecure 1\n\tbind_dn search@lab.test\n\
+         \tfilter memberOf=cn=x\n\tuser_classes user\n\ttfa type=oath\n\n\
+         openid: sso\n\tissuer-url https://127.0.0.1:PORT/\n\tclient-id pve\n\tclient-key hush\n\tautocreate 1\n\nldap: broken\n\tuser_attr uid\n",
+    );
+    for options in ["--dry-run", ""] {
+        let report = pve.import(&agent, options).await;
+        for (outcome, item) in [
+            ("added", "realm Corp"),
+            ("added", "realm sso"),
+            ("skipped", "realm Corp tfa"),
+            ("skipped", "realm broken"),
+        ] {
+            assert_outcome(&report, outcome, item);
+        }
+    }
+    assert_eq!(pve.import(&agent, "").await["changed"], 0);
+    let realms = agent.run_cli_ok("realm list --json").await.json();
+    let (corp, port) = (&realms[0]["options"], pve.server.local_addr().unwrap().port());
+    assert_eq!(
+        json!([corp["fallback_server"], corp["base_dn"], corp["user_filter"]]),
+        json!([
+            format!("ldaps://[::1]:{port}"),
+            "dc=lab,dc=test",
+            "(&(|(objectClass=user))(memberOf=cn=x))"
+        ])
+    );
+    assert_eq!(realms[0]["rules"], json!([{"from": "admins", "group": "admins-Corp"}]));
+    assert!((0..2).all(|at| realms[at]["has_secret"] == true && realms[at]["options"]["enabled"] == false));
+    assert_eq!(
+        agent.run_cli_ok("realm link sso 5f1c@sso --json").await.json()[0]["realm"]["subject"],
+        "5f1c"
+    );
+}

@@ -25,6 +25,7 @@ mod options;
 mod over_http;
 mod pages;
 mod permissions;
+mod realms;
 mod rights;
 mod secrets;
 mod sections;

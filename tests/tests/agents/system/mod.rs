@@ -15,6 +15,7 @@ mod mtu_black_holes;
 mod networks;
 mod packet_loss;
 mod partitions;
+mod realms;
 mod reverse_proxies;
 mod trust_store;
 mod two_networks;

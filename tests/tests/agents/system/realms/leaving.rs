@@ -1,0 +1,163 @@
+//! The sync of a directory: who loses access, and who must not.
+
+use peerage_tests::wait::{LATER, until};
+use serde_json::json;
+
+use super::directory::{ADD_REALM, delete, dn, group, modify, start_directory, start_slapd};
+use super::site::{PASSWORD, Site, with_site};
+
+fn leave_admins(site: &Site, name: &str) {
+    modify(
+        site,
+        &format!(
+            "dn: cn=admins,dc=org\nchangetype: modify\ndelete: member\nmember: {}\n",
+            dn(name)
+        ),
+    );
+}
+
+#[test]
+fn leaver_loses_access_even_after_the_syncing_node_has_failed() {
+    with_site(2, |site| {
+        let _slapd = start_directory(site);
+        modify(site, &group("cn=coders,dc=org", &[dn("eve")]));
+        site.ok(&format!("{ADD_REALM} --map coders=dev"));
+        let names = ["ada@corp", "bob@corp", "eve@corp"];
+        let (sessions, tokens) =
+            (names.map(|it| site.session_of(it)), names.map(|it| site.add_token(it, "read")));
+        site.ok("realm set corp --sync-interval 3s");
+        site.ok("--node pve-2 realm sync corp");
+        drop(site.fleet.take_agent(1));
+        assert!(sessions.iter().all(|it| site.session_status(it) == 200));
+
+        delete(site, &dn("ada"));
+        leave_admins(site, "bob");
+        leave_admins(site, "eve");
+
+        sessions.iter().for_each(|it| site.wait_signed_out(it));
+        assert_eq!(tokens.map(|it| site.token_status(&it)), [401, 401, 403]);
+        assert_eq!(site.user("ada@corp")["realm"]["state"], "left");
+        assert_eq!(site.run("user can ada@corp node.audit / --json").json()["allowed"], false);
+        assert_eq!(site.groups("eve@corp"), json!(["dev"]));
+    });
+}
+
+/// gitea#4402.
+#[test]
+fn outage_and_empty_or_partial_answers_disable_nobody() {
+    with_site(1, |site| {
+        let slapd = start_directory(site);
+        site.ok(ADD_REALM);
+        let sessions = ["ada@corp", "bob@corp", "eve@corp"].map(|it| site.session_of(it));
+        let token = site.add_token("ada@corp", "read");
+        let has_notice =
+            || site.fleet[0].status()["notices"].to_string().contains("realm cannot be synced");
+        drop(slapd);
+        site.fails("realm sync corp", 4, "cannot be reached");
+        until("a notice begins", LATER, has_notice, |it| *it);
+        site.ok("realm list").assert_stderr_contains(&["the last sync failed on pve-1"]);
+        for (extra, cause) in [
+            ("access to dn.children=ou=people,dc=org by * auth", "shows no user below"),
+            (
+                "access to filter=(|(uid=ada)(uid=bob)(uid=eve)) by * auth",
+                "none of the realm's 3 users",
+            ),
+            ("access to attrs=entryUUID by * none", "no unique and searchable entryUUID"),
+            ("access to attrs=member by * none", "shows no group"),
+            ("limits users size=1 size.prtotal=1", "sizeLimitExceeded"),
+        ] {
+            let _slapd = start_slapd(site, extra);
+            site.fails("realm sync corp", 4, cause);
+            site.sign_in("ada@corp", PASSWORD);
+            assert!(
+                sessions.iter().all(|it| site.session_status(it) == 200)
+                    && site.token_status(&token) == 200,
+                "{extra}"
+            );
+        }
+
+        let slapd = start_slapd(site, "access to dn.children=ou=people,dc=org by * auth");
+        site.ok("realm sync corp --force");
+        assert_eq!(site.token_status(&token), 401);
+        drop(slapd);
+        let _slapd = start_slapd(site, "");
+        site.ok("realm sync corp");
+        until("the notice ends", LATER, has_notice, |it| !it);
+        assert_eq!(
+            [&sessions[1], &site.session_of("bob@corp")].map(|it| site.session_status(it)),
+            [401, 200]
+        );
+    });
+}
+
+#[test]
+fn changes_to_the_realm_apply_without_its_directory() {
+    with_site(1, |site| {
+        let slapd = start_directory(site);
+        site.ok(ADD_REALM);
+        let (ada, token) = (site.session_of("ada@corp"), site.add_token("ada@corp", "read"));
+        drop(slapd);
+        for (change, expected) in [
+            ("realm set corp --unmap admins=ops", [403, 403]),
+            ("realm set corp --map admins=ops", [200, 200]),
+            ("realm set corp --disable", [401, 403]),
+            ("realm set corp --enable", [401, 200]),
+            ("realm remove corp", [401, 401]),
+            (ADD_REALM, [401, 401]),
+        ] {
+            site.ok(change);
+            assert_eq!(
+                [site.session_status(&ada), site.token_status(&token)],
+                expected,
+                "{change}"
+            );
+        }
+    });
+}
+
+#[test]
+fn imported_user_is_linked_and_then_follows_the_directory() {
+    with_site(1, |site| {
+        let _slapd = start_directory(site);
+        site.write("domains.cfg", "pam: pam\n\nldap: corp\n\tbase_dn dc=org\n\tserver1 localhost\n\tuser_attr uid\n\tbind_dn uid=search,dc=org\n");
+        site.write("user.cfg", "user:ada@corp:1:0::::::\nuser:gone@corp:1:0::::::\ngroup:admins-corp:ada@corp::\nacl:1:/:@admins-corp:Administrator:\n");
+        site.shell("mkdir -p priv/realm; cat >priv/realm/corp.pw", super::site::SECRET);
+        site.ok(&format!("import proxmox {}", site.folder.path().display()));
+        site.ok("realm test corp");
+        site.ok("realm set corp --enable");
+        site.sign_in("bob@corp", PASSWORD).1.assert_refused("peerage realm link corp bob@corp");
+        site.sign_in("ada@corp", PASSWORD).1.assert_refused("peerage realm link corp ada@corp");
+        let local = "violet tram under cheese";
+        site.fleet[0]
+            .client()
+            .post("access/users/ada@corp/password", &json!({"password": local}))
+            .unwrap();
+        site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
+        let (before, _) = site.sign_in("ada@corp", local);
+        assert_eq!(site.session_status(&before), 200);
+
+        site.fails("realm link corp --all", 1, "gone@corp was not linked");
+
+        site.sign_in("ada@corp", local).1.assert_refused("is wrong");
+        assert_eq!(
+            [&before, &site.session_of("ada@corp")].map(|it| site.session_status(it)),
+            [401, 200]
+        );
+        site.fails(
+            "realm link corp gone@corp --login ada",
+            4,
+            "already linked to the user ada@corp",
+        );
+        leave_admins(site, "ada");
+        assert_eq!(site.session_status(&site.session_of("ada@corp")), 403);
+        // The only user of a realm leaves like any other.
+        delete(site, &dn("ada"));
+        site.ok("realm sync corp");
+        assert_eq!(site.user("ada@corp")["realm"]["state"], "left");
+
+        site.ok("realm unlink corp ada@corp");
+        site.sign_in("ada@corp", local).1.assert_refused("is wrong");
+        site.ok("user passwd ada@corp --password-stdin");
+        site.session_of("ada@corp");
+    });
+}

@@ -1,0 +1,111 @@
+//! What must not lead to a realm's privileges: settings, a moved secret, and older nodes.
+
+use peerage_tests::binary::RELEASE_0_2;
+use peerage_tests::https::request_with_token;
+use peerage_tests::{Agent, Fleet};
+use serde_json::json;
+
+use super::directory::{ADD_REALM, delete, dn, start_directory};
+use super::site::{PASSWORD, SECRET, Visitor, with_site};
+use crate::system::versions::old_binary;
+
+#[test]
+fn ca_from_a_settings_editor_needs_an_administrators_approval() {
+    with_site(1, |site| {
+        let _slapd = start_directory(site);
+        for line in [
+            ADD_REALM,
+            "settings remove trust/lab",
+            "user add ed",
+            "grant add --to user:ed --role SettingsEditor --path /",
+        ] {
+            site.ok(line);
+        }
+        let (token, ca) =
+            (site.add_token("ed", "all"), json!({"certificates": site.read("ca.pem")}));
+        assert_eq!(
+            request_with_token(
+                &site.fleet[0],
+                &token,
+                "PATCH /api/v1/settings/trust/lab",
+                &json!({"set": ca}).to_string()
+            )
+            .0,
+            200
+        );
+        site.ok("realm set corp --comment other");
+        site.ok("settings set trust/lab comment=other");
+        site.assert_finding("corp", "FAILED certificate", "realms do not use trust/lab");
+        site.ok("realm set corp --approve-trust");
+        site.session_of("ada@corp");
+
+        site.ok("settings remove trust/lab");
+        site.fleet[0].set_fields("trust/new", ca);
+        site.session_of("ada@corp");
+    });
+}
+
+#[test]
+fn restored_cluster_has_the_realm_its_secret_and_its_users() {
+    with_site(1, |site| {
+        let (_slapd, file) = (start_directory(site), site.folder.path().join("backup"));
+        site.ok(ADD_REALM);
+        site.session_of("joe@corp");
+        site.ok("grant add --to user:joe@corp --role Auditor --path /");
+        site.ok(&format!("backup {} --passphrase-stdin", file.display()));
+        site.shell(&format!("! grep -rF '{SECRET}' {}", site.fleet[0].data().display()), "");
+
+        site.fleet = Fleet::start_standalone(1);
+        site.ok(&format!("restore {} --passphrase-stdin --yes", file.display()));
+
+        assert_eq!(
+            ["joe@corp", "ada@corp"].map(|it| site.session_status(&site.session_of(it))),
+            [200, 200]
+        );
+    });
+}
+
+#[test]
+fn old_node_gives_a_realms_user_nothing_until_it_is_upgraded() {
+    with_site(1, |site| {
+        let (_slapd, mut old) =
+            (start_directory(site), Agent::new("pve-2").with_binary(&old_binary(RELEASE_0_2)));
+        site.ok(ADD_REALM);
+        for line in [
+            "user add ada@corp --password-stdin",
+            "grant add --to user:ada@corp --role Auditor --path /",
+            "user add local --password-stdin --group ops",
+            "realm link corp ada@corp",
+        ] {
+            site.ok(line);
+        }
+        let (ada, bob, token) = (
+            site.session_of("ada@corp"),
+            site.session_of("bob@corp"),
+            site.add_token("ada@corp", "all"),
+        );
+        old.restart();
+        old.join(&site.fleet[0].create_join_token(json!({}))).unwrap();
+        site.fleet.push(old);
+        site.fleet.wait_converged();
+
+        let status_on = |visitor: &Visitor, origin: String| {
+            visitor.get(&format!("{origin}/api/v1/status")).status
+        };
+        assert_eq!(
+            [&ada, &site.session_of("local")].map(|it| status_on(it, site.origin(1))),
+            [401, 200]
+        );
+        assert_eq!(request_with_token(&site.fleet[1], &token, "GET /api/v1/status", "").0, 403);
+        site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
+        site.fleet[1].run_cli(&["token", "create", "x", "--user", "ada@corp"]).assert_exit(3);
+        site.fleet[1].run_cli(&["user", "enable", "ada@corp"]).assert_exit(3);
+        delete(site, &dn("bob"));
+        site.ok("realm set corp --sync-interval 3s");
+        site.wait_signed_out(&bob);
+
+        site.fleet[1].upgrade();
+        site.fleet.wait_converged();
+        assert_eq!([&ada, &bob].map(|it| status_on(it, site.origin(1))), [200, 401]);
+    });
+}
