@@ -1,8 +1,8 @@
 //! `peerage token`: API tokens, which let programs act on behalf of a user.
 
 use clap::{ArgAction, Args, Subcommand};
-use peerage_api::access::{CreateToken, ListTokens, RevokeToken};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::access::{CreateToken, ListTokens, ListUsers, RevokeToken};
+use peerage_api::{ApiError, Detailed, ErrorCode};
 
 use super::completion::{token_completer, user_completer};
 use super::confirm::Confirmation;
@@ -91,6 +91,13 @@ pub(super) async fn run_token_command(
                 about.user,
                 about.scopes.join(", ")
             ));
+            let users = client.call(&Detailed(ListUsers {})).await.unwrap_or_default();
+            if users.iter().any(|it| {
+                it.user.name == about.user
+                    && it.realm.as_ref().is_some_and(|it| it.tokens_end.is_some())
+            }) {
+                console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
+            }
             Ok(())
         }
         TokenCommand::List => {

@@ -506,9 +506,9 @@ async fn realms_are_imported_disabled_with_rules_for_imported_groups_only() {
     for options in ["--dry-run", ""] {
         let report = pve.import(&agent, options).await;
         for (outcome, item) in [
-            ("added", "realm Corp"),
+            ("added", "realm corp"),
             ("added", "realm sso"),
-            ("skipped", "realm Corp tfa"),
+            ("skipped", "realm corp tfa"),
             ("skipped", "realm broken"),
         ] {
             assert_outcome(&report, outcome, item);

@@ -157,9 +157,9 @@ fn render_provider_links(view: &View, realms: &Realms, redirect: &SignInRedirect
     html! {
         @for realm in realms.all().filter(|it| it.is_in_use() && !it.kind.is_directory()) {
             @let origin = realm.options.public_url.as_deref().and_then(web_origin).unwrap_or_default();
-            a.btn.primary data-without-link href={ (origin) "/sign-in/" (realm.name) "?to=" (url_encoded(redirect.safe_target_path(), true)) } {
+            p data-without-link { a.btn.primary href={ (origin) "/sign-in/" (realm.name) "?to=" (url_encoded(redirect.safe_target_path(), true)) } {
                 ((view.messages().realms.sign_in_with)(&realm.name))
-            }
+            } }
         }
     }
 }

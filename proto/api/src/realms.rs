@@ -89,6 +89,8 @@ pub struct RealmDetails {
     pub rules: Vec<GroupRule>,
     /// The addresses to register with an OpenID Connect provider.
     pub redirect_urls: Vec<String>,
+    /// The `trust/` documents whose CAs all realms trust.
+    pub trusted_cas: Vec<String>,
     /// The number of linked users.
     pub users: u32,
     /// The last complete sync, or the last sign-in with OpenID Connect, as RFC 3339.
@@ -164,7 +166,7 @@ pub struct SetRealm {
     pub map: Vec<GroupRule>,
     /// The rules to remove.
     pub unmap: Vec<GroupRule>,
-    /// Whether to let all realms trust the CAs that are under `trust/` now.
+    /// Whether to let all realms trust exactly the CAs that are under `trust/` now.
     pub approve_trust: bool,
 }
 
@@ -194,7 +196,7 @@ pub struct TestRealm {
 pub struct SyncRealm {
     /// The realm.
     pub realm: String,
-    /// Whether to believe an answer without any of the users or groups.
+    /// Whether to believe an answer that lacks most of the users, or is from the fallback server.
     pub force: bool,
 }
 
@@ -212,6 +214,9 @@ pub struct LinkUser {
     /// The `sub` claim at the OpenID Connect provider.
     #[serde(default)]
     pub subject: Option<String>,
+    /// Whether to replace a link to another account, which revokes the user's tokens.
+    #[serde(default)]
+    pub replace: bool,
 }
 
 /// Makes a realm's user a local one, without a password, sessions or tokens.
@@ -244,6 +249,8 @@ pub struct UserRealm {
     pub subject: String,
     /// Whether the realm gives the user access.
     pub state: RealmUserState,
+    /// When the user's API tokens stop working without another sign-in, as RFC 3339; null if they do not.
+    pub tokens_end: Option<String>,
     /// The groups that the realm's rules give the user.
     pub groups: Vec<String>,
 }

@@ -19,7 +19,7 @@ pub struct LinkArgs {
     #[arg(required_unless_present = "all", add = user_completer())]
     user: Option<String>,
     /// Link all enabled users named NAME@REALM that are not linked yet
-    #[arg(long, conflicts_with_all = ["user", "login", "subject"])]
+    #[arg(long, conflicts_with_all = ["user", "login", "subject", "replace"])]
     all: bool,
     /// LDAP: the name in the directory [default: the user's, without @REALM]
     #[arg(long, value_name = "NAME")]
@@ -27,6 +27,9 @@ pub struct LinkArgs {
     /// OpenID Connect: the user's sub claim
     #[arg(long, value_name = "SUB")]
     subject: Option<String>,
+    /// Replace a link to another account, and revoke the user's tokens
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -56,6 +59,7 @@ pub(super) async fn link_users(
             user: user.clone(),
             login: args.login.clone(),
             subject: args.subject.clone(),
+            replace: args.replace,
         };
         match client.call(&request).await {
             Ok(details) => {
@@ -63,6 +67,9 @@ pub(super) async fn link_users(
                     "{} now signs in through {realm}, and has no local password",
                     details.user.name
                 ));
+                if details.realm.as_ref().is_some_and(|it| it.tokens_end.is_some()) {
+                    console.print_info("its API tokens and mapped groups need a sign-in first");
+                }
                 linked.push(details);
             }
             Err(error) if args.all => {
@@ -80,7 +87,7 @@ pub(super) async fn link_users(
             ErrorCode::Failed,
             format!("{} could not be linked", format_count(count as u64, "user")),
         )
-        .hint("link each of them by name, with --login or --subject")
+        .hint("link each of them by name, with --login or --subject; a refused sign-in shows the subject")
         .into()),
     }
 }

@@ -48,7 +48,7 @@ pub enum RealmCommand {
         /// Remove the stored secret
         #[arg(long, conflicts_with = "secret_stdin")]
         no_secret: bool,
-        /// Let all realms trust the CAs that are under trust/ now
+        /// Let all realms trust exactly the CAs that are under trust/ now
         #[arg(long)]
         approve_trust: bool,
     },
@@ -67,7 +67,7 @@ pub enum RealmCommand {
     Sync {
         /// The realm
         realm: String,
-        /// Believe an answer without any of the users or groups
+        /// Believe an answer that lacks most of the users, or is from the fallback server
         #[arg(long)]
         force: bool,
     },

@@ -62,6 +62,7 @@ pub(super) fn print_realm(realm: &RealmDetails, console: &mut Console) -> CliRes
     }
     table.add_row(["secret", if realm.has_secret { "set" } else { "none" }]);
     realm.rules.iter().for_each(|rule| table.add_row(["rule", &rule.to_string()]));
+    realm.trusted_cas.iter().for_each(|path| table.add_row(["trusted CA", path]));
     realm.redirect_urls.iter().for_each(|url| table.add_row(["redirect address", url]));
     console.print_table(&table)?;
     print_problems(realm, console);

@@ -2,7 +2,7 @@
 
 use peerage_cluster::roster::{Roster, is_same_name};
 use peerage_crdt::{Document, Edit, Path};
-use peerage_model::access::{Access, AuditStamp, Realms};
+use peerage_model::access::{Access, AuditStamp};
 use peerage_model::backup_schedule::BackupSchedule;
 use peerage_model::settings::documents_with_nodes;
 use peerage_model::vm_backups::BackupJob;
@@ -75,10 +75,6 @@ impl Backup {
         let resealed = |path: &_, field: &_| secrets.value(path, field).cloned();
         edits.extend(approval::export_resealed_approval_records(&self.replica, resealed));
         edits.extend(secrets.records);
-        let approved =
-            Realms::trust_documents(&self.replica).filter(|(.., is_approved)| *is_approved);
-        edits
-            .extend(approved.map(|(path, certificates, _)| Realms::trust_edit(path, certificates)));
         let conflicts = self.replica.conflicts().filter(|_| !self.restores_conflicts());
         let lost = conflicts.map(|(path, conflicts)| {
             let fields: Vec<&str> = conflicts.iter().map(|c| c.field.as_str()).collect();

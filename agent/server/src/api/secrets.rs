@@ -175,7 +175,7 @@ pub(super) fn encrypt_secrets(
     };
     let records = approval_record_edits(replica, &edits, author)
         .map_err(|error| denied_error(&error, visibility))?;
-    edits.extend(super::realm_trust::approval_edits(replica, &edits, visibility));
+    edits.extend(super::realm_trust::approval_edits(replica, &edits, options));
     edits.extend(records.into_iter().chain(sealer.into_new_epoch()));
     Ok(edits)
 }

@@ -10,7 +10,7 @@ use peerage_types::id::SessionId;
 use super::passwords::Overloaded;
 use super::sessions::ClientInfo;
 use super::sign_in::{IssuedTicket, SignIn, SignInError, lock_ignoring_poison};
-use crate::realms::{Callback, Flow, UserQuery};
+use crate::realms::{Callback, Flow, PasswordCheck, UserQuery};
 
 impl SignIn {
     /// Returns the directory that checks the password for this name, if there is one. A local user
@@ -52,10 +52,25 @@ impl SignIn {
     ) -> Result<IssuedTicket, SignInError> {
         let (state, source) = (self.realms().state(realm), Source::from(client.address));
         let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, self.now().mono)?;
-        let Some(identity) = self.ask_directory(realm, query, password).await? else {
-            let why = format!("a wrong password was entered from {}", client.address);
-            self.report_failure(self.rights().policy().access.account_of(name), Some(source), &why);
-            return Err(SignInError::Wrong);
+        let identity = match self.ask_directory(realm, query, password).await {
+            PasswordCheck::Accepted(identity) => identity,
+            PasswordCheck::Refused(why) => {
+                let why = why.unwrap_or_else(|| {
+                    format!("a wrong password was entered from {}", client.address)
+                });
+                self.report_failure(
+                    self.rights().policy().access.account_of(name),
+                    Some(source),
+                    &why,
+                );
+                return Err(SignInError::Wrong);
+            }
+            PasswordCheck::Unavailable { cause, was_sent } => {
+                if !was_sent {
+                    lock_ignoring_poison(&state.attempts).refund(attempt);
+                }
+                return Err(self.unavailable(realm, &cause));
+            }
         };
         let account = self.provision(realm, identity, None).await?;
         let mut method = format!("the realm {}", realm.name);
@@ -67,19 +82,23 @@ impl SignIn {
         Ok(self.begin_realm_session(SessionId(rand::random()), account, &method, client))
     }
 
-    /// Returns the identity if the password is right. The cause of an outage goes to the events
-    /// only, because the caller may be anyone.
     pub(super) async fn ask_directory(
         &self,
         realm: &Arc<Realm>,
         query: UserQuery<'_>,
         password: &str,
-    ) -> Result<Option<Identity>, SignInError> {
+    ) -> PasswordCheck {
         let state = self.realms().state(realm);
-        let _permit = state.admit_sign_in().await.ok_or(Overloaded)?;
-        let asked =
-            async { self.realms().provider(realm).await?.authenticate(query, password).await };
-        Box::pin(asked).await.map_err(|finding| self.unavailable(realm, &finding))
+        let asked = async {
+            let _permit = state
+                .admit_sign_in()
+                .await
+                .ok_or_else(|| Finding::failed("connection", Overloaded.to_string(), ""))?;
+            Ok(self.realms().provider(realm).await?.authenticate(query, password).await)
+        };
+        Box::pin(asked)
+            .await
+            .unwrap_or_else(|cause| PasswordCheck::Unavailable { cause, was_sent: false })
     }
 
     /// Returns the address at the provider to which the browser goes for this flow.
@@ -90,7 +109,7 @@ impl SignIn {
     pub async fn authorization_url(&self, flow: &Flow) -> Result<String, SignInError> {
         let realm = self.oidc_realm(&flow.realm)?;
         let state = self.realms().state(&realm);
-        let _permit = state.admit_sign_in().await.ok_or(Overloaded)?;
+        let _permit = state.admit_redirect().await.ok_or(Overloaded)?;
         let url = async {
             self.realms().provider(&realm).await?.discover().await?.authorization_url(flow)
         };
@@ -144,8 +163,13 @@ impl SignIn {
         let provider = self.realms().provider(realm).await.map_err(unavailable)?;
         let mut oidc = provider.discover().await.map_err(unavailable)?;
         let tokens = oidc.redeem(flow, callback).await.map_err(|finding| {
-            // Anyone can send a callback, so its text stays out of the events.
-            self.report_realm_failure(realm, "the provider did not confirm the sign-in");
+            // Anyone can send a callback, so the text of a refusal stays out of the events.
+            let why = if finding.check == "provider" {
+                "the provider did not confirm the sign-in"
+            } else {
+                &finding.message
+            };
+            self.report_realm_failure(realm, why);
             SignInError::Barred(describe(&finding))
         })?;
         let read = oidc.read_claims(flow, &tokens).await.and_then(|claims| {
@@ -202,6 +226,11 @@ impl SignIn {
         let account = committed.await.flatten().and_then(|id| {
             let policy = self.rights().policy();
             let account = policy.access.account(&id).ok_or("there is no such user")?;
+            policy
+                .access
+                .realms()
+                .refusal(&id)
+                .map_or(Ok(()), |_| Err("your realm no longer gives you access"))?;
             account.check(policy.now_ms).map(|()| account.clone())
         });
         account
@@ -229,7 +258,8 @@ impl SignIn {
             .ok_or_else(|| SignInError::Barred("the realm is disabled or removed".to_owned()))
     }
 
-    fn unavailable(&self, realm: &Realm, finding: &Finding) -> SignInError {
+    /// The cause goes to the events only, because the caller may be anyone.
+    pub(super) fn unavailable(&self, realm: &Realm, finding: &Finding) -> SignInError {
         self.report_realm_failure(realm, &finding.message);
         let name = &realm.name;
         SignInError::Barred(format!(

@@ -23,7 +23,7 @@ use super::passwords::{Overloaded, PasswordHashPool};
 use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
-use crate::realms::{RealmService, UserQuery};
+use crate::realms::{PasswordCheck, RealmService, UserQuery};
 
 /// Maximum number of API tokens whose last use is cached, to avoid writing the same last-use time
 /// twice.
@@ -350,6 +350,9 @@ impl SignIn {
         });
         let token = token.ok_or(SignInError::TokenGone)?;
         let name = policy.access.name_of(&token.user);
+        if policy.access.realms().refusal(&token.user).is_some() {
+            return Err(SignInError::Barred("your realm no longer gives you access".to_owned()));
+        }
         if policy.access.realms().tokens_end_ms(&token.user).is_some_and(|end| end <= policy.now_ms)
         {
             return Err(SignInError::Barred(format!(
@@ -411,10 +414,15 @@ impl SignIn {
         let access = state.rights.policy().access;
         let directory = access.realms().of_user(&account.id).filter(|it| it.kind.is_directory());
         let is_right = match directory.zip(access.realms().link(&account.id)) {
-            Some((realm, link)) => Ok(self
-                .ask_directory(realm, UserQuery::Subject(&link.subject), &password)
-                .await?
-                .is_some()),
+            Some((realm, link)) => {
+                match self.ask_directory(realm, UserQuery::Subject(&link.subject), &password).await
+                {
+                    PasswordCheck::Unavailable { cause, .. } => {
+                        return Err(self.unavailable(realm, &cause));
+                    }
+                    check => Ok(matches!(check, PasswordCheck::Accepted(_))),
+                }
+            }
             None => state.passwords.verify_password(password, account.password.clone()).await,
         };
         if is_right != Ok(false) {
@@ -471,7 +479,9 @@ impl SignIn {
     }
 
     pub(super) fn report_failure_of(&self, name: &str, source: Option<Source>, why: &str) {
-        if let Some(repeated) = self.0.failures.record((name.to_owned(), source)) {
+        // A failure without a source is not a guess, and one cause must not hide another.
+        let key = if source.is_some() { name.to_owned() } else { [name, why].concat() };
+        if let Some(repeated) = self.0.failures.record((key, source)) {
             self.report(
                 name,
                 TaskStatus::Failed,

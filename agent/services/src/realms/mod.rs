@@ -13,7 +13,7 @@ mod service;
 mod sync;
 mod validation;
 
-pub(crate) use ldap::UserQuery;
+pub(crate) use ldap::{PasswordCheck, UserQuery};
 pub use oidc::{Callback, FLOW_LIFETIME, Flow, redirect_url};
 pub use service::RealmService;
 pub use validation::{check_realm_syntax, web_origin};

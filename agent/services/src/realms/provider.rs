@@ -1,17 +1,15 @@
 //! What a node needs to talk to the provider of one realm.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_api::doctor::Finding;
-use peerage_crdt::{Path, Replica};
-use peerage_model::access::{Attempts, BoundSecret, Realm, Realms};
-use peerage_model::settings::applies_to_node;
+use peerage_crdt::Replica;
+use peerage_model::access::{Attempts, BoundSecret, Realm, RealmTrust};
+
 use peerage_node::membership::Membership;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::egress::Egress;
 
@@ -28,10 +26,12 @@ const EXCERPT_CHARS_MAX: usize = 200;
 pub(crate) struct RealmState {
     pub(crate) attempts: Mutex<Attempts>,
     sign_ins: Semaphore,
+    /// Anyone can begin a sign-in with OpenID Connect, which must not hold up those that are ending.
+    redirects: Semaphore,
     /// Held during a sync, so that an older answer cannot overwrite a newer one.
     pub(super) sync: Semaphore,
-    /// Whether the second server has answered when the first did not.
-    pub(super) prefers_fallback: AtomicBool,
+    /// When the second server last answered after the first had failed.
+    pub(super) failed_over: Mutex<Option<Instant>>,
     /// The certificates from `trust/`, and the client that trusts them.
     egress: Mutex<(String, Egress)>,
 }
@@ -41,8 +41,9 @@ impl Default for RealmState {
         Self {
             attempts: Mutex::default(),
             sign_ins: Semaphore::new(SIGN_INS_MAX),
+            redirects: Semaphore::new(SIGN_INS_MAX),
             sync: Semaphore::new(1),
-            prefers_fallback: AtomicBool::default(),
+            failed_over: Mutex::default(),
             egress: Mutex::default(),
         }
     }
@@ -52,6 +53,11 @@ impl RealmState {
     /// Waits briefly until another sign-in may talk to the provider.
     pub(crate) async fn admit_sign_in(&self) -> Option<SemaphorePermit<'_>> {
         timeout(QUEUE_TIMEOUT, self.sign_ins.acquire()).await.ok()?.ok()
+    }
+
+    /// Like [`admit_sign_in`](Self::admit_sign_in), for the redirect to a provider.
+    pub(crate) async fn admit_redirect(&self) -> Option<SemaphorePermit<'_>> {
+        timeout(QUEUE_TIMEOUT, self.redirects.acquire()).await.ok()?.ok()
     }
 
     fn egress_trusting(&self, certificates: String) -> Egress {
@@ -72,8 +78,8 @@ pub(crate) struct Provider {
     pub(super) egress: Egress,
     /// This node's time when the provider was loaded, in Unix seconds.
     pub(super) now_s: u64,
-    /// The `trust/` documents that realms may not use.
-    unapproved: Vec<String>,
+    /// A warning if the realms' CAs are not those under `trust/`.
+    pub(super) unapproved: Option<Finding>,
 }
 
 impl Provider {
@@ -83,27 +89,16 @@ impl Provider {
         state: Arc<RealmState>,
         now_ms: u64,
     ) -> Result<Self, Finding> {
-        let (stored, roster, me) = (realm.clone(), membership.roster(), membership.me);
-        let read = membership.replica.read(move |replica: &Replica| {
-            let applies = |path: &Path| {
-                let fields = replica.document(path).into_iter().flat_map(|it| it.fields());
-                applies_to_node(
-                    &BTreeMap::from_iter(fields.map(|it| (it.0.to_string(), it.1.clone()))),
-                    &roster,
-                    &me,
-                )
-            };
-            let (approved, unapproved): (Vec<_>, Vec<_>) =
-                Realms::trust_documents(replica).filter(|it| applies(it.0)).partition(|it| it.2);
-            let certificates =
-                Vec::from_iter(approved.iter().filter_map(|it| it.1.as_str())).join("\n");
-            (
-                open_secret(replica, &stored),
-                certificates,
-                unapproved.iter().map(|it| it.0.to_string()).collect(),
-            )
-        });
-        let (secret, certificates, unapproved) = read.await.map_err(node_failure)?;
+        let (stored, name) = (realm.clone(), &realm.name);
+        let read = membership
+            .replica
+            .read(move |replica| (open_secret(replica, &stored), RealmTrust::in_settings(replica)));
+        let (secret, in_settings) = read.await.map_err(node_failure)?;
+        let access = membership.replica.views().borrow().access.clone();
+        let approved = access.realms().trust();
+        let paths = Vec::from_iter(approved.differences(&in_settings)).join(", ");
+        let unapproved = (!paths.is_empty()).then(|| Finding::warning("certificate", format!("realms do not follow the last change of {paths}, because no administrator has approved it"), format!("check the change, and run `peerage realm set {name} --approve-trust`")));
+        let certificates = Vec::from_iter(approved.0.values().map(String::as_str)).join("\n");
         let egress = state.egress_trusting(certificates).for_cluster(membership.replica.clone());
         Ok(Self {
             realm: realm.clone(),
@@ -117,17 +112,7 @@ impl Provider {
 
     /// Describes a failure of the connection to `address`, given the error of [`Egress`].
     pub(super) fn connection_failure(&self, address: &str, why: &str) -> Finding {
-        let (message, name) = (format!("{address}: {why}"), &self.realm.name);
-        if why.contains("UnknownIssuer") && !self.unapproved.is_empty() {
-            let paths = self.unapproved.join(", ");
-            return Finding::failed(
-                "certificate",
-                message,
-                format!(
-                    "realms do not use {paths} until an administrator has checked it and run `peerage realm set {name} --approve-trust`"
-                ),
-            );
-        }
+        let message = format!("{address}: {why}");
         match why {
             _ if why.contains("UnknownIssuer") => Finding::failed(
                 "certificate",
@@ -137,12 +122,12 @@ impl Provider {
             _ if why.contains("certificate") => Finding::failed(
                 "certificate",
                 message,
-                "use a name that the certificate lists as an alternative name, and compare its dates with this node's clock",
+                "use a name that the certificate has as an alternative name, or reissue it with one; also compare its dates with this node's clock",
             ),
             _ => Finding::failed(
                 "connection",
                 message,
-                "check the address, the firewall, and that the server runs",
+                "check the address with its scheme and port, the firewall, and that the server runs",
             ),
         }
     }

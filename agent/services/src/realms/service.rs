@@ -52,11 +52,15 @@ impl RealmService {
         login: Option<&str>,
         redirect_url: Option<&str>,
     ) -> Vec<Finding> {
-        match self.provider(realm).await {
-            Ok(provider) if realm.kind.is_directory() => provider.check_directory(login).await,
-            Ok(provider) => provider.check_oidc(redirect_url).await,
-            Err(finding) => vec![finding],
-        }
+        let provider = match self.provider(realm).await {
+            Ok(provider) => provider,
+            Err(finding) => return vec![finding],
+        };
+        let findings = match realm.kind.is_directory() {
+            true => provider.check_directory(login).await,
+            false => provider.check_oidc(redirect_url).await,
+        };
+        findings.into_iter().chain(provider.unapproved).collect()
     }
 
     /// Looks up a user in a directory.

@@ -31,10 +31,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 const RETRYING_NODES_MAX: usize = 8;
 
 impl RealmService {
-    /// Keeps one task running for each directory, and the notice about failed syncs current.
+    /// Keeps one task running for each directory, and the notice about realms current.
     pub async fn run_syncs(self) {
         let (mut memberships, mut tasks) = (self.node.watch_membership(), BTreeMap::new());
-        let mut has_notice = false;
+        let mut shown = None;
         loop {
             let mut views = memberships.borrow_and_update().as_ref().map(|it| it.replica.views());
             let access =
@@ -42,7 +42,7 @@ impl RealmService {
             let realms = access.realms();
             self.retain_states(|name| realms.named(name).is_some());
             tasks.retain(|name: &String, (realm, _)| realms.named(name) == Some(&*realm));
-            let mut is_failing = false;
+
             for realm in realms.all().filter(|it| it.is_in_use() && it.kind.is_directory()) {
                 let start = || {
                     (
@@ -53,25 +53,42 @@ impl RealmService {
                     )
                 };
                 tasks.entry(realm.name.clone()).or_insert_with(start);
-                is_failing |=
-                    realms.status(realm).failure.is_some_and(|it| it.node == self.node.id())
-                        && realms.users(&realm.name).next().is_some();
             }
-            if std::mem::replace(&mut has_notice, is_failing) != is_failing {
-                let notice = (
-                    "a realm cannot be synced, so users who leave its directory keep their access",
-                    "`peerage realm list` shows why",
-                );
+            let notice = realms
+                .all()
+                .filter(|it| realms.users(&it.name).next().is_some())
+                .find_map(|it| self.notice(it, realms.status(it)));
+            if std::mem::replace(&mut shown, notice) != notice {
                 self.node.notices().set_part(
                     NoticeKind::Consumers,
                     "realms",
-                    is_failing.then_some(notice),
+                    notice.map(|it| (it, "`peerage realm list` shows why")),
                 );
             }
             tokio::select! {
                 Some(()) = async { views.as_mut()?.changed().await.ok() } => {}
                 changed = memberships.changed() => if changed.is_err() { return },
             }
+        }
+    }
+
+    /// Returns the problem of a realm that it is this node's task to report.
+    fn notice(&self, realm: &Realm, status: RealmStatus) -> Option<&'static str> {
+        let me = self.node.id();
+        let is_reported = |sync: Option<SyncRecord>| {
+            realm.is_in_use() && sync.is_some_and(|it| it.node == me && it.problem.is_some())
+        };
+        if realm.is_contested {
+            let is_first =
+                self.node.membership()?.members.alive().first().is_none_or(|other| me < *other);
+            is_first.then_some(
+                "a realm is disabled, because it was changed on both sides of a partition",
+            )
+        } else if is_reported(status.failure) {
+            Some("a realm cannot be synced, so users who leave its directory keep their access")
+        } else {
+            is_reported(status.success)
+                .then_some("a rule of a realm matches no group in its directory")
         }
     }
 
@@ -102,7 +119,7 @@ impl RealmService {
         }
     }
 
-    /// Syncs a directory now, and records the result. With `force`, an empty answer is believed.
+    /// Syncs a directory now, and records the result. With `force`, every complete answer is believed.
     ///
     /// # Errors
     /// No server gave a complete and plausible answer.
@@ -121,7 +138,7 @@ impl RealmService {
             let (mut edits, result) = match snapshot {
                 Ok(snapshot) => (
                     user_edits(users, &links, &snapshot),
-                    snapshot.groups.map(|_| snapshot.warning),
+                    snapshot.failure.map_or(Ok(snapshot.warning), Err),
                 ),
                 Err(finding) => (Vec::new(), Err(finding)),
             };
@@ -166,12 +183,7 @@ fn user_edits(
 ) -> Edits {
     let unchanged = links.iter().filter(|(id, link)| users.access.realms().link(id) == Some(link));
     let edits = unchanged.filter_map(|(id, link)| {
-        let mut link =
-            RealmLink { has_left: !snapshot.active.contains(&link.subject), ..link.clone() };
-        if let Some(groups) = snapshot.groups.as_ref().ok().and_then(|it| it.get(&link.subject)) {
-            (link.sure_groups, link.maybe_groups) = (groups.clone(), groups.clone());
-        }
-        Some(users.update(users.access.account(id)?, &link))
+        Some(users.update(users.access.account(id)?, snapshot.answers.get(&link.subject)?.as_ref()))
     });
     edits.flatten().collect()
 }

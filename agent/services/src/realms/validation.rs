@@ -20,7 +20,7 @@ pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), RealmError> {
             }
             "user_filter" | "group_filter" if !is_filter(text) => {
                 format!(
-                    "{name} must be an LDAP filter in parentheses, such as (objectClass=person)"
+                    "{name} must be an LDAP filter with balanced parentheses, such as (objectClass=person)"
                 )
             }
             "user_filter" if ["%s", "{0}", "{user", "%u"].iter().any(|it| text.contains(it)) => {

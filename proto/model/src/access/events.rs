@@ -79,7 +79,7 @@ fn field_label(field: &str) -> Option<&str> {
     match field {
         "used_ms" | "removed" | "realm_signed_in_ms" => None,
         "realm_groups" => Some("groups"),
-        "realm_left" => Some("state in the directory"),
+        "realm_left_ms" => Some("state in the directory"),
         "totp" => Some("codes"),
         // These fields track used TOTP and recovery codes. Every TOTP sign-in changes one, so they
         // are not reported.

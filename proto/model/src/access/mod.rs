@@ -50,8 +50,9 @@ pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_
 pub use policy::{Host, Policy};
 pub use private::private_cluster_permission_edits;
 pub use realm::{
-    BoundSecret, MappingRule, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm, RealmError, RealmLink,
-    RealmOptions, RealmStatus, RealmType, RealmUserState, Realms, SyncRecord, realm_name,
+    BoundSecret, MappingRule, ProviderGroups, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm,
+    RealmError, RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState,
+    Realms, SyncRecord, realm_name,
 };
 pub use realm_users::{Identity, ProvisionError, REALM_USERS_MAX, RealmUsers};
 pub use record::{AuditStamp, Subject};

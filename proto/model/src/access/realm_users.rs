@@ -1,7 +1,5 @@
 //! Turns what a provider says about its users into edits of their records.
 
-use std::collections::BTreeSet;
-
 use peerage_crdt::{Edit, Path, Replica, to_nfc};
 use peerage_types::hash::sha256;
 use peerage_types::id::UserId;
@@ -9,13 +7,17 @@ use peerage_types::id::UserId;
 use super::access_map::Access;
 use super::account::{Account, AccountUpdate, COMMENT_CHARS_MAX};
 use super::names::ACCESS_NAME_CHARS_MAX;
-use super::realm::{Realm, RealmLink, RealmStatus};
+use super::realm::{ProviderGroups, Realm, RealmLink, RealmStatus};
 use super::record::{AuditStamp, Subject};
 use super::token::Token;
 use crate::system_record;
 
 /// Maximum number of users in a realm. A public provider could otherwise fill every node's store.
 pub const REALM_USERS_MAX: usize = 2000;
+
+/// How long the tokens of someone who has left are only suspended. A wrong filter looks like a
+/// departure, and correcting it must not cost every program its token.
+const REVOCATION_DELAY_MS: u64 = 24 * 3_600_000;
 
 type Edits = Vec<(Path, Edit)>;
 
@@ -29,7 +31,9 @@ pub struct Identity {
     /// The e-mail address.
     pub mail: Option<String>,
     /// The provider's groups that a rule names.
-    pub groups: BTreeSet<String>,
+    pub groups: ProviderGroups,
+    /// Whether the answer is from the fallback server, which may lag. It then gives an existing user nothing new.
+    pub may_be_stale: bool,
 }
 
 /// Why an identity gets no user.
@@ -43,9 +47,19 @@ pub enum ProvisionError {
         /// The command that links the user.
         command: String,
     },
-    /// Another user has the name.
+    /// The name belongs to a user who is linked to another account.
     #[error(
-        "another user is already named {name}: ask an administrator to rename that user, or, if it is yours, to run `{command}`"
+        "the user {0} belongs to another account at the provider: ask an administrator to rename or remove that user"
+    )]
+    NameLinked(String),
+    /// The user is linked to another account, and the link was not to be replaced.
+    #[error(
+        "{0} is linked to another account, whose permissions the new one would get: if both are the same person, add `--replace`"
+    )]
+    NeedsReplace(String),
+    /// A local user has the name.
+    #[error(
+        "{name} is a local user, which is not linked to the realm: if it is yours, ask an administrator to run `{command}`"
     )]
     NameTaken {
         /// The name.
@@ -122,29 +136,42 @@ impl RealmUsers<'_> {
     /// # Errors
     /// [`ProvisionError`].
     pub fn sign_in(&self, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
-        let signed_in_ms = (!self.realm.kind.is_directory()).then_some(self.stamp.at_ms);
-        let link = RealmLink { signed_in_ms, ..self.link_for(identity) };
         let users = self.realm.users_with(self.access, &identity.subject);
         if let Some(user) = users.first() {
-            return Ok((user.id, users.iter().flat_map(|user| self.update(user, &link)).collect()));
+            return Ok((
+                user.id,
+                users.iter().flat_map(|user| self.update(user, Some(identity))).collect(),
+            ));
         }
         let name = self.realm.user_name(&identity.login);
         let command = self.link_command(&name, identity);
         match self.access.account_of(&name) {
+            Some(user) if self.access.realms().link(&user.id).is_some() => {
+                Err(ProvisionError::NameLinked(name))
+            }
             Some(_) => Err(ProvisionError::NameTaken { name, command }),
             None if self.realm.options.autocreate != Some(true) => {
                 Err(ProvisionError::NotLinked { name, command })
             }
-            None => self.create(name, identity, &link),
+            None => self.create(
+                name,
+                identity,
+                &RealmLink { signed_in_ms: self.signed_in_ms(), ..self.link_for(identity) },
+            ),
         }
     }
 
     /// Links the user of this name to an identity, and creates it if there is none. The user's
-    /// password and sessions end.
+    /// password and sessions end. A link to another account is changed only with `replace`.
     ///
     /// # Errors
-    /// [`ProvisionError::AlreadyLinked`] or [`ProvisionError::Full`].
-    pub fn link(&self, name: &str, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
+    /// [`ProvisionError::AlreadyLinked`], [`ProvisionError::NeedsReplace`] or [`ProvisionError::Full`].
+    pub fn link(
+        &self,
+        name: &str,
+        identity: &Identity,
+        replace: bool,
+    ) -> Result<(UserId, Edits), ProvisionError> {
         let (account, link) = (self.access.account_named(name), self.link_for(identity));
         match (self.realm.users_with(self.access, &identity.subject).first(), account) {
             (Some(holder), Some(account)) if holder.id == account.id => {
@@ -154,6 +181,11 @@ impl RealmUsers<'_> {
             (None, None) => self.create(name.to_owned(), identity, &link),
             (None, Some(account)) => {
                 let before = self.access.realms().link(&account.id);
+                let is_other = before
+                    .is_some_and(|it| (&it.realm, &it.subject) != (&link.realm, &link.subject));
+                if is_other && !replace {
+                    return Err(ProvisionError::NeedsReplace(account.name.shown.clone()));
+                }
                 let update = AccountUpdate {
                     password: Some(String::new()),
                     ..self.account_update(account, true)
@@ -163,8 +195,7 @@ impl RealmUsers<'_> {
                 // With OpenID Connect, the second factor is the provider's.
                 let codes = account.codes.as_ref().filter(|_| !self.realm.kind.is_directory());
                 edit.unset.extend(codes.into_iter().flat_map(|it| it.disable_edit().unset));
-                // Another identity may be another person.
-                let is_other = before.is_some_and(|it| it.subject != link.subject);
+
                 Ok((
                     account.id,
                     self.revoke_tokens(account.id)
@@ -185,17 +216,31 @@ impl RealmUsers<'_> {
         self.revoke_tokens(account.id).chain([(path, edit)]).collect()
     }
 
-    /// Stores a user's link as the provider has confirmed it. Losing a group ends the sessions.
-    /// Leaving, or losing the last mapped group, also revokes the tokens.
-    pub fn update(&self, account: &Account, link: &RealmLink) -> Edits {
+    /// Stores what the provider says about a user, which is `None` for one who has left. Losing a
+    /// group ends the sessions. Being taken out of the last mapped group also revokes the tokens.
+    pub fn update(&self, account: &Account, answer: Option<&Identity>) -> Edits {
         let Some(before) = self.access.realms().link(&account.id) else { return Vec::new() };
+        let link = match answer {
+            Some(answer) => RealmLink {
+                groups: before.groups.after(&answer.groups, answer.may_be_stale),
+                left_ms: before.left_ms.filter(|_| answer.may_be_stale),
+                signed_in_ms: self.signed_in_ms(),
+                ..before.clone()
+            },
+            None => {
+                RealmLink { left_ms: before.left_ms.or(Some(self.stamp.at_ms)), ..before.clone() }
+            }
+        };
         let is_mapped = |group: &String| self.realm.rules.iter().any(|rule| rule.from == *group);
-        let loses_group = before.maybe_groups.difference(&link.maybe_groups).any(is_mapped);
         // A return ends sessions too: the other side of a partition may have begun one.
-        let ends_sessions = loses_group || before.has_left != link.has_left;
+        let ends_sessions = before.groups.sure.difference(&link.groups.sure).any(is_mapped)
+            || before.left_ms != link.left_ms;
         let (path, mut edit) = self.edit(account.id, &self.account_update(account, ends_sessions));
         link.write(Some(before), &mut edit);
-        let revokes = link.has_left || loses_group && link.maybe_groups.is_empty();
+        let revokes = before
+            .left_ms
+            .is_some_and(|it| self.stamp.at_ms.saturating_sub(it) >= REVOCATION_DELAY_MS)
+            || before.groups.maybe.iter().any(is_mapped) && link.groups.maybe.is_empty();
         let edit = Some((path, edit)).filter(|it| !it.1.set.is_empty() || !it.1.unset.is_empty());
         self.revoke_tokens(account.id).filter(|_| revokes).chain(edit).collect()
     }
@@ -244,10 +289,14 @@ impl RealmUsers<'_> {
         Ok((id, vec![(Subject::User(id).path(), edit)]))
     }
 
+    /// Returns the time of the sign-in with which an OpenID Connect provider has answered.
+    fn signed_in_ms(&self) -> Option<u64> {
+        (!self.realm.kind.is_directory()).then_some(self.stamp.at_ms)
+    }
+
     fn link_for(&self, identity: &Identity) -> RealmLink {
         RealmLink {
-            sure_groups: identity.groups.clone(),
-            maybe_groups: identity.groups.clone(),
+            groups: ProviderGroups::default().after(&identity.groups, false),
             ..RealmLink::new(self.realm, &identity.subject)
         }
     }

@@ -14,7 +14,7 @@ use super::access_map::{Access, CustomRole};
 use super::account::{Account, AccountUpdate, Group, Groups};
 use super::grant::{Grant, Grantee};
 use super::names::Name;
-use super::realm::Realm;
+use super::realm::RealmTrust;
 use super::record::{AuditStamp, Subject};
 use super::role::RoleRef;
 use super::totp::TotpState;
@@ -82,10 +82,9 @@ impl Access {
             self.realms().link(&account.id).inspect(|link| link.write(None, &mut edit));
             plan.edits.push((Subject::User(account.id).path(), edit));
         }
+        plan.edits.extend(RealmTrust::default().edits_to(self.realms().trust()));
         for realm in self.realms().all() {
-            let mut restored = Realm::clone(realm);
-            restored.options.enabled = Some(realm.is_in_use());
-            let (path, edit) = restored.edit(None);
+            let (path, edit) = realm.edit(None);
             plan.edits.push((path, stamp.stamp_creation(edit)));
         }
         let mut roles: Vec<&CustomRole> = self.custom_roles().collect();

@@ -41,7 +41,8 @@ const KNOWN_KEYS: [&str; 27] = [
     "verify",
 ];
 
-const NEXT_STEP: &str = "Realms are disabled, and need TLS with a trusted certificate. Check one with: peerage realm test REALM. \
+const NEXT_STEP: &str = "Realms are disabled, and need TLS with a trusted certificate. OpenID Connect needs new redirect addresses. \
+    Check a realm with: peerage realm test REALM. \
     Then run: peerage realm set REALM --enable, and for its imported users: peerage realm link REALM --all";
 
 pub(super) async fn import_realms(
@@ -65,7 +66,7 @@ pub(super) async fn import_realms(
         Err(error) => return report.reject("domains.cfg", error),
     };
     for section in sections {
-        let item = format!("realm {}", section.id);
+        let item = format!("realm {}", section.id.to_lowercase());
         let Some(mut request) = map_realm(&section, &item, dir, report) else { continue };
         if let Some(realm) = existing.iter().find(|it| it.realm == request.realm) {
             match realm.options.destinations() == request.options.destinations() {

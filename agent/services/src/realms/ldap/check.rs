@@ -51,8 +51,10 @@ impl Directory<'_> {
         findings.extend(warnings);
         let Some(login) = login else { return Ok(()) };
         let user = self.find_user(UserQuery::Login(login)).await??;
-        let (dn, groups) =
-            (excerpt(&user.dn), Vec::from_iter(self.identity_of(&user).await?.groups).join("; "));
+        let (dn, groups) = (
+            excerpt(&user.dn),
+            Vec::from_iter(self.identity_of(&user).await?.groups.sure).join("; "),
+        );
         findings.push(match groups.is_empty() {
             true => Finding::warning(
                 "user",

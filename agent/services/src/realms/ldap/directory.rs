@@ -1,13 +1,14 @@
 //! Binds and searches on one server, and the failover to the second.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use ldap3::controls::{Control, ControlType, PagedResults};
 use ldap3::{Ldap, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult};
 use peerage_api::doctor::Finding;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Server;
@@ -19,6 +20,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Timeout for a sign-in or a check on one server, and for one request of a sync.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long the second server is asked first after the first one has failed.
+const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
 
 const PAGE_ENTRIES: i32 = 100;
 const SAMPLE_ENTRIES: i32 = 3;
@@ -70,19 +74,25 @@ impl Provider {
         })?
     }
 
-    /// Runs `work` on the server that answered last, and after an error on the other.
+    pub(super) fn failed_over(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.state.failed_over.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `work` on the preferred server, and after an error on the other.
     pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, Finding>>>(
         &'p self,
         limit: Duration,
         work: impl Fn(Directory<'p>) -> F,
     ) -> Result<T, Finding> {
-        let (servers, preference) = (self.servers(), &self.state.prefers_fallback);
-        let first = usize::from(preference.load(Relaxed)) % servers.len();
+        let servers = self.servers();
+        let first =
+            usize::from(self.failed_over().is_some_and(|it| it.elapsed() < FALLBACK_PERIOD))
+                % servers.len();
         match self.on_server(servers[first], limit, &work).await {
             Err(error) if servers.len() > 1 => {
                 let result =
                     self.on_server(servers[1 - first], limit, &work).await.map_err(|_| error)?;
-                preference.store(first == 0, Relaxed);
+                *self.failed_over() = (first == 0).then(Instant::now);
                 Ok(result)
             }
             result => result,
@@ -99,6 +109,10 @@ impl<'p> Directory<'p> {
         let mut directory = Self { provider, address, ldap, _driver };
         directory.bind_search_account().await?;
         Ok(directory)
+    }
+
+    pub(super) fn is_fallback(&self) -> bool {
+        self.address != option(&self.provider.realm.options.server)
     }
 
     /// Binds as the search account, or anonymously if the realm has none.

@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 
 use ldap3::SearchEntry;
+use peerage_host::clock::rfc3339;
 
 /// The attributes that are read of every user, besides the realm's own.
-pub(super) const USER_ATTRIBUTES: [&str; 8] = [
+pub(super) const USER_ATTRIBUTES: [&str; 12] = [
     "uid",
     "mail",
+    "gidNumber",
     "objectSid",
     "primaryGroupID",
     "userAccountControl",
     "accountExpires",
     "nsAccountLock",
     "pwdAccountLockedTime",
+    "pwdEndTime",
+    "shadowExpire",
+    "krbPrincipalExpiration",
 ];
 
 /// The flag `ADS_UF_ACCOUNT_DISABLE` (MS-ADTS, section 2.2.16).
@@ -54,18 +59,33 @@ impl Entry {
         self.values(name).filter_map(|it| str::from_utf8(it).ok())
     }
 
-    fn number(&self, name: &str) -> Option<u64> {
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
         self.texts(name).next()?.parse().ok()
     }
 
     /// Whether the account is disabled, or has expired at `now_s`.
     pub(super) fn is_disabled(&self, now_s: u64) -> bool {
+        // Generalized times in UTC sort as text.
+        let now = format!("{:.19}Z", rfc3339(now_s * 1000)).replace(['-', ':', 'T'], "");
         self.number("userAccountControl").is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
             || self.number("accountExpires").is_some_and(|ticks| {
                 ticks != 0 && ticks / TICKS_PER_SECOND <= now_s + SECONDS_BEFORE_1970
             })
             || self.texts("nsAccountLock").any(|it| it.eq_ignore_ascii_case("true"))
             || self.texts("pwdAccountLockedTime").any(|it| it == LOCKED_FOR_GOOD)
+            || self.number("shadowExpire").is_some_and(|day| day != 0 && day <= now_s / 86_400)
+            || self
+                .texts("pwdEndTime")
+                .chain(self.texts("krbPrincipalExpiration"))
+                .any(|end| *end <= *now)
+    }
+
+    /// Returns the name under which a `posixGroup` lists the user. Of several, only that in the DN
+    /// counts, since users may be able to add others to their own entries.
+    pub(super) fn posix_name(&self) -> Option<&str> {
+        let (dn, is_single) = (self.dn.to_lowercase(), self.values("uid").count() == 1);
+        self.texts("uid")
+            .find(|uid| is_single || dn.starts_with(&format!("uid={},", uid.to_lowercase())))
     }
 
     /// Returns the SID of the primary group, which does not list the user as a member. It is the
@@ -97,6 +117,11 @@ mod tests {
             ("accountExpires", "133000000000000000", true),
             ("accountExpires", "9223372036854775807", false),
             ("accountExpires", "0", false),
+            ("shadowExpire", "1", true),
+            ("shadowExpire", "-1", false),
+            ("shadowExpire", "99999", false),
+            ("pwdEndTime", "20270115075959Z", true),
+            ("krbPrincipalExpiration", "20270115080001Z", false),
             ("nsaccountlock", "TRUE", true),
             ("pwdAccountLockedTime", "000001010000Z", true),
             ("pwdAccountLockedTime", "20270101000000Z", false),

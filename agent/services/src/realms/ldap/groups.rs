@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::doctor::Finding;
-use peerage_model::access::RealmType;
+use peerage_model::access::{ProviderGroups, RealmType};
 
 use super::directory::{Directory, NO_ATTRIBUTES};
 use super::entry::{Entry, escape};
@@ -61,18 +61,26 @@ impl GroupResolver {
         Ok(resolver)
     }
 
-    /// Returns the mapped groups that a user is in, directly or through others.
+    /// Returns the mapped groups that a user is in, directly or through others. One that was not
+    /// found is in doubt: it may have been deleted, but also moved or hidden.
     pub(super) async fn groups_of(
         &mut self,
         directory: &mut Directory<'_>,
         user: &Entry,
-    ) -> Result<BTreeSet<String>, Finding> {
-        if self.mapped.is_empty() {
-            return Ok(BTreeSet::new());
+    ) -> Result<ProviderGroups, Finding> {
+        if directory.provider.realm.rules.is_empty() {
+            return Ok(ProviderGroups::default());
         }
         let other_terms = match directory.provider.realm.kind {
             RealmType::Ldap => {
-                user.values("uid").map(|uid| format!("(memberUid={})", escape(uid))).collect()
+                let primary = user
+                    .number("gidNumber")
+                    .map(|gid| format!("(&(objectClass=posixGroup)(gidNumber={gid}))"));
+                user.posix_name()
+                    .map(|uid| format!("(memberUid={})", escape(uid)))
+                    .into_iter()
+                    .chain(primary)
+                    .collect()
             }
             _ => user
                 .primary_group_sid()
@@ -89,12 +97,19 @@ impl GroupResolver {
                 pending.extend_from_slice(&self.parents[&group]);
             }
         }
-        Ok(self
-            .mapped
-            .iter()
-            .filter(|it| seen.contains(&it.1.to_lowercase()))
-            .map(|it| it.0.clone())
-            .collect())
+        let names = directory.provider.realm.provider_groups();
+        let select = |if_unknown| {
+            names
+                .iter()
+                .filter(|name| {
+                    self.mapped
+                        .get(**name)
+                        .map_or(if_unknown, |dn| seen.contains(&dn.to_lowercase()))
+                })
+                .map(|name| (*name).to_owned())
+                .collect()
+        };
+        Ok(ProviderGroups { sure: select(false), maybe: select(true) })
     }
 }
 

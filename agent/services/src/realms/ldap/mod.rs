@@ -10,4 +10,4 @@ mod users;
 
 pub(super) use connection::Server;
 pub(super) use snapshot::DirectorySnapshot;
-pub(crate) use users::UserQuery;
+pub(crate) use users::{PasswordCheck, UserQuery};

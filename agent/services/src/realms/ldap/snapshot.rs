@@ -1,44 +1,41 @@
 //! Reads the state of a realm's linked users from the directory, for a sync.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
 
 use peerage_api::doctor::Finding;
 use peerage_api::realms::SYNC_TIMEOUT;
-use peerage_model::access::RealmLink;
+use peerage_model::access::{Identity, RealmLink};
 
 use super::directory::Directory;
-use super::entry::Entry;
+use super::entry::{Entry, escape};
 use super::groups::GroupResolver;
-use crate::realms::provider::Provider;
+use crate::realms::provider::{Provider, option};
 
 /// The number of users in one search. OpenLDAP's default limit is 500, even with paging.
 const BATCH_USERS: usize = 250;
 
-/// If there were at least this many users and all are gone at once, a fault is the likelier cause.
+/// If most users are gone at once, and they are at least this many, a fault is the likelier cause.
 const MASS_DEPARTURE_MIN: usize = 3;
 
-/// The mapped groups of users, by subject.
-type Memberships = BTreeMap<String, BTreeSet<String>>;
-
+#[derive(Default)]
 pub(in crate::realms) struct DirectorySnapshot {
-    /// The subjects of the users who exist and are enabled.
-    pub(in crate::realms) active: BTreeSet<String>,
-    /// Their groups. Users who have left lose their access even if these are unknown.
-    pub(in crate::realms) groups: Result<Memberships, Finding>,
+    /// What is known of each subject. It is `None` for a user who has left.
+    pub(in crate::realms) answers: BTreeMap<String, Option<Identity>>,
+    /// Why some users have no answer.
+    pub(in crate::realms) failure: Option<Finding>,
     /// The first rule that matches nobody.
     pub(in crate::realms) warning: Option<Finding>,
 }
 
 impl Provider {
-    /// With `force`, an empty answer is believed.
+    /// With `force`, every complete answer is believed.
     pub(in crate::realms) async fn read_snapshot(
         &self,
         links: &[&RealmLink],
         force: bool,
     ) -> Result<DirectorySnapshot, Finding> {
         // The second server may be a replica that lags, so each sync gives the first another try.
-        self.state.prefers_fallback.store(false, Relaxed);
+        *self.failed_over() = None;
         self.with_failover(SYNC_TIMEOUT, |directory| directory.read_snapshot(links, force)).await
     }
 }
@@ -49,45 +46,83 @@ impl Directory<'_> {
         links: &[&RealmLink],
         force: bool,
     ) -> Result<DirectorySnapshot, Finding> {
-        let (subjects, mut users) =
-            (Vec::from_iter(links.iter().map(|it| it.subject.as_str())), BTreeMap::new());
-        for batch in subjects.chunks(BATCH_USERS) {
-            for user in self.users_with_subjects(batch).await? {
-                users.insert(self.subject_of(&user)?, user);
-            }
-        }
+        let (mut users, mut snapshot) =
+            (self.read_users(links).await?, DirectorySnapshot::default());
         if users.is_empty() && !force {
             self.check_users_are_visible().await?;
-            let (count, address) = (links.iter().filter(|it| !it.has_left).count(), self.address);
-            if count >= MASS_DEPARTURE_MIN {
-                return Err(Finding::failed(
-                    "filter",
-                    format!("{address} shows none of the realm's {count} users"),
-                    "check base_dn, user_filter and the permissions of the search account",
-                ));
+        }
+        let active = BTreeSet::from_iter(
+            links.iter().filter(|it| it.left_ms.is_none()).map(|it| &it.subject),
+        );
+        let (missing, count) =
+            (active.iter().filter(|it| !users.contains_key(**it)).count(), active.len());
+        if missing >= MASS_DEPARTURE_MIN && missing > count / 2 && !force {
+            let address = self.address;
+            snapshot.failure = Some(Finding::failed(
+                "filter",
+                format!("{address} no longer shows {missing} of the realm's {count} users"),
+                "check base_dn, user_filter and the permissions of the search account",
+            ));
+        }
+        for link in links {
+            if users
+                .get(&link.subject)
+                .map_or(snapshot.failure.is_none(), |it| it.is_disabled(self.provider.now_s))
+            {
+                snapshot.answers.insert(link.subject.clone(), None);
             }
         }
-        users.retain(|_, user| !user.is_disabled(self.provider.now_s));
-        let (groups, warning) = match self.read_memberships(&users, force).await {
-            Ok((groups, warning)) => (Ok(groups), warning),
-            Err(finding) if finding.check == "connection" => return Err(finding),
-            Err(finding) => (Err(finding), None),
-        };
-        Ok(DirectorySnapshot { active: users.into_keys().collect(), groups, warning })
+        users.retain(|subject, _| !snapshot.answers.contains_key(subject));
+        // Those who have left lose their access even if the groups of the others are unknown.
+        match self.add_groups(&users, force, &mut snapshot).await {
+            Err(finding) if finding.check == "connection" => Err(finding),
+            result => {
+                Ok(DirectorySnapshot { failure: snapshot.failure.or(result.err()), ..snapshot })
+            }
+        }
     }
 
-    async fn read_memberships(
+    /// Returns the entries of the linked users, by subject.
+    async fn read_users(
+        &mut self,
+        links: &[&RealmLink],
+    ) -> Result<BTreeMap<String, Entry>, Finding> {
+        let (attribute, mut users) =
+            (option(&self.provider.realm.options.id_attribute), BTreeMap::new());
+        for batch in Vec::from_iter(links.iter().map(|it| it.subject.as_str())).chunks(BATCH_USERS)
+        {
+            for user in self.users_with_subjects(batch).await? {
+                // One entry that has gained a second value must not stop the sync of all.
+                let linked =
+                    user.values(attribute).map(escape).find(|it| batch.contains(&it.as_str()));
+                users.insert(linked.map_or_else(|| self.subject_of(&user), Ok)?, user);
+            }
+        }
+        Ok(users)
+    }
+
+    /// Adds the answers for all these users, or for none.
+    async fn add_groups(
         &mut self,
         users: &BTreeMap<String, Entry>,
         force: bool,
-    ) -> Result<(Memberships, Option<Finding>), Finding> {
-        let (mut resolver, mut memberships) = (GroupResolver::new(self).await?, Memberships::new());
+        snapshot: &mut DirectorySnapshot,
+    ) -> Result<(), Finding> {
+        let (mut resolver, mut answers) = (GroupResolver::new(self).await?, Vec::new());
         for (subject, user) in users {
-            memberships.insert(subject.clone(), resolver.groups_of(self, user).await?);
+            let groups = resolver.groups_of(self, user).await?;
+            answers.push(Identity {
+                subject: subject.clone(),
+                groups,
+                may_be_stale: self.is_fallback() && !force,
+                ..Identity::default()
+            });
         }
-        if memberships.values().all(BTreeSet::is_empty) && !force {
+        if answers.iter().all(|it| it.groups.sure.is_empty()) && !force {
             self.check_groups_are_visible().await?;
         }
-        Ok((memberships, resolver.warnings.into_iter().next()))
+        snapshot.answers.extend(answers.into_iter().map(|it| (it.subject.clone(), Some(it))));
+        snapshot.warning = resolver.warnings.into_iter().next();
+        Ok(())
     }
 }

@@ -1,5 +1,8 @@
 //! Finds and authenticates the users of a directory.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use peerage_api::doctor::Finding;
 use peerage_model::access::{Identity, same_name};
 
@@ -23,24 +26,41 @@ pub(crate) enum UserQuery<'q> {
     Subject(&'q str),
 }
 
+/// The outcome of asking a directory about a password.
+pub(crate) enum PasswordCheck {
+    Accepted(Identity),
+    /// With the reason, unless it is a wrong password or an unknown name.
+    Refused(Option<String>),
+    /// No server has decided. An attempt counts against the limit only if the password was sent.
+    Unavailable {
+        cause: Finding,
+        was_sent: bool,
+    },
+}
+
 impl Provider {
-    /// Returns the identity, or `None` if the user is unknown or disabled, or the password is wrong.
-    pub(crate) async fn authenticate(
-        &self,
-        query: UserQuery<'_>,
-        password: &str,
-    ) -> Result<Option<Identity>, Finding> {
+    pub(crate) async fn authenticate(&self, query: UserQuery<'_>, password: &str) -> PasswordCheck {
+        let was_sent = &AtomicBool::new(false);
         let work = |mut directory| async move {
-            let Ok(user) = Directory::find_user(&mut directory, query).await? else {
-                return Ok(None);
+            let user = match Directory::find_user(&mut directory, query).await? {
+                Ok(user) => user,
+                // An unknown name is not repeated, because people type passwords into that field.
+                Err(finding) => {
+                    return Ok(PasswordCheck::Refused(
+                        (finding.check == "user").then_some(finding.message),
+                    ));
+                }
             };
+            was_sent.store(true, Relaxed);
             if !directory.verify_password(&user, password).await? {
-                return Ok(None);
+                return Ok(PasswordCheck::Refused(None));
             }
             directory.bind_search_account().await?;
-            directory.identity_of(&user).await.map(Some)
+            directory.identity_of(&user).await.map(PasswordCheck::Accepted)
         };
-        self.with_failover(QUERY_TIMEOUT, work).await
+        self.with_failover(QUERY_TIMEOUT, work).await.unwrap_or_else(|cause| {
+            PasswordCheck::Unavailable { cause, was_sent: was_sent.load(Relaxed) }
+        })
     }
 
     pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, Finding> {
@@ -83,7 +103,7 @@ impl<'p> Directory<'p> {
                 FILTER_REMEDY,
             )),
             _ => Err(Finding::failed(
-                "filter",
+                "user",
                 format!("{address} has several users with {attribute}={name}"),
                 FILTER_REMEDY,
             )),
@@ -137,7 +157,7 @@ impl<'p> Directory<'p> {
             return Err(self.unusable_id(user));
         }
         let groups = GroupResolver::new(self).await?.groups_of(self, user).await?;
-        if groups.is_empty() {
+        if groups.sure.is_empty() {
             self.check_groups_are_visible().await?;
         }
         let first = |name| user.texts(name).next().map(str::to_owned);
@@ -145,6 +165,7 @@ impl<'p> Directory<'p> {
             subject,
             login: first(option(&self.provider.realm.options.user_attribute)).unwrap_or_default(),
             mail: first("mail"),
+            may_be_stale: self.is_fallback(),
             groups,
         })
     }

@@ -1,9 +1,9 @@
 //! The checks of an OpenID Connect provider that need no user, for `realm test` and `doctor`.
 
 use hyper::header::LOCATION;
-use peerage_api::doctor::Finding;
+use peerage_api::doctor::{Finding, Level};
 
-use super::client::{LOG_REMEDY, OidcClient, refusal, response_time_s};
+use super::client::{LOG_REMEDY, OidcClient, is_code_refused, refusal, response_time_s};
 use super::flow::Flow;
 use super::id_token::{ALGORITHM_REMEDY, CLOCK_LEEWAY_S, CLOCK_REMEDY, is_usable_key};
 use crate::realms::provider::{Provider, option};
@@ -40,8 +40,21 @@ impl OidcClient<'_> {
         let Some(redirect_url) = redirect_url else { return Ok(()) };
         let flow = Flow::new(&realm.name, redirect_url.to_owned(), "/", 0);
         findings.push(self.check_redirect(&flow).await.unwrap_or_else(|finding| finding));
-        let response = self.request_tokens(&flow, "peerage-realm-test").await?;
-        findings.push(match response.body()["error"] == "invalid_grant" {
+        let response =
+            self.request_tokens(&flow, "peerage-realm-test").await.map_err(|finding| {
+                // Some providers refuse the client because of its redirect address.
+                match finding.check == "client"
+                    && findings.last().is_some_and(|it| it.level != Level::Ok)
+                {
+                    true => Finding::warning(
+                        "client",
+                        finding.message,
+                        "check client_id, register the redirect address, and test again",
+                    ),
+                    false => finding,
+                }
+            })?;
+        findings.push(match is_code_refused(&response) {
             true => {
                 Finding::ok("client", "the provider did not refuse the client ID and its secret")
             }

@@ -1,7 +1,7 @@
 //! Reads a user's identity from the claims of the ID token and of the UserInfo endpoint.
 
 use peerage_api::doctor::Finding;
-use peerage_model::access::{Identity, Realm};
+use peerage_model::access::{Identity, ProviderGroups, Realm};
 use serde_json::Value;
 
 use crate::realms::provider::{excerpt, option};
@@ -21,12 +21,8 @@ pub(crate) struct Claims<'r> {
 }
 
 impl Claims<'_> {
-    /// Returns a claim by its whole name, which may be a URL, or else by a path with dots.
     fn get(&self, name: &str) -> Option<&Value> {
-        let sources = [&self.id_token, &self.user_info].into_iter();
-        sources
-            .flat_map(|claims| [&claims[name], name.split('.').fold(claims, |it, part| &it[part])])
-            .find(|it| !it.is_null())
+        find(&self.id_token, name).or_else(|| find(&self.user_info, name))
     }
 
     /// Returns a text. An e-mail address does not count if the provider says that it is unverified.
@@ -91,19 +87,34 @@ impl Claims<'_> {
                 .collect(),
             groups => groups.map(strings).unwrap_or_default(),
         };
+        let select = |all: bool| {
+            self.realm
+                .provider_groups()
+                .into_iter()
+                .filter(|it| all || sent.contains(it))
+                .map(str::to_owned)
+                .collect()
+        };
         Ok(Identity {
             subject: subject.to_owned(),
             login: self.text(option(&options.username_claim)).unwrap_or_default().to_owned(),
             mail: self.text("email").map(str::to_owned),
-            groups: self
-                .realm
-                .provider_groups()
-                .into_iter()
-                .filter(|it| sent.contains(it))
-                .map(str::to_owned)
-                .collect(),
+            // A missing claim may be an empty one, or a mistake in the configuration.
+            groups: ProviderGroups {
+                sure: select(false),
+                maybe: select(self.get(claim).is_none()),
+            },
+            may_be_stale: false,
         })
     }
+}
+
+/// Returns the claim at a path with dots. A name may have dots too, as a URL or a host name does.
+fn find<'v>(claims: &'v Value, path: &str) -> Option<&'v Value> {
+    let nested = || {
+        path.match_indices('.').find_map(|(at, _)| find(claims.get(&path[..at])?, &path[at + 1..]))
+    };
+    claims.get(path).filter(|it| !it.is_null()).or_else(nested)
 }
 
 /// Reads a list of strings. One with a single item may be just that string.

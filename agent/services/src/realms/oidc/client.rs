@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use data_encoding::BASE64;
-use hyper::header::DATE;
+use hyper::header::{CONTENT_TYPE, DATE};
 use hyper::{Response, StatusCode};
 use peerage_api::doctor::Finding;
 use peerage_types::text::url_encoded;
@@ -98,7 +98,7 @@ impl<'p> OidcClient<'p> {
         let response = self.request_tokens(flow, &callback.code).await?;
         match response.body()["error"].as_str() {
             None if response.status().is_success() => Ok(response.into_body()),
-            Some("invalid_grant") => Err(Finding::failed(
+            _ if is_code_refused(&response) => Err(Finding::failed(
                 "code",
                 "the provider refused the code, which was already used or has expired",
                 "sign in again",
@@ -127,7 +127,7 @@ impl<'p> OidcClient<'p> {
         if claims.missing_groups().or(claims.missing_name()).is_some()
             && self.metadata["userinfo_endpoint"].is_string()
         {
-            match self.fetch_user_info(tokens, &claims.id_token["sub"]).await {
+            match self.fetch_user_info(tokens, &claims.id_token["sub"], &expectation).await {
                 Ok(user_info) => claims.user_info = user_info,
                 // An outage must not look like the loss of all groups.
                 Err(finding) if claims.missing_groups().is_some() => return Err(finding),
@@ -137,11 +137,20 @@ impl<'p> OidcClient<'p> {
         Ok(claims)
     }
 
-    async fn fetch_user_info(&mut self, tokens: &Value, subject: &Value) -> Result<Value, Finding> {
+    async fn fetch_user_info(
+        &mut self,
+        tokens: &Value,
+        subject: &Value,
+        expectation: &Expectation<'_>,
+    ) -> Result<Value, Finding> {
         let (head, body) = self
             .get(self.endpoint("userinfo_endpoint")?.as_str(), tokens["access_token"].as_str())
             .await?
             .into_parts();
+        let body = body
+            .as_str()
+            .and_then(|token| expectation.verify_signature(token).ok())
+            .unwrap_or(body);
         match head.status.is_success() && body["sub"] == *subject {
             true => Ok(body),
             false => Err(Finding::failed(
@@ -210,9 +219,7 @@ impl<'p> OidcClient<'p> {
             let response = self.send(request).await?;
             let is_refused = match response.body()["error"].as_str() {
                 Some("invalid_client" | "unauthorized_client") => true,
-                error => {
-                    response.status() == StatusCode::UNAUTHORIZED && error != Some("invalid_grant")
-                }
+                _ => response.status() == StatusCode::UNAUTHORIZED && !is_code_refused(&response),
             };
             if !is_refused {
                 return Ok(response);
@@ -255,7 +262,7 @@ impl<'p> OidcClient<'p> {
         .await
     }
 
-    /// Sends a request. A body that is not JSON becomes null.
+    /// Sends a request. A body that is a JWT becomes a string, and any other that is not JSON null.
     async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, Finding> {
         request.headers.push(("accept".into(), "application/json,*/*;q=0.1".into()));
         let (provider, address) =
@@ -268,11 +275,21 @@ impl<'p> OidcClient<'p> {
                 .await
                 .map_err(|why| provider.connection_failure(&address, &why))
         };
-        Ok(provider
-            .within(REQUEST_TIMEOUT, &address, Box::pin(sending))
-            .await?
-            .map(|body| serde_json::from_slice(&body).unwrap_or_default()))
+        let response = provider.within(REQUEST_TIMEOUT, &address, Box::pin(sending)).await?;
+        let is_jwt = response
+            .headers()
+            .get(CONTENT_TYPE)
+            .is_some_and(|it| it.as_bytes().starts_with(b"application/jwt"));
+        Ok(response.map(|body| match is_jwt {
+            true => String::from_utf8_lossy(&body).trim().into(),
+            false => serde_json::from_slice(&body).unwrap_or_default(),
+        }))
     }
+}
+
+/// The second error is Glewlwyd's.
+pub(super) fn is_code_refused(response: &Response<Value>) -> bool {
+    matches!(response.body()["error"].as_str(), Some("invalid_grant" | "invalid_code"))
 }
 
 /// Returns the provider's time from a response, in Unix seconds.

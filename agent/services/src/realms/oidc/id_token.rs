@@ -130,7 +130,7 @@ impl Expectation<'_> {
         Ok(claims)
     }
 
-    fn verify_signature(&self, token: &str) -> Result<Value, Finding> {
+    pub(super) fn verify_signature(&self, token: &str) -> Result<Value, Finding> {
         let json = |part| serde_json::from_slice::<Value>(&decode(part)?).ok();
         let parts = token.rsplit_once('.').and_then(|(signed, signature)| {
             let (header, claims) = signed.split_once('.')?;

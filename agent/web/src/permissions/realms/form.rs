@@ -156,7 +156,16 @@ fn render_form(
             .chain(KEYWORDS)
             .filter(|it| it.1 != "name" || realm.is_empty()),
     );
-    let located = error.map(|it| FieldError::locate(it, &keywords));
+    // An error that begins with an option names it by its label here.
+    let labelled = error.and_then(|error| {
+        let (word, rest) = error.message.split_once(' ')?;
+        let (name, _) = kind.defaults().into_iter().find(|it| it.0 == word)?;
+        Some((name, ApiError::new(error.code, [option_texts(view, name).0, rest].join(" "))))
+    });
+    let located = labelled
+        .as_ref()
+        .map(|(name, error)| FieldError::at(name, error))
+        .or(error.map(|it| FieldError::locate(it, &keywords)));
     let title =
         if realm.is_empty() { (labels.add)(type_label(kind)) } else { (labels.edit_title)(realm) };
     let origins = match web_origin(fields.get("public_url")) {

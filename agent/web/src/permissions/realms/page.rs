@@ -60,6 +60,7 @@ pub(super) async fn run_action(
                 user: text("user").unwrap_or_default(),
                 login: text("login"),
                 subject: text("subject"),
+                replace: false,
             })
             .await
             .map(|_| None),

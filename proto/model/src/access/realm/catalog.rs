@@ -3,19 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use peerage_crdt::{Edit, Path, Replica};
+use peerage_crdt::{Path, Replica};
 use peerage_types::id::{GroupId, UserId};
-use serde_json::Value;
 
-use super::definition::{REALM_RECORDS, Realm, digest};
+use super::definition::{REALM_RECORDS, Realm};
 use super::link::{RealmLink, RealmUserState};
 use super::status::{RealmStatus, STATUS_RECORDS};
+use super::trust::RealmTrust;
 use super::validation::realm_name;
 use crate::access::record::Record;
-use crate::system_record;
-
-/// A record below this prefix approves the certificates of a `trust/` document for realms.
-const TRUST_RECORDS: &str = "@access/realm-trust/";
 
 /// The realms, their status, and the users that are linked to them.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -23,10 +19,11 @@ pub struct Realms {
     realms: BTreeMap<String, Arc<Realm>>,
     status: BTreeMap<String, RealmStatus>,
     links: BTreeMap<UserId, Arc<RealmLink>>,
+    trust: Arc<RealmTrust>,
 }
 
 impl Realms {
-    /// Reads the record at `path` again, if it is a realm or a status.
+    /// Reads the record at `path` again, if it is a realm, a status or a CA.
     pub(in crate::access) fn reload(&mut self, replica: &Replica, path: &Path) {
         let name_below = |prefix| {
             path.as_str().strip_prefix(prefix).filter(|it| realm_name(it).as_deref() == Ok(it))
@@ -39,6 +36,8 @@ impl Realms {
                     .and_then(|it| Realm::from_record(name, &it))
                     .map(|it| (name.to_owned(), it.into())),
             );
+        } else if RealmTrust::reads(path) {
+            self.trust = RealmTrust::approved(replica).into();
         } else if let Some(name) = name_below(STATUS_RECORDS) {
             self.status.remove(name);
             self.status.extend(record().map(|it| (name.to_owned(), RealmStatus::from_record(&it))));
@@ -85,8 +84,9 @@ impl Realms {
         let link = self.link(user)?;
         Some(match self.of_user(user).filter(|it| it.is_in_use()) {
             None => RealmUserState::RealmDisabled,
+            Some(_) if link.left_ms.is_some() => RealmUserState::Left,
             Some(realm) if !link.is_of(realm) => RealmUserState::NeedsLink,
-            Some(_) if link.has_left => RealmUserState::Left,
+
             Some(_) => RealmUserState::Active,
         })
     }
@@ -112,7 +112,7 @@ impl Realms {
         let Some((link, realm)) = self.link(user).zip(self.of_user(user)) else {
             return Default::default();
         };
-        [&link.sure_groups, &link.maybe_groups].map(|groups| {
+        [&link.groups.sure, &link.groups.maybe].map(|groups| {
             realm
                 .rules
                 .iter()
@@ -122,34 +122,8 @@ impl Realms {
         })
     }
 
-    /// Returns the edit that lets realms trust the `certificates` of a `trust/` document.
-    ///
-    /// Whoever adds a CA and a host name could pose as a provider. A CA therefore counts only with the
-    /// approval of someone who manages access.
-    pub fn trust_edit(document: &Path, certificates: &Value) -> (Path, Edit) {
-        system_record::set(trust_path(document), "digest", &digest(&certificates.to_string()))
+    /// Returns the CAs that realms trust besides those of the host.
+    pub fn trust(&self) -> &RealmTrust {
+        &self.trust
     }
-
-    /// Returns each `trust/` document with its certificates, and whether they are approved.
-    pub fn trust_documents(replica: &Replica) -> impl Iterator<Item = (&Path, &Value, bool)> {
-        replica.documents("trust/").filter_map(|(path, document)| {
-            let certificates = document.value("certificates")?;
-            let approved = replica.document(&trust_path(path)).and_then(|it| it.value("digest"));
-            Some((
-                path,
-                certificates,
-                approved.is_some_and(|it| *it == digest(&certificates.to_string())),
-            ))
-        })
-    }
-
-    /// Returns the edit that withdraws the approval of a `trust/` document, if it has one.
-    pub fn distrust_edit(replica: &Replica, document: &Path) -> Option<(Path, Edit)> {
-        let path = trust_path(document);
-        replica.document(&path)?.value("digest").map(|_| system_record::remove(path))
-    }
-}
-
-fn trust_path(document: &Path) -> Path {
-    system_record::path(&format!("{TRUST_RECORDS}{}", digest(document.as_str())))
 }

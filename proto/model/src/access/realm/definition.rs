@@ -59,7 +59,7 @@ pub struct Realm {
     pub rules: BTreeSet<MappingRule>,
     /// The encrypted [`BoundSecret`].
     pub secret: Option<Value>,
-    /// Whether two definitions were written concurrently. The realm is then out of use.
+    /// Whether two definitions were written concurrently. The realm is then disabled.
     pub is_contested: bool,
 }
 
@@ -73,17 +73,22 @@ struct Definition {
 impl Realm {
     /// Reads a record. An unknown option makes it unreadable, because it may be a restriction.
     pub(super) fn from_record(name: &str, record: &Record) -> Option<Self> {
-        let Definition { r#type: kind, options, rules } =
-            Definition::deserialize(record.value(DEFINITION)?).ok()?;
+        let mut sides =
+            record.concurrent_values(DEFINITION).map(|it| Definition::deserialize(it).ok());
+        let Definition { r#type: kind, mut options, mut rules } =
+            record.value(DEFINITION).and(sides.next()?)?;
         options.validate(kind).ok()?;
-        Some(Self {
-            name: name.to_owned(),
-            kind,
-            options: options.with_defaults(kind),
-            rules,
-            secret: record.value(SECRET).cloned(),
-            is_contested: record.agreed_value(DEFINITION).is_none(),
-        })
+        let is_contested = record.agreed_value(DEFINITION).is_none();
+        // Whoever resolves a conflict starts from what both sides allowed.
+        if is_contested {
+            options.enabled = Some(false);
+        }
+        for other in sides.flatten() {
+            options.autocreate = options.autocreate.min(other.options.autocreate);
+            rules = &rules & &other.rules;
+        }
+        let (options, secret) = (options.with_defaults(kind), record.value(SECRET).cloned());
+        Some(Self { name: name.to_owned(), kind, options, rules, secret, is_contested })
     }
 
     /// Returns the path of the record.
@@ -118,12 +123,16 @@ impl Realm {
 
     /// Whether its users have access.
     pub fn is_in_use(&self) -> bool {
-        self.options.enabled != Some(false) && !self.is_contested
+        self.options.enabled != Some(false)
     }
 
     /// Returns what gives a user's subject its meaning: the issuer, or the directory's ID attribute.
-    pub fn authority(&self) -> &str {
-        self.options.issuer.as_deref().or(self.options.id_attribute.as_deref()).unwrap_or_default()
+    pub fn authority(&self) -> String {
+        self.options
+            .issuer
+            .clone()
+            .or_else(|| Some(self.options.id_attribute.as_ref()?.to_ascii_lowercase()))
+            .unwrap_or_default()
     }
 
     /// Returns the provider's groups that the rules name.

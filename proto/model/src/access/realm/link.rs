@@ -17,7 +17,7 @@ pub(in crate::access) const REALM_MARK: &str = "realm";
 
 const IDENTITY: &str = "realm";
 const GROUPS: &str = "realm_groups";
-const LEFT: &str = "realm_left";
+const LEFT: &str = "realm_left_ms";
 const SIGNED_IN: &str = "realm_signed_in_ms";
 
 pub(in crate::access) const LINK_FIELDS: [&str; 4] = [IDENTITY, GROUPS, LEFT, SIGNED_IN];
@@ -48,6 +48,27 @@ impl RealmUserState {
     }
 }
 
+/// A user's groups at the provider, as far as rules name them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderGroups {
+    /// The groups that the user is in. Only these grant privileges.
+    pub sure: BTreeSet<String>,
+    /// Those, and the groups that the provider did not show or on which concurrent writes disagree.
+    /// Their deny rules apply.
+    pub maybe: BTreeSet<String>,
+}
+
+impl ProviderGroups {
+    /// Returns the groups after an answer. A doubt keeps a membership, but begins none.
+    pub(in crate::access) fn after(&self, answer: &Self, may_be_stale: bool) -> Self {
+        let maybe = &answer.sure | &(&self.maybe & &answer.maybe);
+        match may_be_stale {
+            true => Self { sure: &answer.sure & &self.sure, maybe: &maybe | &self.maybe },
+            false => Self { sure: answer.sure.clone(), maybe },
+        }
+    }
+}
+
 /// A user's identity in a realm, and what the provider last said about it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RealmLink {
@@ -57,12 +78,10 @@ pub struct RealmLink {
     pub authority: String,
     /// The `sub` claim, or the value of the ID attribute, escaped as in an LDAP filter.
     pub subject: String,
-    /// The provider's groups that a rule named, according to all concurrent writes.
-    pub sure_groups: BTreeSet<String>,
-    /// Those according to any concurrent write.
-    pub maybe_groups: BTreeSet<String>,
-    /// Whether the user has left the directory.
-    pub has_left: bool,
+    /// The provider's groups.
+    pub groups: ProviderGroups,
+    /// When the user was seen to have left the directory, in Unix milliseconds.
+    pub left_ms: Option<u64>,
     /// The last sign-in with OpenID Connect, in Unix milliseconds.
     pub signed_in_ms: Option<u64>,
 }
@@ -71,7 +90,7 @@ impl RealmLink {
     pub(in crate::access) fn new(realm: &Realm, subject: &str) -> Self {
         Self {
             realm: realm.name.clone(),
-            authority: realm.authority().to_owned(),
+            authority: realm.authority(),
             subject: subject.to_owned(),
             ..Self::default()
         }
@@ -90,18 +109,20 @@ impl RealmLink {
             identity.and_then(|it| it.get(name)?.as_str()).unwrap_or_default().to_owned()
         };
         let identity = record.concurrent_values(IDENTITY).next();
-        let groups = || {
-            record
-                .concurrent_values(GROUPS)
-                .map(|it| BTreeSet::<String>::deserialize(it).unwrap_or_default())
-        };
+        let groups = record
+            .concurrent_values(GROUPS)
+            .map(|it| ProviderGroups::deserialize(it).unwrap_or_default());
         Some(Self {
             realm: text(identity, "name"),
             authority: text(record.agreed_value(IDENTITY), "authority"),
             subject: text(identity, "subject"),
-            sure_groups: groups().reduce(|all, more| &all & &more).unwrap_or_default(),
-            maybe_groups: groups().flatten().collect(),
-            has_left: record.concurrent_values(LEFT).any(|it| it != false),
+            groups: groups
+                .reduce(|a, b| ProviderGroups {
+                    sure: &a.sure & &b.sure,
+                    maybe: &a.maybe | &b.maybe,
+                })
+                .unwrap_or_default(),
+            left_ms: record.latest_time(LEFT).filter(|it| *it > 0),
             signed_in_ms: record.latest_time(SIGNED_IN),
         })
     }
@@ -119,17 +140,14 @@ impl RealmLink {
                     IDENTITY,
                     json!({"name": it.realm, "authority": it.authority, "subject": it.subject}),
                 ),
-                (GROUPS, json!(it.sure_groups)),
-                (LEFT, json!(it.has_left)),
+                (GROUPS, json!(it.groups)),
+                (LEFT, json!(it.left_ms.unwrap_or_default())),
                 (SIGNED_IN, json!(it.signed_in_ms.unwrap_or_default())),
                 (REMOVED, json!(REALM_MARK)),
             ]
         };
         let stored = Vec::from_iter(before.into_iter().flat_map(fields));
-        let resolves_groups = before.is_some_and(|it| it.maybe_groups != self.maybe_groups);
-        let changed = fields(self)
-            .into_iter()
-            .filter(|it| !stored.contains(it) || it.0 == GROUPS && resolves_groups);
+        let changed = fields(self).into_iter().filter(|it| !stored.contains(it));
         edit.set.extend(changed.map(|(name, value)| (parse_field(name), value)));
     }
 

@@ -9,12 +9,14 @@ mod definition;
 mod link;
 mod options;
 mod status;
+mod trust;
 mod validation;
 
 pub use catalog::Realms;
 pub use definition::{BoundSecret, MappingRule, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm};
 pub(super) use link::{LINK_FIELDS, REALM_MARK};
-pub use link::{RealmLink, RealmUserState};
+pub use link::{ProviderGroups, RealmLink, RealmUserState};
 pub use options::{RealmOptions, RealmType};
 pub use status::{RealmStatus, SyncRecord};
+pub use trust::RealmTrust;
 pub use validation::{RealmError, realm_name};

@@ -45,7 +45,9 @@ impl RealmStatus {
         let read = |name| SyncRecord::deserialize(record.value(name)?).ok();
         Self {
             success: read("success"),
-            failure: read("failure"),
+            // A concurrent success clears a failure.
+            failure: read("failure")
+                .filter(|_| record.concurrent_values("failure").all(|it| it != false)),
             sign_in_problem: record.text("sign_in_problem"),
         }
     }

@@ -78,7 +78,7 @@ impl RealmOptions {
             let [min, max] = [least, most].map(|it| humantime::parse_duration(it).ok());
             if text.is_some() && !(min..=max).contains(&parse_duration(text.as_ref())) {
                 return Err(RealmError(format!(
-                    "{name} must be a duration from {least} to {most}"
+                    "{name} must be a duration with a unit, from {least} to {most}"
                 )));
             }
         }

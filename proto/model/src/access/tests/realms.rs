@@ -14,11 +14,12 @@ fn corp() -> Realm {
 }
 
 fn ada(groups: &[&str]) -> Identity {
+    let sure = BTreeSet::from_iter(groups.iter().map(|it| (*it).to_owned()));
     Identity {
         subject: "1".into(),
         login: "ada".into(),
-        mail: None,
-        groups: groups.iter().map(|it| (*it).to_owned()).collect(),
+        groups: ProviderGroups { maybe: sure.clone(), sure },
+        ..Identity::default()
     }
 }
 
@@ -114,16 +115,8 @@ fn local_user_keeps_its_name_although_the_realms_user_had_it_first() {
 fn link_wins_over_a_concurrent_password_and_a_concurrent_first_sign_in() {
     let (mut one, mut other) = two_sides();
     one.add_user(ALICE, "alice");
-    one.update_user(
-        ALICE,
-        &AccountUpdate {
-            password: Some(String::new()),
-            comment: Some("x".into()),
-            ..AccountUpdate::default()
-        },
-    );
     one.sync_with(&mut other);
-    one.change_users(|users| users.link("alice", &ada(&[])));
+    one.change_users(|users| users.link("alice", &ada(&[]), false));
     other.update_user(
         ALICE,
         &AccountUpdate { password: Some("hash".into()), ..AccountUpdate::default() },
@@ -138,14 +131,22 @@ fn link_wins_over_a_concurrent_password_and_a_concurrent_first_sign_in() {
 fn realm_that_both_sides_changed_gives_no_access_until_it_is_saved() {
     let (mut one, mut other) = two_sides();
     let id = one.sign_in(&["admins"]);
-    for (side, comment) in [(&mut one, "a"), (&mut other, "b")] {
-        side.store_realm(&Realm {
-            options: RealmOptions { comment: Some(comment.into()), ..corp().options },
-            ..corp()
-        });
+    one.store_realm(&Realm { rules: BTreeSet::new(), ..corp() });
+    for _ in 0..20 {
+        other.advance_clock();
     }
+    other.store_realm(&Realm {
+        options: RealmOptions { comment: Some("later".into()), ..corp().options },
+        ..corp()
+    });
     one.sync_with(&mut other);
-    assert!(!one.allows(id));
+    let merged = Access::of(&one.replica).realms().named("corp").cloned().unwrap();
+    assert!(
+        merged.options.comment.is_some()
+            && merged.rules.is_empty()
+            && merged.options.enabled == Some(false)
+            && !one.allows(id)
+    );
     one.store_realm(&corp());
     assert!(one.allows(id));
 }
@@ -166,4 +167,22 @@ fn every_node_of_a_thousand_steps_in_within_a_minute_and_the_last_one_first() {
         [NOW_MS, NOW_MS - 3_600_000].map(|now_ms| status.sync_age(&corp(), now_ms)),
         [Some(Duration::ZERO), None]
     );
+}
+
+#[test]
+fn tokens_of_a_leaver_are_revoked_after_a_day() {
+    let (mut side, _) = two_sides();
+    let (id, token) =
+        (side.sign_in(&["admins"]), ApiToken::new(TokenId([1; 16]), Default::default()));
+    side.write_edit(
+        Subject::Token(token.id).path(),
+        Token::create_edit("ci", id, &token, &[Scope::Read], None, &audit_stamp()),
+    );
+    for (hours, tokens) in [(0, 1), (23, 1), (24, 0)] {
+        let stamp = &AuditStamp { at_ms: NOW_MS + hours * 3_600_000, ..audit_stamp() };
+        side.change_users(|users| {
+            Ok((id, RealmUsers { stamp, ..users }.update(users.access.account(&id).unwrap(), None)))
+        });
+        assert_eq!((side.allows(id), Access::of(&side.replica).tokens().count()), (false, tokens));
+    }
 }

@@ -30,7 +30,7 @@ impl Serve<TestRealm> for Agent {
         }
         let login = request.login.as_deref().map(|it| realm.login_in(it).unwrap_or(it));
         let mut findings = self.check_realm(&realm, login, request.url).await;
-        if realm.options.enabled == Some(false) {
+        if !realm.is_in_use() {
             findings.push(Finding::warning(
                 "realm",
                 "the realm is disabled",
@@ -63,7 +63,7 @@ impl Agent {
     /// Returns the problems of each enabled realm, or one finding if it has none.
     pub(in crate::api) async fn check_realms(&self, caller: &Caller) -> Vec<Finding> {
         let realms = Vec::from_iter(
-            self.access().realms().all().filter(|it| it.options.enabled != Some(false)).cloned(),
+            self.access().realms().all().filter(|it| it.is_in_use() || it.is_contested).cloned(),
         );
         if !realms.is_empty()
             && self

@@ -59,6 +59,7 @@ impl Agent {
                 .iter()
                 .filter_map(|it| Some(redirect_url(&web_origin(it)?, &realm.name)))
                 .collect(),
+            trusted_cas: access.realms().trust().0.keys().cloned().collect(),
             users: users().count() as u32,
             last_success: access
                 .realms()
@@ -79,9 +80,9 @@ impl Agent {
         if realm.is_contested {
             problems.push(Finding::failed(
                 "conflict",
-                "the realm was changed on both sides of a partition, so its users have no access",
+                "the realm was changed on both sides of a partition, so it is disabled, and has only the rules that both kept",
                 format!(
-                    "check its options, and save them with `peerage realm set {name} --enable`"
+                    "check its options and rules, and run `peerage realm set {name} --enable`"
                 ),
             ));
         }
@@ -120,10 +121,10 @@ impl Agent {
             Finding::warning(
                 "sign-in",
                 format!("at the last sign-in, {why}"),
-                "this warning ends with the next sign-in that has no problem",
+                "once that is corrected, have a user sign in again",
             )
         }));
-        if access.realms().users(name).any(|it| !it.1.is_of(realm)) {
+        if access.realms().users(name).any(|it| !it.1.is_of(realm) && it.1.left_ms.is_none()) {
             problems.push(Finding::warning(
                 "users",
                 "some users were linked under another issuer or id_attribute, and have no access",

@@ -3,6 +3,7 @@
 use peerage_api::access::ListUsers;
 use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
 use peerage_api::{ApiError, Detailed, ErrorCode};
+use peerage_host::clock::rfc3339;
 use peerage_model::access::{
     Access, Account, Area, Caller, Groups, Identity, Realm, Resource, Verb, access_name,
 };
@@ -62,7 +63,7 @@ impl Serve<LinkUser> for Agent {
                     "the realm was changed in the meantime: try again",
                 ));
             }
-            with_users(tx, &realm, |users| users.link(&name, &identity))
+            with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
                 .map_err(|it| ApiError::new(ErrorCode::Refused, it.to_string()))
         };
         let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
@@ -122,10 +123,10 @@ fn provider_key(
                 .account_of(name)
                 .and_then(|it| access.realms().link(&it.id))
                 .filter(|it| it.realm == realm.name && !it.authority.is_empty());
-            let in_name = realm
+            let from_name = realm
                 .login_in(name)
                 .filter(|_| realm.options.username_claim.as_deref() == Some("sub"));
-            link.map(|it| it.subject.as_str()).or(in_name).filter(|_| login.is_none()).ok_or_else(|| {
+            link.map(|it| it.subject.as_str()).or(from_name).filter(|_| login.is_none()).ok_or_else(|| {
                 bad_request(format!("the subject of {name} at the provider is required, because a name does not prove who someone is")).hint("have the user try to sign in: the refusal shows the subject")
             })?
         }
@@ -141,12 +142,13 @@ fn provider_key(
 fn user_details(account: &Account, access: &Access) -> UserDetails {
     let (realms, id) = (access.realms(), &account.id);
     let realm = realms.link(id).zip(realms.user_state(id)).map(|(link, state)| {
-        let [sure, maybe] = realms.mapped_groups(id);
+        let [sure, _] = realms.mapped_groups(id);
         UserRealm {
             name: link.realm.clone(),
             subject: link.subject.clone(),
             state,
-            groups: access.names_of_groups(&Groups { sure, maybe }),
+            tokens_end: realms.tokens_end_ms(id).map(rfc3339),
+            groups: access.names_of_groups(&Groups { maybe: sure.clone(), sure }),
         }
     });
     UserDetails { user: user_to_api(account, access), realm }

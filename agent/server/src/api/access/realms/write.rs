@@ -4,7 +4,7 @@ use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRea
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::secrets::Sealer;
 use peerage_model::access::{
-    Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmUsers, Realms,
+    Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmTrust, RealmUsers,
     realm_name, same_name,
 };
 use peerage_node::replica::Edits;
@@ -59,8 +59,10 @@ impl Serve<SetRealm> for Agent {
             let (realm, mut edits) =
                 apply_changes(tx, Realm { is_contested: false, ..Realm::clone(&before) }, request)?;
             edits.extend((realm != *before).then(|| realm.edit(Some(&before))));
-            // Enabling a realm must not revive old sessions.
-            if realm.is_in_use() != before.is_in_use() {
+            // Neither enabling a realm nor a longer lifetime may revive old sessions.
+            if realm.is_in_use() != before.is_in_use()
+                || realm.session_lifetime() > before.session_lifetime()
+            {
                 edits.extend(with_users(tx, &realm, |users| users.sign_out_all()));
             }
             Ok((realm, edits))
@@ -138,15 +140,10 @@ fn apply_changes(
         return Err(bad_request("the password of the search account is required")
             .hint("add `--secret-stdin`"));
     }
-    let unapproved = Realms::trust_documents(tx.replica)
-        .filter(|(.., is_approved)| changes.approve_trust && !is_approved);
-    Ok((
-        realm,
-        unapproved
-            .map(|(path, certificates, _)| Realms::trust_edit(path, certificates))
-            .chain(sealer.into_new_epoch())
-            .collect(),
-    ))
+    let trust = changes
+        .approve_trust
+        .then(|| tx.access.realms().trust().edits_to(&RealmTrust::in_settings(tx.replica)));
+    Ok((realm, trust.into_iter().flatten().chain(sealer.into_new_epoch()).collect()))
 }
 
 fn change_rules(realm: &mut Realm, access: &Access, changes: &SetRealm) -> ApiResult<()> {
