@@ -12,6 +12,7 @@ const https = require('node:https');
 const { Buffer } = require('node:buffer');
 
 const ISSUER = 'https://localhost:9443/';
+const ALGORITHMS = ['RS256', 'RS512', 'PS256', 'ES256', 'ES384'];
 
 const settings = () => JSON.parse(fs.readFileSync('provider.json'));
 const rsaKey = () => crypto.generateKeyPairSync('rsa', { modulusLength: 2048 }).privateKey;
@@ -49,9 +50,9 @@ async function main() {
   const provider = new Provider(ISSUER, {
     clients: [settings().client],
     clientAuthMethods: [settings().client.token_endpoint_auth_method ?? 'client_secret_basic'],
-    claims: { email: ['email', 'email_verified'], profile: ['preferred_username', 'groups', 'realm_access'] },
-    enabledJWA: { idTokenSigningAlgValues: ['RS256', 'RS512', 'PS256', 'ES256', 'ES384'] },
-    features: { devInteractions: { enabled: false } },
+    claims: { email: ['email', 'email_verified'], profile: ['preferred_username', 'groups'] },
+    enabledJWA: { idTokenSigningAlgValues: ALGORITHMS, userinfoSigningAlgValues: ALGORITHMS },
+    features: { devInteractions: { enabled: false }, jwtUserinfo: { enabled: true } },
     findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, ...settings().accounts[sub] }) }),
     jwks: { keys: [...curveKeys, signingKey].map((key) => key.export({ format: 'jwk' })) },
     pkce: { required: () => true },

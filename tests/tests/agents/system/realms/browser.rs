@@ -46,7 +46,7 @@ fn oidc_realm_from_the_form_signs_in_behind_a_load_balancer() {
         }
         browser.click_text("Create users at their first sign-in");
         browser.click_text("Save");
-        browser.wait_for_field_error("Issuer URL", "https://");
+        browser.wait_for_field_error("Issuer URL", "Issuer URL must be");
         browser.wait_for_text("#redirects", &format!("{}/sign-in/sso/callback", site.origin(1)));
         browser.inspect_page("realm-form");
         browser.fill_input("#issuer", "https://localhost:9443/");

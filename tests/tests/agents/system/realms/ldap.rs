@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use peerage_model::access::TotpKey;
 use peerage_tests::servers::{Protocol, RecordingServer};
+use peerage_tests::wait::{LATER, eventually};
 use serde_json::json;
 
 use super::directory::{ADD_REALM, delete, dn, group, modify, person, start_directory};
@@ -30,6 +31,8 @@ fn only_the_right_name_and_password_sign_in() {
         let joe = site.session_of("joe@corp");
         assert_eq!([&ada, &joe].map(|it| site.session_status(it)), [200, 403]);
         assert_eq!(site.user_names(), ["ada@corp", "joe@corp"]);
+
+        assert!(joe.get(&site.origin(0)).location.ends_with("/account"));
 
         // netmagis#173. Unlike the sign-in form, this request passes an empty password on.
         let add_token = |current| {
@@ -131,6 +134,22 @@ fn groups_are_found_through_nesting_cycles_pages_and_odd_names() {
             json!([["dev"], ["dev"], ["dev", "ops"]])
         );
 
+        modify(site, &format!("dn: {}\nchangetype: modify\nadd: uid\nuid: joe\n", dn("eve")));
+        // nextcloud#2640: a primary group lists no members.
+        modify(
+            site,
+            &format!(
+                "dn: {}\nchangetype: modify\nadd: objectClass\nobjectClass: extensibleObject\n-\nadd: gidNumber\ngidNumber: 7\n",
+                dn("ada")
+            ),
+        );
+        for (name, expected) in [("eve@corp", json!(["ops"])), ("ada@corp", json!(["dev", "ops"]))]
+        {
+            site.session_of(name);
+            assert_eq!(site.groups(name), expected);
+        }
+        delete(site, &dn("eve"));
+
         modify(site, &group("cn=admins,ou=people,dc=org", &[dn("joe")]));
         assert_eq!(site.session_status(&site.session_of("joe@corp")), 403);
         site.assert_finding("corp", "WARNING groups", "several groups named admins");
@@ -156,13 +175,20 @@ fn user_follows_its_entry_and_not_its_name() {
         assert_eq!(site.user_names(), ["joe@corp"]);
 
         modify(site, &person(&dn("joe"), "joe", PASSWORD));
-        site.sign_in("joe@corp", PASSWORD).1.assert_refused("already named joe@corp");
+        site.sign_in("joe@corp", PASSWORD).1.assert_refused("belongs to another account");
+        site.fails("realm link corp joe@corp", 4, "--replace");
+        site.ok("realm set corp --id-attribute uid");
+        site.fails("realm link corp --all", 1, "linked to another account");
+        site.ok("realm set corp --id-attribute entryuuid");
+        assert_eq!(site.session_status(&site.session_of("joseph@corp")), 200);
         site.ok("user set joe@corp --name joseph@corp");
         assert_eq!(site.session_status(&site.session_of("joe@corp")), 403);
 
         modify(site, &person("uid=ada,dc=org", "ada", PASSWORD));
         site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
         delete(site, "uid=ada,dc=org");
+        site.ok("realm link corp joseph@corp --login eve --replace");
+        assert_eq!(site.groups("joseph@corp"), json!(["ops"]));
         site.ok("realm set corp --id-attribute sn");
         site.sign_in("ada@corp", PASSWORD).1.assert_refused("not available");
     });
@@ -170,7 +196,7 @@ fn user_follows_its_entry_and_not_its_name() {
 
 /// grafana#19306.
 #[test]
-fn hung_server_is_skipped_and_delays_no_other_sign_in() {
+fn hung_server_is_skipped_and_uses_up_no_limit_of_other_sign_ins() {
     with_site(1, |site| {
         let (_slapd, hung) = (start_directory(site), TcpListener::bind("127.0.0.1:1636").unwrap());
         site.ok("user add local --password-stdin");
@@ -183,7 +209,8 @@ fn hung_server_is_skipped_and_delays_no_other_sign_in() {
                 Vec::from_iter((0..34).map(|it| {
                     scope.spawn(move || site.sign_in(&format!("u{it}@slow"), "x").1.status)
                 }));
-            let _held = Vec::from_iter(hung.incoming().take(8));
+            hung.set_nonblocking(true).unwrap();
+            let _held = [(); 8].map(|()| eventually("a sign-in hangs", LATER, || hung.accept()));
             site.session_of("local");
             site.session_of("ada@corp");
             assert!(waiting.into_iter().all(|it| [401, 429, 503].contains(&it.join().unwrap())));

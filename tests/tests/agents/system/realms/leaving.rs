@@ -25,7 +25,8 @@ fn leaver_loses_access_even_after_the_syncing_node_has_failed() {
         let names = ["ada@corp", "bob@corp", "eve@corp"];
         let (sessions, tokens) =
             (names.map(|it| site.session_of(it)), names.map(|it| site.add_token(it, "read")));
-        site.ok("realm set corp --sync-interval 3s");
+        site.ok("realm set corp --sync-interval 10s");
+        // The node of the last sync is the first to run the next.
         site.ok("--node pve-2 realm sync corp");
         drop(site.fleet.take_agent(1));
         assert!(sessions.iter().all(|it| site.session_status(it) == 200));
@@ -50,17 +51,19 @@ fn outage_and_empty_or_partial_answers_disable_nobody() {
         site.ok(ADD_REALM);
         let sessions = ["ada@corp", "bob@corp", "eve@corp"].map(|it| site.session_of(it));
         let token = site.add_token("ada@corp", "read");
+        site.session_of("joe@corp");
         let has_notice =
             || site.fleet[0].status()["notices"].to_string().contains("realm cannot be synced");
         drop(slapd);
         site.fails("realm sync corp", 4, "cannot be reached");
+        (0..7).for_each(|_| site.sign_in("ada@corp", PASSWORD).1.assert_refused("not available"));
         until("a notice begins", LATER, has_notice, |it| *it);
         site.ok("realm list").assert_stderr_contains(&["the last sync failed on pve-1"]);
         for (extra, cause) in [
             ("access to dn.children=ou=people,dc=org by * auth", "shows no user below"),
             (
                 "access to filter=(|(uid=ada)(uid=bob)(uid=eve)) by * auth",
-                "none of the realm's 3 users",
+                "3 of the realm's 4 users",
             ),
             ("access to attrs=entryUUID by * none", "no unique and searchable entryUUID"),
             ("access to attrs=member by * none", "shows no group"),
@@ -82,6 +85,7 @@ fn outage_and_empty_or_partial_answers_disable_nobody() {
         drop(slapd);
         let _slapd = start_slapd(site, "");
         site.ok("realm sync corp");
+        assert_eq!(site.token_status(&token), 200);
         until("the notice ends", LATER, has_notice, |it| !it);
         assert_eq!(
             [&sessions[1], &site.session_of("bob@corp")].map(|it| site.session_status(it)),
@@ -100,7 +104,7 @@ fn changes_to_the_realm_apply_without_its_directory() {
         for (change, expected) in [
             ("realm set corp --unmap admins=ops", [403, 403]),
             ("realm set corp --map admins=ops", [200, 200]),
-            ("realm set corp --disable", [401, 403]),
+            ("realm set corp --disable", [401, 401]),
             ("realm set corp --enable", [401, 200]),
             ("realm remove corp", [401, 401]),
             (ADD_REALM, [401, 401]),
@@ -159,5 +163,75 @@ fn imported_user_is_linked_and_then_follows_the_directory() {
         site.sign_in("ada@corp", local).1.assert_refused("is wrong");
         site.ok("user passwd ada@corp --password-stdin");
         site.session_of("ada@corp");
+    });
+}
+
+#[test]
+fn group_that_cannot_be_found_grants_nothing_but_keeps_its_deny_rules_and_tokens() {
+    with_site(1, |site| {
+        let _slapd = start_directory(site);
+        modify(site, &group("cn=guests,dc=org", &[dn("bob")]));
+        for line in [
+            &format!("{ADD_REALM} --map cn=guests,dc=org=dev"),
+            "grant add --to group:dev --role Auditor --path / --deny",
+            "realm link corp ada@corp",
+            "realm link corp bob@corp",
+        ] {
+            site.ok(line);
+        }
+        let tokens = ["ada@corp", "bob@corp"].map(|it| site.add_token(it, "read"));
+        for (from, to, expected) in [
+            ("guests", "visitors", [200, 403]),
+            ("admins", "staff", [403, 403]),
+            ("staff", "admins", [200, 403]),
+        ] {
+            modify(
+                site,
+                &format!(
+                    "dn: cn={from},dc=org\nchangetype: modrdn\nnewrdn: cn={to}\ndeleteoldrdn: 1\n"
+                ),
+            );
+            site.ok("realm sync corp");
+            site.session_of("bob@corp");
+            assert_eq!(tokens.each_ref().map(|it| site.token_status(it)), expected, "{from}");
+        }
+        until(
+            "a notice begins",
+            LATER,
+            || site.fleet[0].status()["notices"].to_string(),
+            |it| it.contains("matches no group"),
+        );
+    });
+}
+
+#[test]
+fn stale_fallback_server_brings_nobody_back() {
+    with_site(1, |site| {
+        let slapd = start_directory(site);
+        site.shell("cp data.mdb stale.mdb", "");
+        site.ok(&format!("{ADD_REALM} --fallback-server ldap://localhost"));
+        let _ = ["ada@corp", "bob@corp", "eve@corp"].map(|it| site.session_of(it));
+        modify(
+            site,
+            &format!(
+                "dn: {}\nchangetype: modify\nadd: objectClass\nobjectClass: shadowAccount\n-\nadd: shadowExpire\nshadowExpire: 1\n",
+                dn("ada")
+            ),
+        );
+        leave_admins(site, "bob");
+        site.ok("realm sync corp");
+        site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
+        assert!(site.ok("events").stdout.contains("ada is disabled or has expired"));
+
+        drop(slapd);
+        site.shell("mv stale.mdb data.mdb", "");
+        let _stale = site.start_daemon("slapd -d none -f slapd.conf -h ldap://127.0.0.1", 389);
+        site.ok("realm sync corp");
+
+        site.sign_in("ada@corp", PASSWORD).1.assert_refused("no longer gives you access");
+        assert_eq!(
+            ["bob@corp", "eve@corp"].map(|it| site.session_status(&site.session_of(it))),
+            [403, 200]
+        );
     });
 }

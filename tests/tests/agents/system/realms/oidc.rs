@@ -83,7 +83,7 @@ fn callback_works_once_and_only_in_its_own_browser() {
     });
 }
 
-/// kellnr#1265: each start of the provider has new keys.
+/// kellnr#1265: each start of the provider has new keys. outline#12878: UserInfo is signed too.
 #[test]
 fn rotated_keys_each_algorithm_and_each_client_authentication_work() {
     with_site(1, |site| {
@@ -97,7 +97,7 @@ fn rotated_keys_each_algorithm_and_each_client_authentication_work() {
         ] {
             let provider = Provider::start(
                 site,
-                &json!({"id_token_signed_response_alg": algorithm, "token_endpoint_auth_method": method}),
+                &json!({"id_token_signed_response_alg": algorithm, "userinfo_signed_response_alg": algorithm, "token_endpoint_auth_method": method}),
             );
             if method == "none" {
                 site.ok("realm set sso --no-secret");
@@ -138,9 +138,13 @@ fn subject_identifies_a_user_and_no_name_takes_one_over() {
         );
 
         site.fails("realm link sso boss@sso", 2, "subject of boss@sso");
-        site.ok("realm link sso boss@sso --subject 5");
+        let token = site.add_token("boss@sso", "read");
+        site.ok("realm link sso boss@sso --subject 5")
+            .assert_stderr_contains(&["need a sign-in first"]);
+        site.ok("token add boss@sso ci").assert_stderr_contains(&["token lifetime"]);
+        assert_eq!(site.token_status(&token), 401);
         let (boss, _) = sign_in("5", json!({"groups": ["admins"]}));
-        assert_eq!(site.session_status(&boss), 200);
+        assert_eq!([site.session_status(&boss), site.token_status(&token)], [200, 200]);
         site.sign_in("boss@sso", super::site::PASSWORD).1.assert_refused("is wrong");
         site.fleet[0]
             .client()
@@ -170,14 +174,15 @@ fn groups_sessions_and_tokens_follow_the_last_sign_in() {
         site.wait_signed_out(&ada);
         assert_eq!(site.token_status(&token), 401);
         site.ok("realm set sso --session-lifetime '' --token-lifetime ''");
-        assert_eq!(site.token_status(&token), 200);
+        assert_eq!([site.session_status(&ada), site.token_status(&token)], [401, 200]);
 
         for (claim, claims, expected) in [
             // dex#2639.
             ("groups", json!({"groups": "coders"}), json!(["dev"])),
+            // user_oidc#1375.
             (
-                "realm_access.roles",
-                json!({"realm_access": {"roles": ["admins", 7]}}),
+                "resource_access.dc.example.org.roles",
+                json!({"resource_access": {"dc.example.org": {"roles": ["admins", 7]}}}),
                 json!(["ops"]),
             ),
             (
@@ -193,7 +198,11 @@ fn groups_sessions_and_tokens_follow_the_last_sign_in() {
             provider.session_of("1");
             assert_eq!(site.groups("ada@sso"), expected);
         }
-        assert_eq!([site.session_status(&ada), site.token_status(&token)], [401, 401]);
+        // A missing claim may be a mistake, so only an empty one revokes tokens.
+        assert_eq!(site.token_status(&token), 403);
+        provider.set(&json!({"accounts": {"1": {"groups": []}}}));
+        provider.session_of("1");
+        assert_eq!(site.token_status(&token), 401);
     });
 }
 
@@ -208,7 +217,7 @@ fn checks_name_the_cause() {
             ("--issuer https://localhost:9443/x", "FAILED issuer", "not a discovery document"),
             ("--issuer https://127.0.0.1:9443/", "FAILED certificate", "not valid for name"),
             ("--issuer https://localhost:1443", "FAILED connection", "did not answer"),
-            ("--client-id other", "FAILED client", "refused the client ID"),
+            ("--client-id other", "WARNING client", "refused the client ID"),
             (
                 "--public-url https://DC.example.org:443/",
                 "FAILED redirect",
@@ -224,6 +233,13 @@ fn checks_name_the_cause() {
         let plain = json!({"body": {"token_endpoint": "http://localhost:9443/token"}});
         provider.set(&json!({"replies": {"/.well-known/openid-configuration": plain}}));
         site.assert_finding("sso", "FAILED issuer", "no https:// URL as its token_endpoint");
+        for (error, start) in
+            [("invalid_code", "ok client"), ("unauthorized_client", "FAILED client")]
+        {
+            provider
+                .set(&json!({"replies": {"/token": {"status": 403, "body": {"error": error}}}}));
+            site.assert_finding("sso", start, "client ID");
+        }
         provider.set(&json!({"clock": 3600}));
         assert_diagnosed(&site.fleet[0], &[], "FAILED", "sso (clock)");
         provider.set(&json!({}));

@@ -3,14 +3,14 @@
 use peerage_tests::binary::RELEASE_0_2;
 use peerage_tests::https::request_with_token;
 use peerage_tests::{Agent, Fleet};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::directory::{ADD_REALM, delete, dn, start_directory};
 use super::site::{PASSWORD, SECRET, Visitor, with_site};
 use crate::system::versions::old_binary;
 
 #[test]
-fn ca_from_a_settings_editor_needs_an_administrators_approval() {
+fn only_an_administrators_own_change_of_a_ca_reaches_the_realms() {
     with_site(1, |site| {
         let _slapd = start_directory(site);
         for line in [
@@ -21,26 +21,45 @@ fn ca_from_a_settings_editor_needs_an_administrators_approval() {
         ] {
             site.ok(line);
         }
-        let (token, ca) =
-            (site.add_token("ed", "all"), json!({"certificates": site.read("ca.pem")}));
-        assert_eq!(
-            request_with_token(
-                &site.fleet[0],
-                &token,
-                "PATCH /api/v1/settings/trust/lab",
-                &json!({"set": ca}).to_string()
-            )
-            .0,
-            200
+        let (token, ca, folder) = (
+            site.add_token("ed", "all"),
+            json!({"certificates": site.read("ca.pem")}),
+            site.folder.path().display(),
         );
-        site.ok("realm set corp --comment other");
-        site.ok("settings set trust/lab comment=other");
-        site.assert_finding("corp", "FAILED certificate", "realms do not use trust/lab");
-        site.ok("realm set corp --approve-trust");
+        let edit = |fields: &Value| {
+            assert_eq!(
+                request_with_token(
+                    &site.fleet[0],
+                    &token,
+                    "PATCH /api/v1/settings/trust/lab",
+                    &json!({"set": fields}).to_string()
+                )
+                .0,
+                200
+            )
+        };
+        edit(&ca);
+        site.write("export.json", &site.ok("settings export").stdout);
+        let stamp =
+            site.fleet[0].set_fields("trust/lab", json!({"comment": "other"}))["stamp"].take();
+        for line in [
+            "realm set corp --comment other",
+            &format!("settings apply --file {folder}/export.json"),
+            "settings remove trust/lab",
+            &format!("settings revert trust/lab {}", stamp.as_str().unwrap()),
+        ] {
+            site.ok(line);
+            site.assert_finding("corp", "FAILED certificate", "UnknownIssuer");
+        }
+        site.assert_finding("corp", "WARNING certificate", "last change of trust/lab");
+        assert!(site.ok("realm set corp --approve-trust").stdout.contains("trust/lab"));
+        edit(&json!({"disable": true}));
         site.session_of("ada@corp");
 
         site.ok("settings remove trust/lab");
         site.fleet[0].set_fields("trust/new", ca);
+        site.shell("openssl req -x509 -key key.pem -subj /CN=other -out other.pem", "");
+        site.ok(&format!("settings try trust/new certificates=@{folder}/other.pem --for 10m"));
         site.session_of("ada@corp");
     });
 }
@@ -97,6 +116,8 @@ fn old_node_gives_a_realms_user_nothing_until_it_is_upgraded() {
             [401, 200]
         );
         assert_eq!(request_with_token(&site.fleet[1], &token, "GET /api/v1/status", "").0, 403);
+        site.fleet.wait_all_alive();
+        assert_eq!(ada.get(&format!("{}/api/v1/nodes/pve-2/status", site.origin(0))).status, 403);
         site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
         site.fleet[1].run_cli(&["token", "create", "x", "--user", "ada@corp"]).assert_exit(3);
         site.fleet[1].run_cli(&["user", "enable", "ada@corp"]).assert_exit(3);
@@ -104,7 +125,9 @@ fn old_node_gives_a_realms_user_nothing_until_it_is_upgraded() {
         site.ok("realm set corp --sync-interval 3s");
         site.wait_signed_out(&bob);
 
+        site.fleet[1].stop();
         site.fleet[1].upgrade();
+        site.fleet[1].restart();
         site.fleet.wait_converged();
         assert_eq!([&ada, &bob].map(|it| status_on(it, site.origin(1))), [200, 401]);
     });
