@@ -196,7 +196,7 @@ pub struct TestRealm {
 pub struct SyncRealm {
     /// The realm.
     pub realm: String,
-    /// Whether to believe an answer that lacks most of the users, or is from the fallback server.
+    /// Whether to believe an answer that lacks most of the users, or all groups.
     pub force: bool,
 }
 

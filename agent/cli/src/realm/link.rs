@@ -47,8 +47,12 @@ pub(super) async fn link_users(
     if names.is_empty() {
         console.print_info(format_args!("no user named NAME@{realm} is left to link"));
     } else {
+        let tokens = if args.replace { " API tokens are revoked." } else { "" };
         args.confirmation.ask(
-            &format!("Link {} to {realm}? Local passwords and sessions end.", names.join(", ")),
+            &format!(
+                "Link {} to {realm}? Local passwords and sessions end.{tokens}",
+                names.join(", ")
+            ),
             console,
         )?;
     }

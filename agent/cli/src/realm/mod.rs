@@ -67,7 +67,7 @@ pub enum RealmCommand {
     Sync {
         /// The realm
         realm: String,
-        /// Believe an answer that lacks most of the users, or is from the fallback server
+        /// Believe an answer that lacks most of the users, or all groups
         #[arg(long)]
         force: bool,
     },

@@ -113,6 +113,14 @@ impl Provider {
     /// Describes a failure of the connection to `address`, given the error of [`Egress`].
     pub(super) fn connection_failure(&self, address: &str, why: &str) -> Finding {
         let message = format!("{address}: {why}");
+        if let Some(unapproved) = self.unapproved.clone().filter(|_| why.contains("UnknownIssuer"))
+        {
+            return Finding::failed(
+                "certificate",
+                message,
+                [unapproved.message, unapproved.remedy.unwrap_or_default()].join("; "),
+            );
+        }
         match why {
             _ if why.contains("UnknownIssuer") => Finding::failed(
                 "certificate",

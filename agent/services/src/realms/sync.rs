@@ -119,7 +119,7 @@ impl RealmService {
         }
     }
 
-    /// Syncs a directory now, and records the result. With `force`, every complete answer is believed.
+    /// Syncs a directory now, and records the result. With `force`, an empty answer is believed.
     ///
     /// # Errors
     /// No server gave a complete and plausible answer.
@@ -183,7 +183,11 @@ fn user_edits(
 ) -> Edits {
     let unchanged = links.iter().filter(|(id, link)| users.access.realms().link(id) == Some(link));
     let edits = unchanged.filter_map(|(id, link)| {
-        Some(users.update(users.access.account(id)?, snapshot.answers.get(&link.subject)?.as_ref()))
+        Some(users.update(
+            users.access.account(id)?,
+            snapshot.answers.get(&link.subject)?.as_ref(),
+            snapshot.may_be_stale,
+        ))
     });
     edits.flatten().collect()
 }

@@ -44,6 +44,7 @@ texts! {
         username_claim_help: "It only names a new user. The subject identifies the user.", "僅用於為新使用者命名，身分以主體識別。";
         groups_claim: "Groups claim", "群組宣告";
         session_lifetime: "Session lifetime", "工作階段期限";
+        session_lifetime_help: "Raising it signs out the realm's users.", "延長期限會登出此驗證領域的使用者。";
         token_lifetime: "Token lifetime", "權杖期限";
         token_lifetime_help: "How long API tokens work after their user's last sign-in", "使用者上次登入後，其 API 權杖還能使用多久";
         server: "Server", "伺服器";
@@ -87,6 +88,9 @@ texts! {
         login_help: "Only if it differs from the user's", "與使用者名稱不同時才需填寫";
         subject: "Subject", "主體";
         subject_help: "The `sub` claim. A refused sign-in shows it.", "即 `sub` 宣告。登入遭拒時會顯示。";
+        replace: "Replace a link to another account", "取代與其他帳號的連結";
+        replace_help: "The user's API tokens are revoked.", "該使用者的 API 權杖會被撤銷。";
+        trusted_ca: "Trusted CA", "信任的 CA";
         mapped: "From the realm's group mapping", "來自驗證領域的群組對應";
     }
 }

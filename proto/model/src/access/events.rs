@@ -77,7 +77,7 @@ impl Access {
 /// Returns a field's label in events, or `None` if changes to it are not reported.
 fn field_label(field: &str) -> Option<&str> {
     match field {
-        "used_ms" | "removed" | "realm_signed_in_ms" => None,
+        "used_ms" | "removed" | "realm_signed_in_ms" | "realm_primary_groups" => None,
         "realm_groups" => Some("groups"),
         "realm_left_ms" => Some("state in the directory"),
         "totp" => Some("codes"),

@@ -1,8 +1,10 @@
 //! Turns what a provider says about its users into edits of their records.
 
+use std::collections::BTreeSet;
+
 use peerage_crdt::{Edit, Path, Replica, to_nfc};
 use peerage_types::hash::sha256;
-use peerage_types::id::UserId;
+use peerage_types::id::{GroupId, UserId};
 
 use super::access_map::Access;
 use super::account::{Account, AccountUpdate, COMMENT_CHARS_MAX};
@@ -54,7 +56,7 @@ pub enum ProvisionError {
     NameLinked(String),
     /// The user is linked to another account, and the link was not to be replaced.
     #[error(
-        "{0} is linked to another account, whose permissions the new one would get: if both are the same person, add `--replace`"
+        "{0} is linked to another account, whose permissions the new one would get: if both are the same person, replace the link (`--replace`)"
     )]
     NeedsReplace(String),
     /// A local user has the name.
@@ -140,17 +142,28 @@ impl RealmUsers<'_> {
         if let Some(user) = users.first() {
             return Ok((
                 user.id,
-                users.iter().flat_map(|user| self.update(user, Some(identity))).collect(),
+                users
+                    .iter()
+                    .flat_map(|user| {
+                        self.update(user, Some(&identity.groups), identity.may_be_stale)
+                    })
+                    .collect(),
             ));
         }
         let name = self.realm.user_name(&identity.login);
         let command = self.link_command(&name, identity);
+        // Someone whose user was removed may have left without the fallback server knowing.
+        let is_doubtful = identity.may_be_stale
+            && self
+                .replica
+                .document(&Subject::User(self.realm.user_id(&identity.subject, 0)).path())
+                .is_some();
         match self.access.account_of(&name) {
             Some(user) if self.access.realms().link(&user.id).is_some() => {
                 Err(ProvisionError::NameLinked(name))
             }
             Some(_) => Err(ProvisionError::NameTaken { name, command }),
-            None if self.realm.options.autocreate != Some(true) => {
+            None if is_doubtful || self.realm.options.autocreate != Some(true) => {
                 Err(ProvisionError::NotLinked { name, command })
             }
             None => self.create(
@@ -188,7 +201,7 @@ impl RealmUsers<'_> {
                 }
                 let update = AccountUpdate {
                     password: Some(String::new()),
-                    ..self.account_update(account, true)
+                    ..self.account_update(account, true, Some(&identity.groups))
                 };
                 let (path, mut edit) = self.edit(account.id, &update);
                 link.write(before, &mut edit);
@@ -209,40 +222,42 @@ impl RealmUsers<'_> {
 
     /// Makes a user a local one, without a password, sessions or tokens.
     pub fn unlink(&self, account: &Account) -> Edits {
-        let update =
-            AccountUpdate { password: Some(String::new()), ..self.account_update(account, true) };
+        let update = AccountUpdate {
+            password: Some(String::new()),
+            ..self.account_update(account, true, None)
+        };
         let (path, mut edit) = self.edit(account.id, &update);
         RealmLink::erase(&mut edit);
         self.revoke_tokens(account.id).chain([(path, edit)]).collect()
     }
 
-    /// Stores what the provider says about a user, which is `None` for one who has left. Losing a
+    /// Stores the groups that the provider gives a user, or `None` for one who has left. Losing a
     /// group ends the sessions. Being taken out of the last mapped group also revokes the tokens.
-    pub fn update(&self, account: &Account, answer: Option<&Identity>) -> Edits {
+    pub fn update(
+        &self,
+        account: &Account,
+        groups: Option<&ProviderGroups>,
+        may_be_stale: bool,
+    ) -> Edits {
         let Some(before) = self.access.realms().link(&account.id) else { return Vec::new() };
-        let link = match answer {
-            Some(answer) => RealmLink {
-                groups: before.groups.after(&answer.groups, answer.may_be_stale),
-                left_ms: before.left_ms.filter(|_| answer.may_be_stale),
-                signed_in_ms: self.signed_in_ms(),
-                ..before.clone()
-            },
-            None => {
-                RealmLink { left_ms: before.left_ms.or(Some(self.stamp.at_ms)), ..before.clone() }
-            }
-        };
+        let mut link = before.after(groups, may_be_stale, self.stamp.at_ms);
+        link.signed_in_ms = self.signed_in_ms();
         let is_mapped = |group: &String| self.realm.rules.iter().any(|rule| rule.from == *group);
         // A return ends sessions too: the other side of a partition may have begun one.
         let ends_sessions = before.groups.sure.difference(&link.groups.sure).any(is_mapped)
             || before.left_ms != link.left_ms;
-        let (path, mut edit) = self.edit(account.id, &self.account_update(account, ends_sessions));
+        let (path, mut edit) = self.edit(
+            account.id,
+            &self.account_update(account, ends_sessions, groups.filter(|_| !may_be_stale)),
+        );
         link.write(Some(before), &mut edit);
+        let before = before.by_primary();
         let revokes = before
             .left_ms
             .is_some_and(|it| self.stamp.at_ms.saturating_sub(it) >= REVOCATION_DELAY_MS)
             || before.groups.maybe.iter().any(is_mapped) && link.groups.maybe.is_empty();
         let edit = Some((path, edit)).filter(|it| !it.1.set.is_empty() || !it.1.unset.is_empty());
-        self.revoke_tokens(account.id).filter(|_| revokes).chain(edit).collect()
+        self.revoke_tokens(account.id).filter(|_| revokes && !may_be_stale).chain(edit).collect()
     }
 
     /// Ends the sessions of all the realm's users.
@@ -314,17 +329,27 @@ impl RealmUsers<'_> {
     }
 
     /// Returns the update that drops a user's own memberships in the groups that the rules manage.
-    /// They would outlast a removal from the provider's group.
-    fn account_update(&self, account: &Account, ends_sessions: bool) -> AccountUpdate {
+    /// They would outlast a removal from the provider's group. One stays while the `answer` is in doubt.
+    fn account_update(
+        &self,
+        account: &Account,
+        ends_sessions: bool,
+        answer: Option<&ProviderGroups>,
+    ) -> AccountUpdate {
+        let is_decided = |group: &GroupId| {
+            answer.is_some_and(|answer| {
+                let maps = |names: &BTreeSet<String>| {
+                    self.realm
+                        .rules
+                        .iter()
+                        .any(|rule| rule.to == *group && names.contains(&rule.from))
+                };
+                self.realm.manages(group) && maps(&answer.sure) == maps(&answer.maybe)
+            })
+        };
         AccountUpdate {
             generation: ends_sessions.then(|| self.generation.to_owned()),
-            quits: account
-                .groups
-                .maybe
-                .iter()
-                .copied()
-                .filter(|it| self.realm.manages(it))
-                .collect(),
+            quits: account.groups.maybe.iter().copied().filter(is_decided).collect(),
             ..AccountUpdate::default()
         }
     }

@@ -87,8 +87,40 @@ impl GroupResolver {
                 .map(|sid| format!("(objectSid={})", escape(sid)))
                 .unwrap_or_default(),
         };
+        let sure = self.ancestors(directory, &user.dn, &other_terms).await?;
+        // Another name grants nothing, and neither does it lift the deny rules of the first.
+        let aliases = user.texts("uid").filter(|it| {
+            directory.provider.realm.kind == RealmType::Ldap && Some(*it) != user.posix_name()
+        });
+        let aliases = String::from_iter(aliases.map(|uid| format!("(memberUid={})", escape(uid))));
+        let maybe = match aliases.is_empty() {
+            true => sure.clone(),
+            false => self.ancestors(directory, &user.dn, &(other_terms + &aliases)).await?,
+        };
+        let names = directory.provider.realm.provider_groups();
+        let select = |dns: BTreeSet<String>, if_unknown| {
+            names
+                .iter()
+                .filter(|name| {
+                    self.mapped
+                        .get(**name)
+                        .map_or(if_unknown, |dn| dns.contains(&dn.to_lowercase()))
+                })
+                .map(|name| (*name).to_owned())
+                .collect()
+        };
+        Ok(ProviderGroups { sure: select(sure, false), maybe: select(maybe, true) })
+    }
+
+    /// Returns the lowercase DNs of the groups that have this member or match `other_terms`, and of their parents.
+    async fn ancestors(
+        &mut self,
+        directory: &mut Directory<'_>,
+        member: &str,
+        other_terms: &str,
+    ) -> Result<BTreeSet<String>, Finding> {
         let (mut pending, mut seen) =
-            (directory.groups_with(&user.dn, &other_terms).await?, BTreeSet::new());
+            (directory.groups_with(member, other_terms).await?, BTreeSet::new());
         while let Some(group) = pending.pop() {
             if !self.parents.contains_key(&group) {
                 self.parents.insert(group.clone(), directory.groups_with(&group, "").await?);
@@ -97,19 +129,7 @@ impl GroupResolver {
                 pending.extend_from_slice(&self.parents[&group]);
             }
         }
-        let names = directory.provider.realm.provider_groups();
-        let select = |if_unknown| {
-            names
-                .iter()
-                .filter(|name| {
-                    self.mapped
-                        .get(**name)
-                        .map_or(if_unknown, |dn| seen.contains(&dn.to_lowercase()))
-                })
-                .map(|name| (*name).to_owned())
-                .collect()
-        };
-        Ok(ProviderGroups { sure: select(false), maybe: select(true) })
+        Ok(seen)
     }
 }
 

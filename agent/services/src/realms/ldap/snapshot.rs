@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::doctor::Finding;
 use peerage_api::realms::SYNC_TIMEOUT;
-use peerage_model::access::{Identity, RealmLink};
+use peerage_model::access::{ProviderGroups, RealmLink};
 
 use super::directory::Directory;
 use super::entry::{Entry, escape};
@@ -19,8 +19,10 @@ const MASS_DEPARTURE_MIN: usize = 3;
 
 #[derive(Default)]
 pub(in crate::realms) struct DirectorySnapshot {
-    /// What is known of each subject. It is `None` for a user who has left.
-    pub(in crate::realms) answers: BTreeMap<String, Option<Identity>>,
+    /// The groups of each subject, or `None` for a user who has left.
+    pub(in crate::realms) answers: BTreeMap<String, Option<ProviderGroups>>,
+    /// Whether the answers are from the fallback server.
+    pub(in crate::realms) may_be_stale: bool,
     /// Why some users have no answer.
     pub(in crate::realms) failure: Option<Finding>,
     /// The first rule that matches nobody.
@@ -28,7 +30,7 @@ pub(in crate::realms) struct DirectorySnapshot {
 }
 
 impl Provider {
-    /// With `force`, every complete answer is believed.
+    /// With `force`, an empty answer is believed.
     pub(in crate::realms) async fn read_snapshot(
         &self,
         links: &[&RealmLink],
@@ -48,6 +50,7 @@ impl Directory<'_> {
     ) -> Result<DirectorySnapshot, Finding> {
         let (mut users, mut snapshot) =
             (self.read_users(links).await?, DirectorySnapshot::default());
+        snapshot.may_be_stale = self.is_fallback();
         if users.is_empty() && !force {
             self.check_users_are_visible().await?;
         }
@@ -111,17 +114,14 @@ impl Directory<'_> {
         let (mut resolver, mut answers) = (GroupResolver::new(self).await?, Vec::new());
         for (subject, user) in users {
             let groups = resolver.groups_of(self, user).await?;
-            answers.push(Identity {
-                subject: subject.clone(),
-                groups,
-                may_be_stale: self.is_fallback() && !force,
-                ..Identity::default()
-            });
+            answers.push((subject.clone(), groups));
         }
-        if answers.iter().all(|it| it.groups.sure.is_empty()) && !force {
+        if answers.iter().all(|it| it.1.sure.is_empty()) && !force {
             self.check_groups_are_visible().await?;
         }
-        snapshot.answers.extend(answers.into_iter().map(|it| (it.subject.clone(), Some(it))));
+        snapshot
+            .answers
+            .extend(answers.into_iter().map(|(subject, groups)| (subject, Some(groups))));
         snapshot.warning = resolver.warnings.into_iter().next();
         Ok(())
     }

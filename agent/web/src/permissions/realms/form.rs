@@ -236,7 +236,7 @@ pub(super) fn option_texts(view: &View, name: &'static str) -> (&'static str, &'
         "scopes" => (labels.scopes, ""),
         "username_claim" => (labels.username_claim, labels.username_claim_help),
         "groups_claim" => (labels.groups_claim, ""),
-        "session_lifetime" => (labels.session_lifetime, ""),
+        "session_lifetime" => (labels.session_lifetime, labels.session_lifetime_help),
         "token_lifetime" => (labels.token_lifetime, labels.token_lifetime_help),
         "server" => (labels.server, labels.server_help),
         "fallback_server" => (labels.fallback_server, ""),

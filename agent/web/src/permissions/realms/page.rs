@@ -16,6 +16,7 @@ use super::list::{
 };
 use crate::input::Input;
 use crate::origin::Origin;
+use crate::page::render_checkbox;
 use crate::permissions::draft::SubmittedFields;
 use crate::permissions::return_to::PermissionsPage;
 use crate::permissions::users::render_account_status;
@@ -60,7 +61,7 @@ pub(super) async fn run_action(
                 user: text("user").unwrap_or_default(),
                 login: text("login"),
                 subject: text("subject"),
-                replace: false,
+                replace: fields.field_value("replace") == "true",
             })
             .await
             .map(|_| None),
@@ -160,6 +161,7 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
                         div.fields.two {
                             (input("user", view.messages().sign_in.user, labels.link_help).required().render(view, None))
                             (key.render(view, None))
+                            div.wide { (render_checkbox("replace", labels.replace, labels.replace_help, false)) }
                         }
                         button.btn.primary name="do" value="link" { (labels.link) }
                     }
@@ -176,6 +178,7 @@ fn render_options(view: &View, realm: &RealmDetails) -> Markup {
     });
     let rules =
         realm.rules.iter().map(|rule| (labels.rules, format!("{} → {}", rule.from, rule.group)));
+    let trust = realm.trusted_cas.iter().map(|path| (labels.trusted_ca, path.clone()));
     let autocreate =
         if realm.options.autocreate == Some(true) { labels.enabled } else { labels.disabled };
     html! {
@@ -183,7 +186,7 @@ fn render_options(view: &View, realm: &RealmDetails) -> Markup {
             header { h2 { (labels.options) } }
             table.cards {
                 tbody {
-                    @for (label, value) in texts.chain(rules) { tr { td.lead-c { (label) } td { code.break { (value) } } } }
+                    @for (label, value) in texts.chain(rules).chain(trust) { tr { td.lead-c { (label) } td { code.break { (value) } } } }
                     tr { td.lead-c { (labels.autocreate) } td { (autocreate) } }
                 }
             }

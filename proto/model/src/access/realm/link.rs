@@ -18,9 +18,10 @@ pub(in crate::access) const REALM_MARK: &str = "realm";
 const IDENTITY: &str = "realm";
 const GROUPS: &str = "realm_groups";
 const LEFT: &str = "realm_left_ms";
+const PRIMARY: &str = "realm_primary_groups";
 const SIGNED_IN: &str = "realm_signed_in_ms";
 
-pub(in crate::access) const LINK_FIELDS: [&str; 4] = [IDENTITY, GROUPS, LEFT, SIGNED_IN];
+pub(in crate::access) const LINK_FIELDS: [&str; 5] = [IDENTITY, PRIMARY, GROUPS, LEFT, SIGNED_IN];
 
 /// Whether a realm gives one of its users access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -82,6 +83,9 @@ pub struct RealmLink {
     pub groups: ProviderGroups,
     /// When the user was seen to have left the directory, in Unix milliseconds.
     pub left_ms: Option<u64>,
+    /// The groups according to the first server, while the fallback server gives the user less.
+    /// The fallback may give back what it has taken, and no more.
+    pub(in crate::access) primary_groups: Option<ProviderGroups>,
     /// The last sign-in with OpenID Connect, in Unix milliseconds.
     pub signed_in_ms: Option<u64>,
 }
@@ -123,6 +127,9 @@ impl RealmLink {
                 })
                 .unwrap_or_default(),
             left_ms: record.latest_time(LEFT).filter(|it| *it > 0),
+            primary_groups: record
+                .agreed_value(PRIMARY)
+                .and_then(|it| ProviderGroups::deserialize(it).ok()),
             signed_in_ms: record.latest_time(SIGNED_IN),
         })
     }
@@ -130,6 +137,36 @@ impl RealmLink {
     /// Whether the subject is one of this realm, as it is defined now.
     pub fn is_of(&self, realm: &Realm) -> bool {
         self.realm == realm.name && self.authority == realm.authority()
+    }
+
+    /// Returns the link without what the fallback server has taken.
+    pub(in crate::access) fn by_primary(&self) -> Self {
+        match self.primary_groups.clone() {
+            Some(groups) => Self { groups, left_ms: None, primary_groups: None, ..self.clone() },
+            None => self.clone(),
+        }
+    }
+
+    /// Returns the link after an answer with these groups, or without the user.
+    pub(in crate::access) fn after(
+        &self,
+        groups: Option<&ProviderGroups>,
+        may_be_stale: bool,
+        now_ms: u64,
+    ) -> Self {
+        let base = self.by_primary();
+        if may_be_stale && base.left_ms.is_some() {
+            return base;
+        }
+        let link = match groups {
+            Some(groups) => Self {
+                groups: base.groups.after(groups, may_be_stale),
+                left_ms: None,
+                ..base.clone()
+            },
+            None => Self { left_ms: self.left_ms.or(Some(now_ms)), ..base.clone() },
+        };
+        Self { primary_groups: (may_be_stale && link != base).then_some(base.groups), ..link }
     }
 
     /// Adds to `edit` the fields in which this link differs from `before`.
@@ -142,6 +179,7 @@ impl RealmLink {
                 ),
                 (GROUPS, json!(it.groups)),
                 (LEFT, json!(it.left_ms.unwrap_or_default())),
+                (PRIMARY, it.primary_groups.as_ref().map_or(json!(false), |it| json!(it))),
                 (SIGNED_IN, json!(it.signed_in_ms.unwrap_or_default())),
                 (REMOVED, json!(REALM_MARK)),
             ]

@@ -181,7 +181,14 @@ fn tokens_of_a_leaver_are_revoked_after_a_day() {
     for (hours, tokens) in [(0, 1), (23, 1), (24, 0)] {
         let stamp = &AuditStamp { at_ms: NOW_MS + hours * 3_600_000, ..audit_stamp() };
         side.change_users(|users| {
-            Ok((id, RealmUsers { stamp, ..users }.update(users.access.account(&id).unwrap(), None)))
+            Ok((
+                id,
+                RealmUsers { stamp, ..users }.update(
+                    users.access.account(&id).unwrap(),
+                    None,
+                    false,
+                ),
+            ))
         });
         assert_eq!((side.allows(id), Access::of(&side.replica).tokens().count()), (false, tokens));
     }

@@ -3,7 +3,9 @@
 use peerage_tests::wait::{LATER, until};
 use serde_json::json;
 
-use super::directory::{ADD_REALM, delete, dn, group, modify, start_directory, start_slapd};
+use super::directory::{
+    ADD_REALM, delete, dn, group, modify, person, start_directory, start_slapd,
+};
 use super::site::{PASSWORD, Site, with_site};
 
 fn leave_admins(site: &Site, name: &str) {
@@ -205,7 +207,7 @@ fn group_that_cannot_be_found_grants_nothing_but_keeps_its_deny_rules_and_tokens
 }
 
 #[test]
-fn stale_fallback_server_brings_nobody_back() {
+fn stale_fallback_server_brings_nobody_back_and_undoes_its_own_losses() {
     with_site(1, |site| {
         let slapd = start_directory(site);
         site.shell("cp data.mdb stale.mdb", "");
@@ -218,20 +220,64 @@ fn stale_fallback_server_brings_nobody_back() {
                 dn("ada")
             ),
         );
+        modify(
+            site,
+            &(person(&dn("kim"), "kim", PASSWORD)
+                + "dn: cn=admins,dc=org\nchangetype: modify\nadd: member\nmember: "
+                + &dn("kim")
+                + "\n"),
+        );
+        let _ = ["kim@corp", "joe@corp"].map(|it| site.session_of(it));
+        let token = site.add_token("kim@corp", "read");
+        site.ok("user remove joe@corp");
         leave_admins(site, "bob");
         site.ok("realm sync corp");
         site.sign_in("ada@corp", PASSWORD).1.assert_refused("is wrong");
         assert!(site.ok("events").stdout.contains("ada is disabled or has expired"));
 
         drop(slapd);
-        site.shell("mv stale.mdb data.mdb", "");
-        let _stale = site.start_daemon("slapd -d none -f slapd.conf -h ldap://127.0.0.1", 389);
-        site.ok("realm sync corp");
+        let start_fallback = |script| {
+            site.shell(script, "");
+            site.start_daemon("slapd -d none -f slapd.conf -h ldap://127.0.0.1", 389)
+        };
+        let stale = start_fallback("mv data.mdb current.mdb; mv stale.mdb data.mdb");
+        site.ok("realm sync corp --force");
 
         site.sign_in("ada@corp", PASSWORD).1.assert_refused("no longer gives you access");
+        site.sign_in("joe@corp", PASSWORD).1.assert_refused("not a user of this cluster");
         assert_eq!(
             ["bob@corp", "eve@corp"].map(|it| site.session_status(&site.session_of(it))),
             [403, 200]
+        );
+        assert_eq!(site.token_status(&token), 401);
+        drop(stale);
+        let _caught_up = start_fallback("mv current.mdb data.mdb");
+        site.ok("realm sync corp");
+        assert_eq!(site.token_status(&token), 200);
+    });
+}
+
+#[test]
+fn neither_a_mistyped_rule_nor_an_alias_lifts_a_deny_rule() {
+    with_site(1, |site| {
+        let _slapd = start_directory(site);
+        let unix = "dn: cn=unix,dc=org\nobjectClass: posixGroup\ngidNumber: 7\nmemberUid: kim\n";
+        modify(site, &(person("cn=c,dc=org", "kim", PASSWORD) + unix));
+        for line in [
+            ADD_REALM,
+            "realm link corp ada@corp",
+            "user set ada@corp --join dev",
+            "realm set corp --map typo=dev --map unix=dev",
+            "realm link corp kim@corp",
+            "grant add --to user:kim@corp --role Auditor --path /",
+            "grant add --to group:dev --role Auditor --path / --deny",
+        ] {
+            site.ok(line);
+        }
+        modify(site, "dn: cn=c,dc=org\nchangetype: modify\nadd: uid\nuid: kimberly\n");
+        assert_eq!(
+            ["ada@corp", "kim@corp"].map(|it| site.session_status(&site.session_of(it))),
+            [403, 403]
         );
     });
 }

@@ -49,7 +49,11 @@ fn only_an_administrators_own_change_of_a_ca_reaches_the_realms() {
             &format!("settings revert trust/lab {}", stamp.as_str().unwrap()),
         ] {
             site.ok(line);
-            site.assert_finding("corp", "FAILED certificate", "UnknownIssuer");
+            site.assert_finding(
+                "corp",
+                "FAILED certificate",
+                if line.contains("remove") { "add the CA" } else { "--approve-trust" },
+            );
         }
         site.assert_finding("corp", "WARNING certificate", "last change of trust/lab");
         assert!(site.ok("realm set corp --approve-trust").stdout.contains("trust/lab"));
