@@ -45,7 +45,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
         let page = Page::in_menu()
             .filter(|page| view.can_open(*page))
             .min_by_key(|page| *page == Page::Permissions);
-        // The account page tells a realm's new user who they are, and what they may do.
+        // The account page shows a realm's new user who they are, and what they may do.
         let is_new = view.own_realm_type().is_some() && page == Some(Page::Permissions);
         return match node.as_deref().or(is_new.then_some("/account")).or(page.map(Page::path)) {
             Some(url) => Redirect::to(url).into_response(),

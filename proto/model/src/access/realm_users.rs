@@ -329,7 +329,7 @@ impl RealmUsers<'_> {
     }
 
     /// Returns the update that drops a user's own memberships in the groups that the rules manage.
-    /// They would outlast a removal from the provider's group. One stays while the `answer` is in doubt.
+    /// They would outlast a removal from the provider's group. One stays while the `answer` is uncertain.
     fn account_update(
         &self,
         account: &Account,

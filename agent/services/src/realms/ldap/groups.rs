@@ -62,7 +62,7 @@ impl GroupResolver {
     }
 
     /// Returns the mapped groups that a user is in, directly or through others. One that was not
-    /// found is in doubt: it may have been deleted, but also moved or hidden.
+    /// found is uncertain: it may have been deleted, but also moved or hidden.
     pub(super) async fn groups_of(
         &mut self,
         directory: &mut Directory<'_>,

@@ -60,7 +60,7 @@ pub struct ProviderGroups {
 }
 
 impl ProviderGroups {
-    /// Returns the groups after an answer. A doubt keeps a membership, but begins none.
+    /// Returns the groups after an answer. An uncertain membership is kept, but never added.
     pub(in crate::access) fn after(&self, answer: &Self, may_be_stale: bool) -> Self {
         let maybe = &answer.sure | &(&self.maybe & &answer.maybe);
         match may_be_stale {
@@ -147,7 +147,7 @@ impl RealmLink {
         }
     }
 
-    /// Returns the link after an answer with these groups, or without the user.
+    /// Returns the link given the reported groups, which are `None` for a user who has left.
     pub(in crate::access) fn after(
         &self,
         groups: Option<&ProviderGroups>,
