@@ -111,6 +111,7 @@ fn events_of_kind(agent: &Agent, kind: &str) -> Vec<Value> {
 
 #[cfg(feature = "system")]
 mod system {
+    use std::collections::BTreeSet;
     use std::fs;
 
     use peerage_tests::netlab::NetworkFault;
@@ -155,7 +156,14 @@ mod system {
         let events = events_of_kind(&agent, "descriptors");
         assert_eq!(events.len(), 2, "{events:?}");
         let log = agent.log_tail();
-        let lines = log.lines().filter(|line| line.contains("WARN")).count();
-        assert_eq!(lines, 1, "{log}");
+        // Whatever else opens a file in that time may warn too, but only once.
+        let warnings =
+            Vec::from_iter(log.lines().filter_map(|line| Some(line.split_once("WARN")?.1)));
+        assert_eq!(BTreeSet::from_iter(&warnings).len(), warnings.len(), "{log}");
+        assert_eq!(
+            warnings.iter().filter(|it| it.contains("file descriptors")).count(),
+            1,
+            "{log}"
+        );
     }
 }
