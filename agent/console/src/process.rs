@@ -2,7 +2,8 @@
 
 use std::future::pending;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::fchown;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -57,7 +58,7 @@ struct OutputStream {
 
 impl AttachedProcess {
     /// Starts a command in `directory`. Its environment has only `PATH`, `TERM`, `LANG` and
-    /// `variables`.
+    /// `variables`. Its streams belong to the user `owner`, so that it can open them again as /dev/stdout.
     ///
     /// # Errors
     /// No process could be created. A missing program is reported by the exit code 127 instead.
@@ -65,28 +66,39 @@ impl AttachedProcess {
         argv: &[&str],
         directory: &Path,
         variables: &[(&str, &str)],
+        owner: Option<u32>,
         request: &ConsoleRequest,
     ) -> Result<Self, GuestError> {
         // setsid(1) does between fork and exec what would otherwise need unsafe code.
         let mut command = Command::new("setsid");
         command.args(request.terminal.map(|_| "--ctty")).arg("--").args(argv);
         command.current_dir(directory).env_clear().env("TERM", request.term());
-        for (name, default) in [("PATH", DEFAULT_PATH), ("LANG", "C.UTF-8")] {
-            command.env(name, std::env::var_os(name).unwrap_or_else(|| default.into()));
-        }
+        // systemd omits /bin on a host with a merged /usr, but a container may need it.
+        let path = std::env::var("PATH").unwrap_or_else(|_| DEFAULT_PATH.to_owned());
+        let missing = DEFAULT_PATH.split(':').filter(|dir| path.split(':').all(|it| it != *dir));
+        command.env("PATH", Vec::from_iter([path.as_str()].into_iter().chain(missing)).join(":"));
+        command.env("LANG", std::env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()));
         command.envs(variables.iter().copied());
-        Self::spawn_attached(command, request.terminal).map_err(|error| {
+        Self::spawn_attached(command, request.terminal, owner).map_err(|error| {
             GuestError::Failed(format!("the command cannot be started with setsid: {error}"))
         })
     }
 
-    fn spawn_attached(mut command: Command, size: Option<TerminalSize>) -> io::Result<Self> {
+    fn spawn_attached(
+        mut command: Command,
+        size: Option<TerminalSize>,
+        owner: Option<u32>,
+    ) -> io::Result<Self> {
+        // Most commands work without this.
+        let hand_over = |stream: BorrowedFd<'_>| drop(fchown(stream, owner, None));
         let (input, stdout, stderr, terminal) = if let Some(size) = size {
             let (master, slave) = open_terminal(size)?;
+            hand_over(slave.as_fd());
             command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
             (master.try_clone()?, master.try_clone()?, None, Some(master))
         } else {
             let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+            [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()].into_iter().for_each(hand_over);
             command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
             (stdin.1.into(), stdout.0.into(), Some(stderr.0.into()), None)
         };

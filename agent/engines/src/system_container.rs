@@ -2,6 +2,7 @@
 //! `/proc` shows how well it is isolated.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use peerage_console::AttachedProcess;
@@ -13,10 +14,15 @@ use peerage_guest::host_access::procfs::{check_mounts, check_uid_map};
 use super::command::run_command;
 use super::engine::ConsoleResult;
 
-/// Runs a program that attaches to a guest.
-pub(super) fn attach_with(argv: &[&str], request: &ConsoleRequest) -> ConsoleResult {
+/// Runs a program that attaches to a guest. The user of a container's init process is its root.
+pub(super) fn attach_with(
+    argv: &[&str],
+    init_pid: Option<u32>,
+    request: &ConsoleRequest,
+) -> ConsoleResult {
+    let root = init_pid.and_then(|pid| Some(fs::metadata(format!("/proc/{pid}")).ok()?.uid()));
     let variables = [("HOME", "/root"), ("USER", "root"), ("LOGNAME", "root")];
-    Ok(Box::new(AttachedProcess::start(argv, Path::new("/"), &variables, request)?))
+    Ok(Box::new(AttachedProcess::start(argv, Path::new("/"), &variables, root, request)?))
 }
 
 /// Returns the PID of the init process of the LXC container that the options select.

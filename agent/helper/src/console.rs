@@ -149,7 +149,7 @@ fn start_host_shell(request: &ConsoleRequest) -> Result<AttachedProcess, GuestEr
     let argv =
         if request.command.is_empty() { vec![shell, "-l"] } else { request.command_or_shell() };
     let variables = [("HOME", home), ("SHELL", shell), ("USER", name), ("LOGNAME", name)];
-    AttachedProcess::start(&argv, Path::new(home), &variables, request)
+    AttachedProcess::start(&argv, Path::new(home), &variables, None, request)
 }
 
 /// Serves the console that standard input describes, on the socket that is standard output.

@@ -11,8 +11,10 @@ pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
 pub const DEFAULT_TERM: &str = "xterm-256color";
 const TERM_BYTES_MAX: usize = 64;
 
-/// Starts bash in a container that has it, and otherwise the POSIX shell.
-const SHELL_SCRIPT: &str = r"command -v bash >/dev/null 2>&1 && exec bash; exec /bin/sh";
+/// Starts bash in a container that has it, and otherwise the POSIX shell. Most images set no locale,
+/// and their programs would then escape all text that is not ASCII.
+const SHELL_SCRIPT: &str =
+    r#"export LANG="${LANG:-C.UTF-8}"; command -v bash >/dev/null 2>&1 && exec bash; exec /bin/sh"#;
 
 /// A kind of console.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -50,6 +52,15 @@ pub enum UnsupportedError {
          edit`, then stop and start the VM"
     )]
     NoPty,
+    /// A libvirt domain's serial ports have other types. The guest would not use an added one.
+    #[error(
+        "this VM's serial port does not have the type pty: change it and its `<console>` to \
+         `type='pty'` with `virsh edit`, then stop and start the VM"
+    )]
+    OtherSerialType,
+    /// A container has no shell, like a distroless image.
+    #[error("this container has no /bin/sh: run one of its programs with `peerage guest exec`")]
+    NoShell,
     /// A Proxmox VE VM has no serial port that can be opened.
     #[error(
         "this VM has no serial port: add one with `qm set VMID --serial0 socket`, then stop and \

@@ -35,7 +35,10 @@ impl ConsoleDevices {
         let alias = |device| Some(children(device, "alias").next()?.attribute("name")?.to_owned());
         let vnc = devices("graphics").position(|it| it.attribute("type") == Some("vnc"));
         Ok(Self {
-            serial: serial.map(alias).ok_or(UnsupportedError::NoPty),
+            serial: serial.map(alias).ok_or(match devices("serial").next() {
+                Some(_) => UnsupportedError::OtherSerialType,
+                None => UnsupportedError::NoPty,
+            }),
             vnc: vnc.map(|index| index as u32).ok_or(UnsupportedError::NoVnc),
             is_container: domain.attribute("type") == Some("lxc"),
         })

@@ -189,6 +189,7 @@ async fn attach(
     let options = SessionOptions {
         reads_stdin: !args.no_stdin,
         is_raw,
+        is_serial: request.console == ConsoleKind::Serial,
         escape: args.escape.escape.byte().filter(|_| is_raw),
     };
 
@@ -201,8 +202,7 @@ async fn attach(
         let moved = console.with_progress(&format!("connecting to {name}"), opening).await?;
         if moved.is_none() && is_raw && !has_command {
             let escape = options.escape.map(|_| format!("; {} disconnects", args.escape.escape));
-            let is_serial = request.console == ConsoleKind::Serial;
-            let prompt = if is_serial { "; press Enter if there is no prompt" } else { "" };
+            let prompt = if options.is_serial { "; press Enter if there is no prompt" } else { "" };
             console.print_info(match std::mem::replace(&mut has_connected, true) {
                 true => "the VM has migrated, and the console has followed it".to_owned(),
                 false => format!("connected to {name}{}{prompt}", escape.unwrap_or_default()),

@@ -35,6 +35,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct SessionOptions {
     pub(super) reads_stdin: bool,
     pub(super) is_raw: bool,
+    /// A serial console never ends by itself, so it ends with the reader of its output.
+    pub(super) is_serial: bool,
     pub(super) escape: Option<u8>,
 }
 
@@ -123,6 +125,7 @@ pub(super) async fn run(
         error = input => error,
         Ok(()) = escaped, if can_escape => Ok(SessionEnd::Escape),
         end = receive_output(socket, &endpoint) => end,
+        () = terminal::stdout_closed(), if options.is_serial => Ok(SessionEnd::Signal(Signal::PIPE.as_raw())),
     };
     if let (Some(raw_mode), Ok(SessionEnd::Exit(Some(..128)) | SessionEnd::Moved(_))) =
         (&mut raw_mode, &end)

@@ -3,6 +3,7 @@
 //! They are shared with the user's shell, so they are never made non-blocking. Threads read and
 //! write them instead.
 
+use std::future::pending;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd;
 use std::thread;
@@ -15,6 +16,8 @@ use rustix::io::Errno;
 use rustix::termios::{
     OptionalActions, QueueSelector, Termios, tcflush, tcgetattr, tcgetwinsize, tcsetattr,
 };
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 
 /// Undoes what a full-screen program leaves behind when it is cut off (xterm's `ctlseqs`): the
@@ -114,6 +117,15 @@ pub(super) fn write_output() -> (mpsc::Sender<(Channel, Bytes)>, oneshot::Receiv
         let _ = done.send(written);
     });
     (sender, result)
+}
+
+/// Returns once stdout is a pipe without a reader. Only the next write would show that otherwise.
+pub(super) async fn stdout_closed() {
+    let stdout = io::stdout().as_fd().try_clone_to_owned().ok().filter(|it| !it.is_terminal());
+    match stdout.map(pipe::Sender::from_owned_fd_unchecked) {
+        Some(Ok(stdout)) => drop(stdout.ready(Interest::ERROR).await),
+        _ => pending().await,
+    }
 }
 
 fn write_all(stream: impl AsFd, mut data: &[u8]) -> io::Result<()> {

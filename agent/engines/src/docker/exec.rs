@@ -6,19 +6,20 @@ use std::{fs, io};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use hyper::header::{CONNECTION, UPGRADE};
-use hyper::{Method, Request};
+use hyper::{Method, Request, StatusCode};
 use peerage_api::text::url_encoded;
-use peerage_console::{Attachment, end_processes, read_chunk};
+use peerage_console::{Attachment, end_processes};
 use peerage_guest::GuestError;
-use peerage_guest::console::{Channel, ConsoleRequest, TerminalSize};
+use peerage_guest::console::{Channel, ConsoleRequest, TerminalSize, UnsupportedError};
 use peerage_guest::docker_stream::Demultiplexer;
 use rustix::process::{Pid, Uid};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::read_ahead::ReadAhead;
 use super::{Docker, success_body};
 use crate::discovery::EngineSite;
 use crate::driver::{Driver as _, EngineError};
@@ -56,16 +57,22 @@ struct ExecState {
     container_id: String,
 }
 
-struct DockerExec {
+#[derive(Clone)]
+struct ExecInstance {
     site: EngineSite,
-    /// The URL path of the exec instance.
+    /// Its URL path.
     path: String,
+}
+
+struct DockerExec {
+    instance: ExecInstance,
+    is_podman: bool,
     input: Mutex<WriteHalf<UpgradedStream>>,
     output: Mutex<ExecOutput>,
 }
 
 struct ExecOutput {
-    stream: ReadHalf<UpgradedStream>,
+    stream: ReadAhead,
     /// `None` for a terminal, whose output is not multiplexed.
     decoder: Option<Demultiplexer>,
     buffer: BytesMut,
@@ -86,7 +93,11 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         "Env": Vec::from_iter(has_terminal.then(|| format!("TERM={}", request.term()))),
         "Cmd": request.command_or_shell(),
     });
-    let path = format!("{}/containers/{}/exec", docker.prefix, url_encoded(id, false));
+    let container = format!("{}/containers/{}", docker.prefix, url_encoded(id, false));
+    if request.command.is_empty() && lacks_shell(site, &container).await {
+        return Err(UnsupportedError::NoShell.into());
+    }
+    let path = format!("{container}/exec");
     let created =
         success_body(docker.client.request(Method::POST, &path, &config.to_string()).await?)?;
     let CreatedExec { id } = parse_json(created).await?;
@@ -100,25 +111,47 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         Request::post(format!("{path}/start")).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
     let (stream, input) =
         tokio::io::split(docker.client.upgrade(start, &options.to_string()).await?);
+    let instance = ExecInstance { site: site.clone(), path };
+    let watched = instance.clone();
     let output = ExecOutput {
-        stream,
+        stream: ReadAhead::spawn(stream, move || watched.clone().check_running()),
         decoder: (!has_terminal).then(Demultiplexer::default),
         buffer: BytesMut::new(),
     };
     let exec = DockerExec {
-        site: site.clone(),
-        path,
+        instance,
+        is_podman: docker.is_podman,
         input: Mutex::new(input),
         output: Mutex::new(output),
     };
     // Docker ignores `ConsoleSize` before API 1.42.
     if let Some(size) = request.terminal.filter(|_| !docker.is_podman) {
-        let _ = exec.try_resize(size).await;
+        let _ = exec.instance.try_resize(size).await;
     }
     Ok(Box::new(exec))
 }
 
-impl DockerExec {
+/// Returns whether the container at this URL path exists, and has no /bin/sh.
+async fn lacks_shell(site: &EngineSite, container: &str) -> bool {
+    let status = |file: &str| {
+        let path = format!("{container}/archive?path={file}");
+        async move {
+            EngineHttpClient::new(site)
+                .request(Method::HEAD, &path, "")
+                .await
+                .ok()
+                .map(|it| it.status())
+        }
+    };
+    status("/bin/sh").await == Some(StatusCode::NOT_FOUND)
+        && status("/").await == Some(StatusCode::OK)
+}
+
+impl ExecInstance {
+    async fn check_running(self) -> bool {
+        self.poll_until(|_| true).await.is_ok_and(|it| it.running)
+    }
+
     async fn call(&self, method: Method, action: &str) -> Result<Bytes, EngineError> {
         let path = format!("{}/{action}", self.path);
         success_body(EngineHttpClient::new(&self.site).request(method, &path, "").await?)
@@ -153,13 +186,13 @@ impl Attachment for DockerExec {
     async fn read(&self) -> Result<Option<(Channel, Bytes)>, GuestError> {
         let ExecOutput { stream, decoder, buffer } = &mut *self.output.lock().await;
         let Some(decoder) = decoder else {
-            return Ok(read_chunk(stream).await.map(|data| (Channel::Main, data)));
+            return Ok(stream.read().await.map(|data| (Channel::Main, data)));
         };
         loop {
             if let Some(output) = decoder.decode(buffer).map_err(GuestError::failed)? {
                 return Ok(Some(output));
             }
-            match read_chunk(stream).await {
+            match stream.read().await {
                 Some(data) => buffer.extend_from_slice(&data),
                 None => return decoder.finish(buffer).map(|()| None).map_err(GuestError::failed),
             }
@@ -172,7 +205,7 @@ impl Attachment for DockerExec {
 
     async fn resize(&self, size: TerminalSize) {
         for _ in 0..RESIZE_ATTEMPTS_MAX {
-            if self.try_resize(size).await.is_ok() {
+            if self.instance.try_resize(size).await.is_ok() {
                 return;
             }
             sleep(POLL_INTERVAL).await;
@@ -180,23 +213,33 @@ impl Attachment for DockerExec {
     }
 
     async fn wait(&self) -> Result<Option<u8>, GuestError> {
-        let state =
-            timeout(EXIT_TIMEOUT, self.poll_until(|it| !it.running && it.exit_code.is_some()))
-                .await;
+        let state = timeout(
+            EXIT_TIMEOUT,
+            self.instance.poll_until(|it| !it.running && it.exit_code.is_some()),
+        )
+        .await;
         let state = state.map_err(|_| {
             GuestError::failed("the engine did not report the command's exit code")
         })??;
+        // Docker prints the cause to the command's stdout, which may go to a file. Podman resets the PID
+        // at every exit.
+        if !self.is_podman && state.pid == 0 && matches!(state.exit_code, Some(126 | 127)) {
+            return Err(GuestError::failed(
+                "Docker could not start the command: check that the container has that program",
+            ));
+        }
         Ok(state.exit_code.map(|code| u8::try_from(code).unwrap_or(u8::MAX)))
     }
 
     /// Both engines let a command run on when its client disconnects, and have no call to end it.
     async fn hang_up(&self) {
-        let Ok(Ok(state)) = timeout(START_TIMEOUT, self.poll_until(|it| it.pid > 0)).await else {
+        let Ok(Ok(state)) = timeout(START_TIMEOUT, self.instance.poll_until(|it| it.pid > 0)).await
+        else {
             return;
         };
         // A user's engine can name any PID, so it is signalled with that user's permissions. Root's
         // engine means another process if it runs in another PID namespace.
-        let user = self.site.source.user.map(Uid::from_raw);
+        let user = self.instance.site.source.user.map(Uid::from_raw);
         let cgroup = fs::read_to_string(format!("/proc/{}/cgroup", state.pid)).unwrap_or_default();
         let is_in_container =
             !state.container_id.is_empty() && cgroup.contains(&state.container_id);

@@ -5,6 +5,7 @@ mod isolation;
 mod logs;
 mod operations;
 mod power;
+mod read_ahead;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;

@@ -35,6 +35,7 @@ impl GuestEngine for LxcEngine<'_> {
         let folder = self.0.place.to_string_lossy();
         let attach =
             vec!["lxc-attach", "--lxcpath", &folder, "--name", &guest.id, "--keep-env", "--"];
-        attach_with(&[attach, request.command_or_shell()].concat(), request)
+        let pid = lxc_init_pid(&["--lxcpath", &folder, "--name", &guest.id]).await.ok();
+        attach_with(&[attach, request.command_or_shell()].concat(), pid, request)
     }
 }

@@ -35,9 +35,10 @@ impl GuestEngine for MachinedEngine<'_> {
 
     async fn open_console(&self, guest: &GuestRef, request: &ConsoleRequest) -> ConsoleResult {
         // `machinectl shell` needs systemd and D-Bus in the container, and has no exit code.
-        let pid = self.init_pid(&guest.id).await?.to_string();
-        let enter = vec!["nsenter", "--all", "--root", "--wd", "--target", &pid, "--"];
-        attach_with(&[enter, request.command_or_shell()].concat(), request)
+        let pid = self.init_pid(&guest.id).await?;
+        let target = pid.to_string();
+        let enter = vec!["nsenter", "--all", "--root", "--wd", "--target", &target, "--"];
+        attach_with(&[enter, request.command_or_shell()].concat(), Some(pid), request)
     }
 }
 

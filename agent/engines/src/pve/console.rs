@@ -40,13 +40,13 @@ pub(super) async fn host_access(
 pub(super) async fn open(site: &EngineSite, id: &str, request: &ConsoleRequest) -> ConsoleResult {
     request.console.check_offered(Engine::Pve, kind_of(site, id).await?)?;
     match request.console {
-        ConsoleKind::Shell if request.command.is_empty() => {
-            attach_with(&["pct", "enter", id], request)
+        ConsoleKind::Shell => {
+            let argv = match request.command.is_empty() {
+                true => vec!["pct", "enter", id],
+                false => [vec!["pct", "exec", id, "--"], request.command_or_shell()].concat(),
+            };
+            attach_with(&argv, lxc_init_pid(&["--name", id]).await.ok(), request)
         }
-        ConsoleKind::Shell => attach_with(
-            &[vec!["pct", "exec", id, "--"], request.command_or_shell()].concat(),
-            request,
-        ),
         _ => {
             availability(site, id).await?.1?;
             // `qm terminal` runs socat, which needs a terminal. Its own escape key is turned off.
@@ -54,7 +54,7 @@ pub(super) async fn open(site: &EngineSite, id: &str, request: &ConsoleRequest) 
                 terminal: Some(request.terminal.unwrap_or_default()),
                 ..request.clone()
             };
-            attach_with(&["qm", "terminal", id, "--escape", "0"], &request)
+            attach_with(&["qm", "terminal", id, "--escape", "0"], None, &request)
         }
     }
 }

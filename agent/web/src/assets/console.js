@@ -170,7 +170,7 @@ const KEYSYMS = { '\n': 0xff0d, '\t': 0xff09, shift: 0xffe1 };
 /**
  * The part of noVNC's RFB class that is used here.
  * @typedef {EventTarget & { scaleViewport: boolean, background: string, focus: () => void, sendCtrlAltDel: () => void,
- *   sendKey: (keysym: number, code: string | null, isDown?: boolean) => void }} Rfb
+ *   sendKey: (keysym: number, code: string | null, isDown?: boolean) => void, _remoteCapsLock?: boolean | null }} Rfb
  */
 
 /** @returns {Promise<Display>} */
@@ -191,6 +191,8 @@ async function createScreen() {
         close: () => queueMicrotask(() => connection.end({ type: 'closed' })),
       };
       rfb = Object.assign(new RFB(area, channel), { scaleViewport: scale.checked, background: '#000' });
+      // noVNC leaves its canvas out of the tab order.
+      Object.assign(area.querySelector('canvas') ?? {}, { tabIndex: 0, role: 'application', ariaLabel: document.title });
     },
     write(data, done) {
       channel.onmessage({ data });
@@ -206,7 +208,9 @@ async function createScreen() {
       const target = rfb;
       for (const character of text) {
         if (!target || target !== rfb) return;
-        const needsShift = /[A-Z~!@#$%^&*()_+{}|:"<>?]/.test(character);
+        // noVNC has no public property for the guest's keyboard LEDs.
+        const shiftedLetters = target._remoteCapsLock ? /[a-z]/ : /[A-Z]/;
+        const needsShift = shiftedLetters.test(character) || /[~!@#$%^&*()_+{}|:"<>?]/.test(character);
         if (needsShift) target.sendKey(KEYSYMS.shift, null, true);
         target.sendKey(KEYSYMS[character] ?? character.charCodeAt(0), null);
         if (needsShift) target.sendKey(KEYSYMS.shift, null, false);
@@ -351,7 +355,9 @@ area.addEventListener('keydown', (event) => {
   if (event.key !== 'F2' || !event.ctrlKey || !event.shiftKey) return;
   event.preventDefault();
   event.stopPropagation();
-  buttons.find((button) => !button.hidden && !button.disabled)?.focus();
+  // The first button is Ctrl-Alt-Del, where a stray Enter would reboot the guest.
+  const usable = buttons.filter((button) => !button.hidden && !button.disabled);
+  (usable.find((button) => button.dataset.action === 'paste') ?? usable[0])?.focus();
   // noVNC releases the keys that are down when the window loses the focus.
   dispatchEvent(new Event('blur'));
 }, { capture: true });
