@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use peerage_guest::vm::ByteSize;
 use serde::{Deserialize, Deserializer};
@@ -53,6 +54,14 @@ pub struct VmPolicy {
     pub folders: Vec<PathBuf>,
     /// The storage types that it allows.
     pub types: Vec<String>,
+}
+
+impl VmPolicy {
+    /// Returns how long a backup or a copy of a disk may make no progress.
+    pub fn stall_timeout(&self) -> Duration {
+        const DEFAULT_S: u32 = 300;
+        Duration::from_secs(self.backups.stall_timeout.map_or(DEFAULT_S, Into::into).into())
+    }
 }
 
 fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D::Error> {

@@ -6,7 +6,6 @@
 //! rolls back, rolls forward, and recovers from a crash.
 
 use std::fs;
-use std::path::Path;
 
 use peerage_guest::vm::VmId;
 use peerage_vm::domain::Domain;
@@ -26,8 +25,8 @@ pub(crate) struct Transaction<'w> {
     worker: &'w Worker,
     record: Record,
     plan: Plan,
-    /// Whether the volumes of removed disks stay.
-    pub(crate) keeps_disks: bool,
+    /// The paths of the removed disks whose volumes stay.
+    pub(crate) kept_volumes: Vec<String>,
 }
 
 impl<'w> Transaction<'w> {
@@ -45,7 +44,7 @@ impl<'w> Transaction<'w> {
             other: Some(plan.spec.clone()),
         };
         worker.state.write(&plan.spec.id, &record)?;
-        Ok(Self { worker, record, plan, keeps_disks: false })
+        Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
     }
 
     /// Carries out the plan, and returns the new spec. `last_step` runs just before the commit, for
@@ -58,8 +57,8 @@ impl<'w> Transaction<'w> {
         let committed =
             self.prepare().and_then(|()| last_step(&mut self.plan.spec)).and_then(|()| {
                 let (spec, mut other) = (Some(self.plan.spec.clone()), self.record.spec.clone());
-                if let Some(other) = other.as_mut().filter(|_| self.keeps_disks) {
-                    other.disks.retain(|it| self.plan.spec.disk_at(&it.path()).is_some());
+                if let Some(other) = &mut other {
+                    other.disks.retain(|it| !self.kept_volumes.contains(&it.path()));
                 }
                 worker.state.write(&id, &Record { spec, other, ..self.record })
             });
@@ -158,17 +157,24 @@ fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
     Ok(())
 }
 
-/// Defines the domain. The cloud-init disk is written once, as it describes the first boot.
+/// Writes the cloud-init disk if it is missing, or describes other network cards. The instance ID stays,
+/// so a guest that has booted keeps its configuration.
+fn update_seed(worker: &Worker, spec: &VmSpec, path: &str) -> Result<()> {
+    let Some(settings) = &spec.cloud_init else { return Ok(()) };
+    let macs = Vec::from_iter(spec.nics.iter().map(|nic| (nic.index, nic.mac.as_str())));
+    if let Some(image) = optional(fs::read(path).at(path))?
+        && (settings.is_seed_current(&image, &macs)
+            || worker.libvirt.state(&spec.id)?.is_some_and(|it| it.live_xml.is_some()))
+    {
+        return Ok(());
+    }
+    worker.state.write_file(&spec.id, SEED, &settings.seed_image(&spec.id, &macs).at(path)?)
+}
+
+/// Defines the domain.
 pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let seed = worker.state.path(&spec.id, SEED);
-    if let Some(settings) = spec.cloud_init.as_ref().filter(|_| !Path::new(&seed).exists()) {
-        let macs = Vec::from_iter(spec.nics.iter().map(|nic| nic.mac.as_str()));
-        worker.state.write_file(
-            &spec.id,
-            SEED,
-            &settings.seed_image(&spec.id, &macs).at(&seed)?,
-        )?;
-    }
+    update_seed(worker, spec, &seed)?;
     let xml = domain_xml(spec, &seed);
     worker.libvirt.call(async |libvirt| {
         libvirt.define(&xml).await?;

@@ -201,7 +201,7 @@ fn find_base<'c>(
     };
     let layout = |it: &Disk| (it.index, it.path(), it.chain.size);
     if !base.spec.disks.iter().map(layout).eq(next.spec.disks.iter().map(layout)) {
-        fail!(Refused, "a disk was added, removed, grown or moved");
+        fail!(Refused, "a disk was added, removed, grown, moved or restored");
     }
     if catalog.check(name).is_err() {
         fail!(Refused, "the last one is damaged");

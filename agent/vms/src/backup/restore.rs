@@ -22,7 +22,7 @@ use crate::operations::create::build;
 use crate::operations::remove::check_deletable;
 use crate::state::LockMode;
 use crate::state_files::StateFiles;
-use crate::storage::chain::fingerprint;
+use crate::storage::chain::{fingerprint, open_volume};
 use crate::storage::{files, space};
 use crate::transaction::Transaction;
 use crate::vm::{Vm, plan_details};
@@ -108,13 +108,23 @@ fn replace(
     // A lost disk is a reason to restore.
     replaced
         .retain(|it| it.chain.volume.as_file().is_none_or(|file| files::exists(file) != Ok(false)));
+    // So is a lost storage. It may only be unmounted, so its volumes are left to the user.
+    let mut kept = Vec::new();
+    replaced.retain(|disk| {
+        let Err(why) = open_volume(&disk.chain.volume, OFlags::RDONLY) else { return true };
+        plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+        kept.push(disk.path());
+        false
+    });
     check_deletable(worker, &current.id, &replaced)?;
     space::check_plan(worker, &mut plan, Some(current))?;
     if worker.context.is_dry_run {
         return plan_details(&plan, None);
     }
     plan.warnings.iter().for_each(|warning| worker.channel.warn(warning));
-    let transaction = Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
+    let mut transaction =
+        Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
+    transaction.kept_volumes = kept;
     Ok(transaction.run(|spec| firmware.stage(&worker.state, spec))?.to_details())
 }
 

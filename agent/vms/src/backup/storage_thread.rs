@@ -16,9 +16,6 @@ use super::repository::Repository;
 use crate::channel::Channel;
 use crate::worker::Worker;
 
-/// The default of `stall_timeout`, in seconds.
-const STALL_TIMEOUT_S: u32 = 300;
-
 /// How long the cleanup after a failure may stall. The next backup does what it has not.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -40,13 +37,12 @@ impl StorageThread {
             (Repository::new(worker, storage, vm)?, channel::<Task>());
         let has_progressed = repository.has_progressed.clone();
         thread::spawn(move || queue.into_iter().for_each(|task| task(&mut repository)));
-        let seconds = worker.policy.backups.stall_timeout.map_or(STALL_TIMEOUT_S, Into::into);
         Ok(Self {
             tasks,
             channel: worker.channel.clone(),
             has_progressed,
             storage: storage.to_owned(),
-            stall_timeout: Duration::from_secs(seconds.into()),
+            stall_timeout: worker.policy.stall_timeout(),
         })
     }
 

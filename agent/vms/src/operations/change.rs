@@ -47,6 +47,12 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         true => format!("the volume {} is kept", disk.path()),
         false => format!("{} is deleted with its data", disk.name()),
     }));
+    if vm.has_snapshots && !removed.is_empty() {
+        plan.warnings.push(
+            "the VM can no longer be rolled back to the snapshots that include a removed disk"
+                .to_owned(),
+        );
+    }
     if old.template && !plan.spec.template {
         let volumes = Vec::from_iter(old.disks.iter().map(|it| &it.chain.volume));
         dependents::check_unused(worker, &volumes, Some(id))?;
@@ -64,7 +70,8 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     let is_open = |disk: &Disk| live.is_some_and(|live| live.sources.contains(&disk.path()));
     let mut transaction =
         Transaction::begin(worker, Some(&old), plan, host.capabilities.qemu_user)?;
-    transaction.keeps_disks = changes.keep_disks;
+    transaction.kept_volumes =
+        removed.iter().filter(|_| changes.keep_disks).map(|it| it.path()).collect();
     let spec = transaction.run(|spec| {
         for disk in spec.disks.iter_mut().filter(|it| grows(it)) {
             worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));

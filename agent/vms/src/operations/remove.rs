@@ -1,5 +1,7 @@
 //! Removes a VM with its own disks.
 
+use std::collections::BTreeSet;
+
 use peerage_guest::vm::{VmDetails, VmId};
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
@@ -52,8 +54,11 @@ pub(crate) fn remove(
         settle(worker, id).or_else(|why| {
             fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}")
         })?;
-        for disk in vm.spec.disks.iter().filter(|_| keeps_disks) {
-            worker.channel.report(format_args!("the volume {} is kept", disk.path()));
+        // After an external snapshot, the newest data is in a file that only the domain names.
+        let defined = vm.defined.iter().flat_map(|it| &it.disks).map(|it| it.path.clone());
+        let kept = vm.spec.disks.iter().map(Disk::path).chain(defined).filter(|_| keeps_disks);
+        for path in BTreeSet::from_iter(kept) {
+            worker.channel.report(format_args!("the volume {path} is kept"));
         }
     }
     Ok(former.to_details())

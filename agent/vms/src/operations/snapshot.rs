@@ -157,10 +157,14 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
         &Vec::from_iter(saved.disks.iter().map(|it| &it.chain.volume)),
         Some(id),
     )?;
-    spec.nics
-        .iter()
-        .filter(|it| !it.is_libvirt_network && !vm.spec.nics.contains(it))
-        .try_for_each(|it| host.bridge(&it.network).map(drop))?;
+    for nic in spec.nics.iter().filter(|it| !it.is_libvirt_network && !vm.spec.nics.contains(it)) {
+        if let Err(why) = host.bridge(&nic.network) {
+            return Err(why.kind.error(format_args!(
+                "{why}; {} of the snapshot uses it, so make it available before the rollback",
+                nic.name()
+            )));
+        }
+    }
     if worker.context.is_dry_run {
         return Ok(spec.to_details());
     }

@@ -19,6 +19,8 @@ use peerage_guest::vm::{ByteSize, ImageFormat, VmError, VmErrorKind};
 use peerage_helper::program::{clean_command, require_installed};
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::chain::Layer;
 use crate::channel::{Channel, cancelled};
@@ -26,6 +28,10 @@ use crate::channel::{Channel, cancelled};
 /// A backstop for a copy of many terabytes. A job can be cancelled before that.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// qemu-img reports only each percent of a copy. That may take as long as it does at this rate, in
+/// addition to the stall timeout.
+const COPY_BYTES_PER_S_MIN: u64 = 2 << 20;
 
 /// Progress lines such as `    (42.00/100%)` end with a carriage return, and have about this length.
 const PROGRESS_BYTES: u64 = 16;
@@ -50,6 +56,8 @@ pub(crate) struct QemuImg {
     subject: String,
     /// The bytes that 100 % stand for.
     total: u64,
+    /// How long it may print nothing.
+    stall_timeout: Duration,
     /// The directory of its socket, if the program is qemu-nbd instead.
     socket_dir: Option<PathBuf>,
     /// A connection that it inherits.
@@ -64,6 +72,7 @@ impl QemuImg {
             files: Vec::new(),
             subject: subject.to_owned(),
             total: 0,
+            stall_timeout: TIMEOUT,
             socket_dir: None,
             connection: None,
         })
@@ -92,11 +101,14 @@ impl QemuImg {
         source: &[Layer],
         target: &[Layer],
         is_direct: bool,
+        stall_timeout: Duration,
     ) -> Result<()> {
         let (from, to) = (self.describe(source, false)?, self.describe(target, true)?);
         let (format, cache) =
             (target[0].format.as_str(), if is_direct { "none" } else { "writeback" });
         self.total = source[0].size.0;
+        self.stall_timeout =
+            stall_timeout + Duration::from_secs(self.total / 100 / COPY_BYTES_PER_S_MIN);
         self.run(&[
             "convert",
             "-p",
@@ -309,7 +321,10 @@ impl QemuImg {
         command.args(arguments);
         let output = Arc::new(Mutex::new(String::new()));
         let (text, channel, total) = (output.clone(), self.channel.clone(), self.total);
+        let (has_printed, mut prints) = watch::channel(());
+        let printed = has_printed.clone();
         let running = Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {
+            printed.send_replace(());
             let mut text = text.lock().unwrap_or_else(PoisonError::into_inner);
             if text.len() < if total > 0 { OUTPUT_BYTES_MAX * 8 } else { READ_BYTES_MAX } {
                 *text += &String::from_utf8_lossy(part);
@@ -330,10 +345,17 @@ impl QemuImg {
                 tokio::time::sleep(CANCEL_INTERVAL).await;
             }
         };
+        let stall = async { while timeout(self.stall_timeout, prints.changed()).await.is_ok() {} };
         let status = tokio::select! {
             status = running => status.map_err(|error| self.failed(error))?,
             // Only a copy is interrupted: its target is deleted anyway.
             () = cancellation, if total > 0 => return Err(cancelled()),
+            () = stall => fail!(
+                Failed,
+                "the copy to {} made no progress for {} s: check its storage, and that of the source",
+                self.subject,
+                self.stall_timeout.as_secs()
+            ),
         };
         Ok((status.code(), output.lock().unwrap_or_else(PoisonError::into_inner).clone()))
     }

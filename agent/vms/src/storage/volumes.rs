@@ -54,7 +54,12 @@ pub(crate) fn create(
     if let Fill::Copy(source) = fill {
         let source = open_verified(source)?;
         worker.channel.report(format_args!("copying {} to {}", source[0].path, disk.name()));
-        QemuImg::new(&worker.channel, &path)?.convert(&source, &target, disk.is_direct)?;
+        QemuImg::new(&worker.channel, &path)?.convert(
+            &source,
+            &target,
+            disk.is_direct,
+            worker.policy.stall_timeout(),
+        )?;
     }
     disk.chain.size = target[0].size;
     target[0].file.sync_all().at(&path)

@@ -14,11 +14,11 @@ use super::settings::CloudInit;
 const SEED_BYTES: usize = 512 * 1024;
 
 impl CloudInit {
-    /// Returns the disk for the VM with this UUID and these MAC addresses.
+    /// Returns the disk for the VM with this UUID and these cards, each with its index and MAC address.
     ///
     /// # Errors
     /// The files do not fit.
-    pub fn seed_image(&self, id: &VmId, macs: &[&str]) -> io::Result<Vec<u8>> {
+    pub fn seed_image(&self, id: &VmId, macs: &[(u8, &str)]) -> io::Result<Vec<u8>> {
         let mut image = vec![0; SEED_BYTES];
         format_volume(
             Cursor::new(&mut image[..]),
@@ -41,6 +41,13 @@ impl CloudInit {
         }
         volume.unmount()?;
         Ok(image)
+    }
+
+    /// Returns whether a result of [`seed_image`](Self::seed_image) sets up exactly these cards. Its files
+    /// are contiguous, so the file system need not be parsed.
+    pub fn is_seed_current(&self, image: &[u8], macs: &[(u8, &str)]) -> bool {
+        let config = format!("{:#}\n", self.network_config(macs));
+        image.windows(config.len()).any(|it| it == config.as_bytes())
     }
 
     /// Renames the image's default user, which keeps its shell, groups and sudo rule.
@@ -71,19 +78,23 @@ impl CloudInit {
         config
     }
 
-    fn network_config(&self, macs: &[&str]) -> Value {
+    fn network_config(&self, macs: &[(u8, &str)]) -> Value {
         let mut cards = json!({});
-        for (index, mac) in macs.iter().enumerate() {
+        // cloud-init applies the names at every boot, so a card keeps its own when another is removed.
+        for (position, (index, mac)) in macs.iter().enumerate() {
             // Clones share a machine ID, which is systemd's default identifier for DHCP.
             cards[format!("eth{index}")] = json!({
                 "match": {"macaddress": mac},
                 "set-name": format!("eth{index}"),
                 "dhcp4": true,
                 "dhcp-identifier": "mac",
-                "optional": index > 0,
+                "optional": position > 0,
             });
         }
-        let Some(first) = cards.get_mut("eth0") else { return json!({"config": "disabled"}) };
+        let Some(first) = macs.first().and_then(|(index, _)| cards.get_mut(format!("eth{index}")))
+        else {
+            return json!({"config": "disabled"});
+        };
         let nets = Vec::from_iter(self.addresses.iter().filter_map(|it| it.parse::<IpNet>().ok()));
         if !nets.is_empty() {
             // Older versions of cloud-init fail on `to: default`.

@@ -203,10 +203,16 @@ impl Planner<'_> {
         let (capabilities, limit) =
             (self.host.plan_host().capabilities(), self.host.plan_host().limits().cores);
         if *kvm && !capabilities.kvm {
-            fail!(Refused, "the VM uses KVM, which the target does not have");
+            fail!(
+                Refused,
+                "the VM uses KVM, which the target does not have: enable virtualization in its firmware, or choose another node"
+            );
         }
         if !(1..=limit).contains(cores) {
-            fail!(Refused, "the VM has {cores} cores, and the target allows {limit}");
+            fail!(
+                Refused,
+                "the VM has {cores} cores, and the target allows {limit}: give it fewer, or choose another node"
+            );
         }
         let is_of_host = HOST_CPUS.contains(&cpu.as_str());
         if is_of_host && self.is_live() {
@@ -269,7 +275,10 @@ impl Planner<'_> {
     fn check_memory(&mut self, memory: ByteSize, is_current: bool) -> Result<()> {
         let (free, limit) = (self.host.free_memory(), self.host.plan_host().limits().memory);
         if memory > limit {
-            fail!(Refused, "the VM has {memory} of memory, and the target allows {limit}");
+            fail!(
+                Refused,
+                "the VM has {memory} of memory, and the target allows {limit}: give it less, or choose another node"
+            );
         }
         let message = format!("the VM has {memory} of memory, and the target has {free} free");
         self.push(match (memory <= free, is_current && self.is_live()) {
@@ -291,13 +300,17 @@ impl Planner<'_> {
         }
         let bridge = self.host.plan_host().bridge(network)?;
         if nic.tag.is_some() && !bridge.is_vlan_aware {
-            fail!(Refused, "{name} has a VLAN tag, but {network} is not VLAN-aware on the target");
+            fail!(
+                Refused,
+                "{name} has a VLAN tag, but {network} is not VLAN-aware on the target: make it VLAN-aware there, or choose another node"
+            );
         }
         let (mtu, available) = (nic.mtu.unwrap_or(1500), bridge.mtu);
         if mtu > available {
             fail!(
                 Refused,
-                "{name} has an MTU of {mtu}, but {network} has only {available} on the target"
+                "{name} has an MTU of {mtu}, but {network} has only {available} on the target: raise it \
+                 there, or connect the card again with `peerage guest set --set-net`, then stop and start the VM"
             );
         }
         self.push(match self.host.has_uplink(network) {

@@ -102,6 +102,7 @@ fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
     let take = |nics: &mut Vec<Nic>, wanted| {
         position(nics.iter().map(Nic::name), wanted).map(|at| nics.remove(at))
     };
+    let macs = Vec::from_iter(draft.spec.nics.iter().map(|it| it.mac.clone()));
     for change in &changes.set_nets {
         let nic = take(&mut draft.spec.nics, change.net.as_str())?;
         draft.connect_nic(nic, &change.to)?;
@@ -110,10 +111,10 @@ fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
         take(&mut draft.spec.nics, net)?;
     }
     changes.add_nets.iter().try_for_each(|nic| draft.add_nic(nic))?;
-    if draft.spec.cloud_init.is_some() && !changes.add_nets.is_empty() {
+    if draft.spec.cloud_init.is_some() && draft.spec.nics.iter().any(|it| !macs.contains(&it.mac)) {
         draft.warnings.push(
             "cloud-init sets up network cards only at the first boot: after that, \
-            configure a new card inside the guest"
+            configure a new card or MAC address inside the guest"
                 .to_owned(),
         );
     }

@@ -11,8 +11,12 @@ const KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 fn seed_file(spec: &VmSpec, name: &str) -> String {
-    let image =
-        spec.cloud_init.as_ref().unwrap().seed_image(&spec.id, &["52:54:00:12:34:56"]).unwrap();
+    let image = spec
+        .cloud_init
+        .as_ref()
+        .unwrap()
+        .seed_image(&spec.id, &[(0, "52:54:00:12:34:56")])
+        .unwrap();
     let volume = FileSystem::new(Cursor::new(image), FsOptions::new()).unwrap();
     assert_eq!(volume.read_volume_label_from_root_dir().unwrap().unwrap(), "CIDATA");
     read_to_string(volume.root_dir().open_file(name).unwrap()).unwrap()

@@ -242,6 +242,7 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
         let Some(first) = lacking.first() else { continue };
         let names = list_names(lacking.iter().map(|it| it.node.clone()));
         let hint = match first.commands.as_deref().unwrap_or_default() {
+            [] if nodes.len() == 1 => "as root there, run `peerage helper allow updates`".to_owned(),
             [] => "as root on each of them, run `peerage helper allow updates`, or leave them out with --on".to_owned(),
             _ if command == SHUTDOWN => r#"as root there, add `shutdown = ["systemctl", "poweroff"]` to [updates] in helper.toml"#.to_owned(),
             allowed => format!("{} allows {}; to allow more, run `peerage helper allow updates` \

@@ -45,6 +45,9 @@ impl Serve<ChangeVm> for Agent {
         for change in &mut changes.set_nets {
             change.to.network = planner.resolve_network(&change.to.network).await?;
         }
+        let nics =
+            changes.add_nets.iter().chain(changes.set_nets.iter().map(|it| &it.to)).collect();
+        planner.notes.extend(self.duplicate_mac_warnings(caller, nics, Some(&uuid)).await);
         let request = VmRequest::Change(uuid, Box::new(changes));
         let plan = planner.plan(&request).await?;
         Ok(planner.submit(request, plan, dry_run).await)

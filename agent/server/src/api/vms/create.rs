@@ -100,6 +100,8 @@ impl Agent {
         if self.node.membership().is_some_and(|it| it.marks().maintenance(&it.me).is_some()) {
             planner.notes.push(format!("{} is in maintenance", self.node.name()));
         }
+        let nics = options.nets.iter().flatten().collect();
+        planner.notes.extend(self.duplicate_mac_warnings(caller, nics, None).await);
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;

@@ -7,6 +7,7 @@ mod backup_jobs;
 mod backups;
 mod change;
 mod create;
+mod mac_addresses;
 mod placement;
 mod planner;
 

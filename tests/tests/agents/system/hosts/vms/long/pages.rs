@@ -138,7 +138,7 @@ fn change(browser: &Browser, host: &Host) {
     save("(disk1)");
     browser.click_text("Add network device");
     save("(net1)");
-    browser.wait_for_text("main", "configure a new card inside the guest");
+    browser.wait_for_text("main", "configure a new card or MAC address inside the guest");
     browser.click("[aria-label='Edit Boot order']");
     browser.choose_option("Boot device 2", "net1");
     save("disk0, net1");
