@@ -12,7 +12,8 @@ use peerage_crdt::Actor;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
 use peerage_model::access::{Area, Verb};
 use peerage_model::guests::{
-    ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source, plan,
+    ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source,
+    UNFINISHED_MIGRATION, plan,
 };
 use peerage_model::tasks::TaskRecord;
 use peerage_node::feed::FeedEvent;
@@ -93,6 +94,12 @@ impl Drains {
         let LocalGuests { inventory, stage, .. } =
             LocalGuests::wait_complete(&self.local_guests).await;
         let mut plan = plan(&inventory);
+        // While its disks are copied, a VM may be stopped or not listed yet.
+        if self.migrator.get().is_some_and(|it| it.is_migrating())
+            && !plan.unseen.iter().any(|it| it == UNFINISHED_MIGRATION)
+        {
+            plan.unseen.push(UNFINISHED_MIGRATION.to_owned());
+        }
         plan.unseen.extend(
             (stage != InventoryStage::Complete)
                 .then(|| "an engine has not answered since the agent started".to_owned()),
@@ -232,7 +239,10 @@ impl Drains {
                     "the drain was interrupted, because the node was resumed".to_owned(),
                 )
             } else if now.is_none() {
-                (StepOutcome::Left, "the guest has stopped in the meantime".to_owned())
+                (
+                    StepOutcome::Left,
+                    "the guest has stopped or left this node in the meantime".to_owned(),
+                )
             } else if job.is_cancelled() {
                 (StepOutcome::Failed, CANCELLED.to_owned())
             } else {

@@ -25,6 +25,9 @@ pub(crate) type StopCheck<'a> = &'a (dyn Fn() -> bool + Sync);
 /// Migrates guests. The service for VMs implements it.
 #[async_trait]
 pub(crate) trait Migrator: Send + Sync {
+    /// Returns whether a migration from or to this node has not ended.
+    fn is_migrating(&self) -> bool;
+
     /// Returns the best node that passes the checks and has not `failed`, or why there is none.
     async fn choose_target(
         &self,
@@ -78,6 +81,15 @@ impl Guests {
             return Vec::new();
         };
         evacuation.plan_departures(&mut plan.steps).await
+    }
+
+    /// Changes the plan of a drain to say which guests may migrate, without the checks, which take long.
+    #[doc(hidden)]
+    pub fn mark_departures(&self, membership: &Membership, plan: &mut DrainReport) {
+        let Some(evacuation) = self.drains.evacuation(self, membership) else { return };
+        for step in plan.steps.iter_mut().filter(|it| evacuation.movable(it).is_some()) {
+            step.message = format!("it is migrated if possible; otherwise {}", step.message);
+        }
     }
 
     /// Returns the steps of a resume for the guests that the drain has migrated.

@@ -15,6 +15,10 @@ pub const MIGRATING_STATUS: &str = "migrating";
 /// The same after its migration was interrupted, until its node can finish or undo it.
 pub const IN_DOUBT_STATUS: &str = "migration in doubt";
 
+/// Why a node that takes part in a migration does not count as drained.
+pub const UNFINISHED_MIGRATION: &str =
+    "a migration has not ended: see `peerage guest migration list`";
+
 impl Guest {
     /// Returns whether a migration of it is running or in doubt.
     #[doc(hidden)]
@@ -49,9 +53,7 @@ pub fn plan(inventory: &Inventory) -> Plan<'_> {
         match reason_to_leave_running(guest) {
             _ if guest.is_migrating() => {
                 plan.leaves.push((guest, "it is being migrated"));
-                plan.unseen.push(
-                    "a migration has not ended: see `peerage guest migration list`".to_owned(),
-                );
+                plan.unseen.push(UNFINISHED_MIGRATION.to_owned());
             }
             _ if guest.is_halted_by_error() => {
                 plan.leaves.push((guest, "it is halted by an error, so it cannot shut down"));

@@ -25,7 +25,7 @@ mod tests;
 mod vm_hosts;
 
 pub use collector::{GuestCollector, Network, Report};
-pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, plan};
+pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, UNFINISHED_MIGRATION, plan};
 pub use engine::{Engine, Health, Source, SourceStatus};
 pub use exchange::{
     Detail, GuestRpcRequest, GuestRpcResponse, HISTORY_MAX, Load, Moment, SAMPLES_MAX, Update,

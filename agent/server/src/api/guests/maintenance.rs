@@ -72,10 +72,13 @@ impl Serve<StartDrain> for Agent {
         let (agent, detach) = (self.clone(), request.detach);
         run_to_completion(async move {
             let permit = drains.begin(&drain).await?;
-            let initial_report = DrainReport {
+            let mut initial_report = DrainReport {
                 maintenance: agent.node_and_guest_labels().maintenance(&node).cloned(),
                 ..plan.clone()
             };
+            if let Some(guests) = &migrating {
+                guests.mark_departures(&drain.membership, &mut initial_report);
+            }
             describe_job(
                 drains.start_drain(drain, plan, permit, migrating),
                 detach.then_some(initial_report),

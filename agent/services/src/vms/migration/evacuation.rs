@@ -36,6 +36,10 @@ impl WeakVms {
 
 #[async_trait]
 impl Migrator for WeakVms {
+    fn is_migrating(&self) -> bool {
+        self.upgrade().is_ok_and(|vms| vms.0.migrations.is_migrating())
+    }
+
     async fn choose_target(
         &self,
         guest: &Guest,

@@ -16,6 +16,7 @@ use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
 use super::session::Session;
+use super::tracker::check_not_drained;
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 
@@ -78,7 +79,10 @@ impl Vms {
         history: VmHistory,
     ) {
         let peer = control.bulk.peer;
+        let mut arrival = (!is_dry_run).then(|| self.0.migrations.arrivals.clone());
         let start = async {
+            check_not_drained(membership, &membership.me)
+                .map_err(|why| VmErrorKind::Refused.error(why))?;
             let settings = self.settled(&["storage/".to_owned(), "network/".to_owned()]).await;
             let mut context = settings.map_err(|why| VmErrorKind::Failed.error(why))?.context();
             context.is_dry_run = is_dry_run;
@@ -96,7 +100,10 @@ impl Vms {
         };
         let worker = match start.await {
             Ok(worker) => worker,
-            Err(error) => return control.finish(&Frame::Ended(Some(error))).await,
+            Err(error) => {
+                drop(arrival);
+                return control.finish(&Frame::Ended(Some(error))).await;
+            }
         };
         let (key, mut history, mut id) = (guest_key(vm), Some(history), None);
         let session = Session {
@@ -117,6 +124,7 @@ impl Vms {
                 );
             }
             self.track(event, &mut id);
+            arrival.take_if(|_| id.is_some());
         };
         session.run(worker, observe).await;
         if !is_dry_run {

@@ -25,10 +25,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::protocol::{Control, Request, VmHistory};
 use super::proxy::Meter;
 use super::session::{PeerEnd, Session, SessionEnd};
+use super::tracker::check_not_drained;
 use crate::vms::identity::guest_key;
 use crate::vms::{Vms, unexpected_outcome};
 
 const CANCEL_EFFECT: &str = "the VM stays on its node, unless that has already released it";
+const NO_LOCAL_MOVE: &str = "disks cannot be moved within a node: migrate the VM to another node and \
+    back with --storage, or stop it, back it up, and restore it with --in-place --storage";
 const CANCEL_REMEDY: &str = "its engine runs the migration: cancel it there";
 
 /// Timeout for the checks of one node.
@@ -182,7 +185,13 @@ impl Vms {
             return CheckKind::State.failed("this node is standalone").into();
         };
         let (guest, name) = (&order.guest, membership.roster().name_of(&order.target));
+        if let Err(why) = check_not_drained(&membership, &order.target) {
+            return CheckKind::State.failed(why).into();
+        }
         let checks = match (guest.engine, guest.id.parse()) {
+            (Engine::Libvirt, _) if order.target == membership.me && order.storage.is_some() => {
+                Err(CheckKind::State.failed(NO_LOCAL_MOVE))
+            }
             _ if order.target == membership.me => {
                 Err(CheckKind::State.failed(format!("the guest is already on {name}")))
             }

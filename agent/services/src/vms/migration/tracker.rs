@@ -2,12 +2,14 @@
 //! the consoles. The workers' records are the source of it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::migration::Migration;
 use peerage_cluster::roster::Roster;
 use peerage_guest::vm::{MigrationId, MigrationPhase, MigrationState, VmId};
-use peerage_model::guests::{IN_DOUBT_STATUS, MIGRATING_STATUS};
+use peerage_model::guests::{IN_DOUBT_STATUS, MIGRATING_STATUS, Phase};
+use peerage_node::membership::Membership;
 use peerage_types::id::NodeId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -23,6 +25,8 @@ pub(in crate::vms) struct Tracker {
     departures: watch::Sender<BTreeMap<VmId, (NodeId, Instant)>>,
     /// Wakes the task that settles interrupted migrations.
     pub(super) wake: Notify,
+    /// Each incoming migration holds a clone until it has an entry.
+    pub(super) arrivals: Arc<()>,
 }
 
 #[derive(Debug, Clone)]
@@ -73,6 +77,10 @@ impl Tracker {
             .map(|it| it.0)
     }
 
+    pub(super) fn is_migrating(&self) -> bool {
+        Arc::strong_count(&self.arrivals) > 1 || !self.summary().statuses.is_empty()
+    }
+
     pub(super) fn summary(&self) -> MigrationSummary {
         let entries = self.entries.borrow();
         let status = |entry: &Entry| match entry.is_in_doubt() {
@@ -86,6 +94,17 @@ impl Tracker {
                 .collect(),
             is_in_doubt: entries.values().any(Entry::is_in_doubt),
         }
+    }
+}
+
+/// Refuses a target that is drained or being drained, because its operator may reboot it at any time.
+pub(super) fn check_not_drained(membership: &Membership, target: &NodeId) -> Result<(), String> {
+    let name = membership.roster().name_of(target);
+    match membership.marks().maintenance(target).map(|it| it.phase) {
+        Some(Phase::Draining | Phase::Drained) => Err(format!(
+            "{name} is in maintenance: run `peerage node resume {name}`, or choose another node"
+        )),
+        _ => Ok(()),
     }
 }
 
