@@ -51,7 +51,9 @@ impl SignIn {
         client: &ClientInfo,
     ) -> Result<IssuedTicket, SignInError> {
         let (state, source) = (self.realms().state(realm), Source::from(client.address));
-        let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, self.now().mono)?;
+        // A login that ends in the realm's suffix has two spellings, which share one limit.
+        let key = realm.login_in(name).filter(|it| realm.login_in(it).is_some()).unwrap_or(name);
+        let attempt = lock_ignoring_poison(&state.attempts).begin(key, source, self.now().mono)?;
         let identity = match self.ask_directory(realm, query, password).await {
             PasswordCheck::Accepted(identity) => identity,
             PasswordCheck::Refused(why) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::Response;
 use peerage_types::web_request::WebRequest;
 use rustls::pki_types::CertificateDer;
@@ -63,8 +63,15 @@ impl Session {
             _ => self.egress.connect_http(&url, self.roots.clone(), true).await?,
         };
         let (head, body) = connection.send(build_request(request, &url)?, &url).await?.into_parts();
-        let body =
-            Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(no_response_error)?;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| {
+            match error.is::<LengthLimitError>() {
+                true => format!(
+                    "the server's response exceeds the limit of {} KiB",
+                    RESPONSE_BYTES_MAX / 1024
+                ),
+                false => no_response_error(error),
+            }
+        })?;
         self.idle = Some(connection);
         Ok(Response::from_parts(head, body.to_bytes()))
     }

@@ -82,10 +82,12 @@ impl<'p> Directory<'p> {
         let (name, mut found) = match query {
             UserQuery::Subject(subject) => (subject, self.users_with_subjects(&[subject]).await?),
             UserQuery::Login(login) => {
-                let mut found =
-                    self.search_users(&format!("({attribute}={})", escape(login))).await?;
-                // A server also matches other spellings, each of which would get its own rate limit.
-                found.retain(|user| user.texts(attribute).any(|it| same_name(it, login)));
+                let mut found = self.users_named(login).await?;
+                // If the realm is named after a domain, its suffix may be part of the login.
+                if found.is_empty() && !login.contains('@') {
+                    found =
+                        self.users_named(&format!("{login}@{}", self.provider.realm.name)).await?;
+                }
                 (login, found)
             }
         };
@@ -108,6 +110,14 @@ impl<'p> Directory<'p> {
                 FILTER_REMEDY,
             )),
         })
+    }
+
+    async fn users_named(&mut self, login: &str) -> Result<Vec<Entry>, Finding> {
+        let attribute = option(&self.provider.realm.options.user_attribute);
+        let mut found = self.search_users(&format!("({attribute}={})", escape(login))).await?;
+        // A server also matches other spellings, each of which would get its own rate limit.
+        found.retain(|user| user.texts(attribute).any(|it| same_name(it, login)));
+        Ok(found)
     }
 
     pub(super) async fn users_with_subjects(

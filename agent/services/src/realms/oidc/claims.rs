@@ -18,6 +18,7 @@ pub(crate) struct Claims<'r> {
     pub(super) id_token: Value,
     /// Null if the endpoint was not asked.
     pub(super) user_info: Value,
+    pub(super) user_info_error: Option<Finding>,
 }
 
 impl Claims<'_> {
@@ -41,7 +42,7 @@ impl Claims<'_> {
                 format!("the claim {name} is empty, unverified or not a text"),
                 CLAIM_REMEDY,
             ),
-            None => self.missing(name),
+            None => self.user_info_error.clone().unwrap_or_else(|| self.missing(name)),
         })
     }
 

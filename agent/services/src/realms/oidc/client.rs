@@ -123,7 +123,7 @@ impl<'p> OidcClient<'p> {
             now_s: self.provider.now_s,
         };
         let id_token = expectation.validate(tokens["id_token"].as_str().unwrap_or_default())?;
-        let mut claims = Claims { realm, id_token, user_info: Value::Null };
+        let mut claims = Claims { realm, id_token, user_info: Value::Null, user_info_error: None };
         if claims.missing_groups().or(claims.missing_name()).is_some()
             && self.metadata["userinfo_endpoint"].is_string()
         {
@@ -131,7 +131,7 @@ impl<'p> OidcClient<'p> {
                 Ok(user_info) => claims.user_info = user_info,
                 // An outage must not look like the loss of all groups.
                 Err(finding) if claims.missing_groups().is_some() => return Err(finding),
-                Err(_) => {}
+                Err(finding) => claims.user_info_error = Some(finding),
             }
         }
         Ok(claims)

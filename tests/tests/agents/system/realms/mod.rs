@@ -9,4 +9,5 @@ mod leaving;
 mod oidc;
 mod privileges;
 mod provider;
+mod reports;
 mod site;
