@@ -223,6 +223,9 @@ pub(super) fn startup_view_time(members: usize) -> Duration {
     unknown_timeout(members) / 2
 }
 
+/// Longest pause between joins for which a starting node keeps connecting to only a few members.
+pub(super) const JOIN_GAP: Duration = Duration::from_secs(4);
+
 /// Time after the last member has started during which silent members get longer timeouts. The hosts
 /// are still busy then, and the agents catch up on the metadata gossip that they had deferred.
 pub(super) const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(60);

@@ -116,6 +116,8 @@ pub struct Liveness {
     wall_ms: u64,
     /// When the roster first contained other members.
     started: Duration,
+    /// When the roster last grew.
+    last_join: Duration,
     rng: StdRng,
     timers: Timers,
     table: Table,
@@ -144,6 +146,7 @@ impl Liveness {
             now: Duration::ZERO,
             wall_ms: 0,
             started: Duration::ZERO,
+            last_join: Duration::ZERO,
             rng,
             timers: Timers::default(),
             table: Table::new(me),
@@ -192,12 +195,16 @@ impl Liveness {
                 self.timers.raise_health_score(config::initial_health_score(ring.ids().len()));
                 self.begin_startup_view(ring.ids().len());
             }
+            let size_before = self.table.len();
             let queued = self.broadcasts.take_queued_nodes(&mut self.table);
             for node in self.table.set_ring(ring, self.now) {
                 self.details.remove(&node);
                 self.timers.cancel_member_timers(node, &ProbeStep::ALL);
                 self.timers.forget_member(node);
                 self.monitor.stop_awaiting(node);
+            }
+            if self.table.len() > size_before {
+                self.last_join = self.now;
             }
             self.overlay.set_members(self.table.ring().clone(), |index| self.table.presence(index));
             queued.into_iter().for_each(|node| self.queue_update(node));

@@ -36,6 +36,8 @@ pub(super) struct ReconnectState {
     /// The last time that a member of the startup roster was seen for the first time. A recent
     /// value means that other members are still starting.
     pub(super) last_first_seen: Option<Duration>,
+    /// Whether all members that were unseen at the last roster change have joined since this node started.
+    are_all_unseen_new: bool,
     /// When the startup view was extended to the full active view.
     pub(super) view_extended_at: Option<Duration>,
 }
@@ -53,6 +55,9 @@ impl Liveness {
     /// Starts looking for unseen members after a roster change.
     pub(super) fn start_discovery(&mut self) {
         if self.table.count_in_state(State::Unknown) > 0 {
+            let are_new =
+                self.unknown_members().all(|it| self.table.state_since(it) > self.started);
+            self.reconnect.are_all_unseen_new = are_new;
             self.reconnect.table_requests.0 = 0;
             self.reconnect.away_due = self.reconnect.away_due.max(self.now + config::SEEK_AWAY);
             self.timers.set_no_later_than(self.now, LivenessTimer::Reconnect);
@@ -72,7 +77,13 @@ impl Liveness {
 
     pub(super) fn schedule_reconnect(&mut self) {
         if self.table.count_in_state(State::Unknown) > 0 {
-            let wait = config::SEEK_UNKNOWN * self.timers.health_multiplier();
+            // A joiner contacts its own neighbours. If all members of a large cluster asked about it often,
+            // they would only delay that gossip.
+            let awaits_joiners =
+                self.overlay.active_view().is_partial && self.reconnect.are_all_unseen_new;
+            let interval =
+                if awaits_joiners { config::NEW_MEMBER_QUERY_DELAY } else { config::SEEK_UNKNOWN };
+            let wait = interval * self.timers.health_multiplier();
             self.timers.set_no_later_than(self.now + wait, LivenessTimer::Reconnect);
             // Also wake up when the next table request is due, because the regular reconnect rounds
             // can be far apart on a slow host.
@@ -124,13 +135,16 @@ impl Liveness {
     /// Returns whether this node should contact a member of its active view that it has not seen
     /// yet. In a large cluster, the node with the higher ID first waits for the other to dial, to
     /// avoid duplicate connections. A starting node does not, because the other node's dial may have
-    /// failed before this one started.
+    /// failed before this one started. It does wait for a member that has joined since.
     fn should_contact(&self, node: &NodeId) -> bool {
         let Some(index) = self.table.index_of(node) else { return false };
-        let waits = self.overlay.active_view().is_partial
-            && !self.overlay.is_starting()
-            && !dials_first(self.generation.node, *node)
-            && self.was_added_within(index, DIALLED_WITHIN);
+        let is_dialled = match self.overlay.is_starting() {
+            true => self.table.state_since(index) > self.started,
+            false => {
+                self.overlay.active_view().is_partial && !dials_first(self.generation.node, *node)
+            }
+        };
+        let waits = is_dialled && self.was_added_within(index, DIALLED_WITHIN);
         self.table.current_update(index).is_none() && !waits
     }
 
@@ -215,7 +229,7 @@ impl Liveness {
         self.table.ring().around(from, Side::After).chain([from]).filter(move |index| *index != me)
     }
 
-    fn unknown_members(&self) -> impl Iterator<Item = RingIndex> {
+    pub(super) fn unknown_members(&self) -> impl Iterator<Item = RingIndex> {
         self.table.other_indexes().filter(|index| self.table.state(*index) == State::Unknown)
     }
 

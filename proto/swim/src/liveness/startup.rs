@@ -3,6 +3,8 @@
 //! The node first connects to only a few members, the *startup view*, and learns about the rest by
 //! gossip. In a large cluster it also gives silent members more time, because their hosts are busy.
 
+use std::time::Duration;
+
 use super::timers::LivenessTimer;
 use super::{Liveness, State, config};
 
@@ -21,6 +23,7 @@ impl Liveness {
     pub(super) fn extend_view_if_due(&mut self) {
         let due = self.started
             + config::startup_view_time(self.table.len()) * self.timers.health_multiplier();
+        let due = due.max(self.end_of_joins());
         if self.now < due {
             // Check again soon, because the wait shrinks as this host's health recovers.
             let next_check = due.min(self.now + config::HEARTBEAT_INTERVAL);
@@ -30,6 +33,17 @@ impl Liveness {
         self.overlay.set_starting(false);
         self.overlay.refresh();
         self.contact_unseen_members(usize::MAX);
+    }
+
+    /// Returns until when other nodes count as still joining. They displace this node's neighbours, so most
+    /// connections of a full view would be wasted. A member that stays unseen ends that wait.
+    fn end_of_joins(&self) -> Duration {
+        let unseen_since = self.unknown_members().map(|index| self.table.state_since(index)).min();
+        let since =
+            Some(unseen_since.unwrap_or(self.last_join)).filter(|since| *since > self.started);
+        since
+            .map_or(self.started, |since| since + config::JOIN_GAP)
+            .min(self.started + config::STARTUP_SLOWDOWN_MAX)
     }
 
     /// Returns whether other members appear to be starting too: some are unseen, and one appeared

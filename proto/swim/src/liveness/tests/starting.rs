@@ -246,3 +246,29 @@ fn unseen_members_get_time_to_respond_after_the_view_is_extended() {
     node.run_for(9 * SECOND);
     assert_eq!(node.never_seen_count(), 88);
 }
+
+#[test]
+fn startup_view_lasts_while_nodes_join_and_all_are_seen() {
+    for is_one_dead in [false, true] {
+        let mut net = Network::new(7, 20);
+        if is_one_dead {
+            net.kill_node(5);
+            net.in_flight.clear();
+        }
+        for node in 20..28 {
+            net.run_for(SECOND);
+            net.detectors.push(None);
+            for member in (0..node).filter(|it| !is_one_dead || *it != 5) {
+                let now = net.now();
+                let outputs =
+                    net.detector_mut(member).set_members(now, (0..=node).map(node_id).collect());
+                net.handle_outputs(member, outputs);
+            }
+            net.start_node(node, 1);
+        }
+        assert_eq!(net.detector_mut(0).overlay.is_starting(), !is_one_dead);
+        assert_eq!(net.status_seen_by(0, 5).state == State::Down, is_one_dead);
+        net.run_for(config::JOIN_GAP + SECOND);
+        assert_eq!(net.detector_mut(0).active_view().alive.len(), 27 - usize::from(is_one_dead));
+    }
+}
