@@ -16,6 +16,7 @@ use peerage_mesh::{Session, read_frame, write_response};
 use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{CopyRequest, SignedCopy, TaskEntry, keepers_of};
 use peerage_node::membership::Membership;
+use peerage_node::membership::join_debounce::JoinDebounce;
 use peerage_node::node::Node;
 use peerage_swim::liveness::State;
 use peerage_types::id::NodeId;
@@ -134,8 +135,13 @@ impl TaskCopies {
         let mut bucket = TokenBucket::full(SEND_RATE_LIMIT, self.node.now().mono);
         let (mut sent, changes_at_start) = (None, *changes.borrow());
         let _ = timeout(START_DELAY, changes.changed()).await;
+        let mut debounce = JoinDebounce::default();
         loop {
             let membership = memberships.borrow_and_update().clone();
+            // The keepers change as nodes join.
+            if let Some(membership) = &membership {
+                debounce.begin_round(&membership.members).await;
+            }
             let mut statuses = membership.as_ref().map(|it| it.members.watch_statuses());
             let due = membership.map(|it| (*changes.borrow_and_update(), keepers(&it)));
             // After a start, the keepers change with each member that appears. Wait for all of them,

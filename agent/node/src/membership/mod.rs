@@ -18,6 +18,7 @@ mod gc;
 mod hello;
 mod inbound;
 mod isolation;
+pub mod join_debounce;
 mod key_distribution;
 mod lag;
 pub mod liveness;

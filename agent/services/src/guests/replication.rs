@@ -13,6 +13,7 @@ use peerage_model::guests::{
     REPLICA_COUNT, SignedInventory, first_wait, replica_holders,
 };
 use peerage_node::membership::Membership;
+use peerage_node::membership::join_debounce::JoinDebounce;
 use peerage_node::node::Node;
 use peerage_swim::liveness::State;
 use peerage_types::id::NodeId;
@@ -194,7 +195,10 @@ impl InventoryReplicator {
         // produces an event.
         let mut events = self.node.events().watch_count();
         let (mut keeping, mut in_flight) = (InventoryPlacement::new(me), JoinSet::new());
+        let mut joins = JoinDebounce::default();
         loop {
+            // The replicas change as nodes join.
+            joins.begin_round(&self.membership.members).await;
             let (now, alive) = (self.node.now().mono, self.online_members());
             self.prune_inventories(&alive);
             let of_own = |own: &LocalGuests| {

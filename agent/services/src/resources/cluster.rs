@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::Message;
 use peerage_model::node_meta::is_version_0_1;
-use peerage_model::resources::gossip::{RecordTable, exchange_interval, record_interval};
+use peerage_model::resources::deadband::has_record_changed;
+use peerage_model::resources::gossip::{RecordTable, record_interval};
 use peerage_model::resources::history::{Range, Series};
 use peerage_model::resources::{Figure, Record, node_prefix};
 use peerage_node::membership::Membership;
@@ -19,14 +19,10 @@ use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use super::recorder::SAMPLE_INTERVAL;
+use super::schedule::Schedule;
 use super::{Gossip, Gossiped, Measurement, Resources};
 
-/// After a start or a change of the members, up to this many exchanges follow each other quickly
-/// while an online member has no record.
-const FAST_EXCHANGES: u32 = 8;
-const FAST_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Gossip skips records. A later one stands for the minutes since the last, up to this many seconds.
+/// Unchanged figures are rarely sent, so a record stands for the minutes until the next, up to this many seconds.
 const GAP_S_MAX: u64 = 600;
 
 impl Resources {
@@ -58,54 +54,78 @@ impl Resources {
             }
         });
         let mut gossip = Gossip::start(membership.me, membership.datacenter, send).await;
-        let (mut samples, mut statuses) =
-            (self.0.sampled.subscribe(), membership.members.watch_statuses());
-        let (mut members, mut fast_left) = (BTreeSet::new(), 0);
-        let mut published: Option<Arc<Measurement>> = None;
-        let mut next_exchange = Instant::now();
+        let (mut samples, mut views) = (self.0.sampled.subscribe(), membership.replica.views());
+        let (mut members, mut schedule, mut published) = (BTreeSet::new(), Schedule::new(), None);
+        views.mark_changed();
+        samples.mark_changed();
         loop {
-            let now = self.0.node.now().mono;
-            let current =
-                BTreeSet::from_iter(membership.roster().current().map(|member| member.id));
-            if current != members {
-                members = current;
-                gossip.set_members(&members, now).await;
-                (fast_left, next_exchange) =
-                    (FAST_EXCHANGES, next_exchange.min(Instant::now() + FAST_INTERVAL));
-            }
-
-            let interval = record_interval(members.len()) - SAMPLE_INTERVAL / 2;
-            let is_due = |sample: &Arc<Measurement>| {
-                published.as_ref().is_none_or(|last| sample.at >= last.at + interval)
-                    || gossip.table().is_own_outdated()
-            };
-            if let Some(sample) = self.sampled().filter(is_due) {
-                let earlier = published.as_ref().filter(|last| last.at < sample.at);
-                let figures = earlier.map_or(sample.figures, |last| sample.figures_since(last));
-                let record = Record::new(
-                    sample.time_s,
-                    sample.boot_s(),
-                    figures,
-                    &sample.file_systems,
-                    &self.storages(),
-                );
-                gossip.publish(self.0.node.key(), &record).await;
-                published = Some(sample);
-            }
-            self.store_records(gossip.table());
             tokio::select! {
-                Some(message) = messages.recv() => self.receive_batch(&mut gossip, message, messages).await,
+                biased;
+                Ok(()) = views.changed() => {
+                    let current = BTreeSet::from_iter(membership.roster().current().map(|it| it.id));
+                    if current == members {
+                        continue;
+                    }
+                    members = current;
+                    gossip.set_members(&members, self.0.node.now().mono).await;
+                    schedule.on_members_changed(members.len());
+                }
                 Ok(()) = samples.changed() => {}
-                Ok(()) = statuses.changed() => {}
-                () = sleep_until(next_exchange) => {
+                () = sleep_until(schedule.next_exchange) => {
                     let alive = membership.members.alive();
                     let lacks_record = alive.iter().any(|node| gossip.table().record_of(node).is_none());
-                    let is_fast = fast_left > 0 && (lacks_record || alive.len() < members.len() - 1);
-                    fast_left -= u32::from(is_fast);
-                    next_exchange = Instant::now() + if is_fast { FAST_INTERVAL } else { exchange_interval(members.len()) };
-                    choose_partner(&membership).inspect(|peer| gossip.exchange_with(peer));
+                    if schedule.begin_exchange(lacks_record, alive.len() + 1 < members.len()) {
+                        choose_partner(&membership).inspect(|peer| gossip.exchange_with(peer));
+                    }
+                    continue;
                 }
+                Some(message) = messages.recv() => self.receive_batch(&mut gossip, message, messages).await,
             }
+            self.publish_if_due(&mut gossip, &mut schedule, &mut published, members.len()).await;
+            if self.store_records(gossip.table()) {
+                schedule.on_figures_changed();
+            }
+        }
+    }
+
+    /// Signs the last sample if it differs from the `published` one, or if that is due for renewal.
+    async fn publish_if_due(
+        &self,
+        gossip: &mut Gossip,
+        schedule: &mut Schedule,
+        published: &mut Option<(Arc<Measurement>, Record)>,
+        members: usize,
+    ) {
+        let Some(sample) = self.sampled() else { return };
+        let record_with = |figures| {
+            Record::new(
+                sample.time_s,
+                sample.boot_s(),
+                figures,
+                &sample.file_systems,
+                &self.storages(),
+            )
+        };
+        let has_changed = match published.as_ref().filter(|_| !gossip.table().is_own_outdated()) {
+            Some((last, _))
+                if sample.at < last.at + record_interval(members) - SAMPLE_INTERVAL / 2 =>
+            {
+                return;
+            }
+            Some((_, record)) => has_record_changed(record, &record_with(sample.figures)),
+            None => true,
+        };
+        if has_changed || Instant::now() >= schedule.next_renewal {
+            // An average over a long quiet period would hide the change that ends it.
+            let is_recent = |at| sample.at < at + record_interval(members) + SAMPLE_INTERVAL;
+            let earlier = published
+                .as_ref()
+                .filter(|(last, _)| last.at < sample.at && (!has_changed || is_recent(last.at)));
+            let record =
+                record_with(earlier.map_or(sample.figures, |(last, _)| sample.figures_since(last)));
+            gossip.publish(self.0.node.key(), &record).await;
+            schedule.on_published(has_changed);
+            *published = Some((sample, record));
         }
     }
 
@@ -127,8 +147,10 @@ impl Resources {
         }
     }
 
-    /// Decodes the new records, and adds them to the last hour of their nodes.
-    fn store_records(&self, table: &RecordTable) {
+    /// Decodes the new records, and adds them to the last hour of their nodes. Returns whether the
+    /// figures of any node have changed.
+    fn store_records(&self, table: &RecordTable) -> bool {
+        let mut has_changed = false;
         let members = &mut self.state().members;
         members.retain(|node, _| table.record_of(node).is_some());
         for (node, signed) in table.records() {
@@ -146,11 +168,12 @@ impl Resources {
             let has_kept_running = time_s.abs_diff(before_s) <= GAP_S_MAX
                 && record.boot_s.abs_diff(known.record.boot_s) < 10;
             let skipped = (before_s + 60..time_s).step_by(60).take_while(|_| has_kept_running);
-            skipped
-                .chain([time_s])
-                .for_each(|time_s| known.last_hour.add(time_s, record.figures.values()));
+            skipped.for_each(|time_s| known.last_hour.add(time_s, known.record.figures.values()));
+            known.last_hour.add(time_s, record.figures.values());
+            has_changed |= known.version > 0 && has_record_changed(&known.record, &record);
             (known.version, known.record) = (signed.version, record.into());
         }
+        has_changed
     }
 }
 

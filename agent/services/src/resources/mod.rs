@@ -10,6 +10,7 @@ mod gossip;
 mod history_file;
 mod recorder;
 mod sampler;
+mod schedule;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,6 +1,7 @@
 //! Host resources: measuring them, gossiping them, their history, and alerts.
 
 pub mod alerts;
+pub mod deadband;
 pub mod disks;
 mod figures;
 pub mod gossip;

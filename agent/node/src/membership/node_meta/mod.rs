@@ -4,7 +4,8 @@
 //! often. Failure detection is independent of this.
 //!
 //! After an urgent update a node starts a few exchanges in quick succession, then one every 30
-//! seconds (as in Trickle, RFC 6206). Load and memory usage travel with these exchanges.
+//! seconds (as in Trickle, RFC 6206). Load and memory usage travel with these exchanges, when they
+//! have changed by more than a deadband.
 
 pub mod host;
 pub mod peer_subset;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use peerage_model::node_meta::{
     InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
 };
+use peerage_model::resources::deadband::has_usage_changed;
 use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::{DataCenterId, NodeId};
@@ -25,6 +27,8 @@ use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+
+use super::join_debounce::JoinDebounce;
 
 /// Capacity of the task's inbox.
 pub const INBOX_LEN: usize = 128;
@@ -58,6 +62,9 @@ const PUBLISHES_PER_INTERVAL: u32 = 4;
 
 /// Interval after which an unchanged record is signed again, to show that it is still current.
 const RENEWAL: Duration = Duration::from_secs(240);
+
+/// The same in a full mesh, where a record needs less of its [`RETENTION`] to spread.
+const FULL_MESH_RENEWAL: Duration = Duration::from_secs(420);
 
 /// Rate limit for messages from one member. An exchange takes three messages, and members start one
 /// every few seconds, each time with a different peer.
@@ -156,6 +163,8 @@ impl NodeMetaHandle {
             last_silent: None,
             active_view: view_rx,
             last_signed: output,
+            renewal_share: rand::random(),
+            debounce: JoinDebounce::default(),
             fast_rounds_left: 0,
             recent_partners: Vec::new(),
         };
@@ -232,6 +241,10 @@ struct NodeMetaTask<M> {
     active_view: watch::Receiver<ActiveView>,
     /// This node's last signed metadata, and when it was signed.
     last_signed: (NodeMeta, Instant),
+    /// The share of the interval after which the next renewal is due. It is random after an urgent update,
+    /// since all nodes often have one together.
+    renewal_share: f64,
+    debounce: JoinDebounce,
     /// The number of remaining fast exchanges.
     fast_rounds_left: u32,
     /// The partners of the latest exchanges.
@@ -302,6 +315,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
                 .or_insert_with(|| TokenBucket::full(MESSAGE_RATE_LIMIT, now));
         }
         self.table.set_members(&circle);
+        self.debounce.set_members(members.len());
         self.fast_rounds_left = FAST_ROUNDS;
         self.subset_size_tx.send_replace(circle.len());
         self.subset = circle.into_iter().collect();
@@ -341,27 +355,39 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
 
     /// Signs an urgent update, subject to the rate limit for large clusters.
     fn sign_if_urgent(&mut self) {
-        if self.own.borrow().is_urgent_after(&self.last_signed.0) {
-            let members =
-                if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
-            if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32 {
-                self.sign_own();
-                self.fast_rounds_left = FAST_ROUNDS;
-            }
+        let members =
+            if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
+        if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32
+            && self.own.borrow().is_urgent_after(&self.last_signed.0)
+        {
+            self.sign_own();
+            (self.fast_rounds_left, self.renewal_share) = (FAST_ROUNDS, rand::random());
+        }
+    }
+
+    /// Signs the record again if it is due for renewal, or if the load or the memory usage has changed.
+    fn sign_if_due(&mut self) {
+        let renewal =
+            if self.active_view.borrow().is_partial { RENEWAL } else { FULL_MESH_RENEWAL };
+        let mut interval = renewal.mul_f64(self.renewal_share);
+        if has_usage_changed(&self.last_signed.0, &self.own.borrow()) {
+            interval = interval.min(SAMPLE_PER_MEMBER * self.table.entries() as u32);
+        }
+        if self.last_signed.1.elapsed() >= interval {
+            self.table.renew();
+            self.sign_own();
+            self.renewal_share = 1.0;
         }
     }
 
     /// Starts an exchange.
     fn start_exchange(&mut self) {
+        if !self.debounce.try_begin_round() {
+            return;
+        }
         self.sign_if_urgent();
         self.rounds = self.rounds.wrapping_add(1);
-        let (quiet_for, is_same) =
-            (self.last_signed.1.elapsed(), self.own.borrow().facts() == self.last_signed.0.facts());
-        let sample = SAMPLE_PER_MEMBER * self.table.entries() as u32;
-        if quiet_for >= if is_same { RENEWAL } else { sample.min(RENEWAL) } {
-            self.table.renew();
-            self.sign_own();
-        }
+        self.sign_if_due();
         if !self.transport.has_time() {
             return;
         }

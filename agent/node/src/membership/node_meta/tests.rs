@@ -116,7 +116,10 @@ async fn record_of_silent_node_ages_until_restart() {
     // The last update may have arrived through the third node, a few exchanges later.
     let age = nodes[0].node_meta.all().borrow()[&test_node_id(0)].age();
     assert!(age > Duration::from_secs(540), "{age:?}");
-    assert!(nodes[0].node_meta.all().borrow()[&test_node_id(2)].age() < RENEWAL + 3 * QUIET_PAUSE);
+    assert!(
+        nodes[0].node_meta.all().borrow()[&test_node_id(2)].age()
+            < FULL_MESH_RENEWAL + 3 * QUIET_PAUSE
+    );
     let again = start_node(&net, 0, 2, &members);
     wait_for_meta(&nodes[0], test_node_id(0), |vital| vital.vitals.boot == Some(2)).await;
     drop(again);
@@ -295,9 +298,9 @@ async fn load_spreads_slowly_but_rename_spreads_at_once() {
     let (_net, nodes) = start_cluster(5);
     nodes[0].node_meta.update(|own| own.load1 = Some(1.0));
     tokio::time::sleep(2 * QUIET_PAUSE).await;
-    nodes[0].node_meta.update(|own| own.load1 = Some(2.0));
+    nodes[0].node_meta.update(|own| own.load1 = Some(2.5));
     wait_for_meta_within(&nodes[1], test_node_id(0), 6 * QUIET_PAUSE, |vital| {
-        vital.vitals.load1 == Some(2.0)
+        vital.vitals.load1 == Some(2.5)
     })
     .await;
     nodes[0].node_meta.update(|own| own.name = Some("new".into()));
