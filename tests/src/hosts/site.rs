@@ -51,6 +51,13 @@ impl Site {
 
     /// Like [`Site::with_cluster`], with a directory that all hosts share at `mount_point`.
     pub fn with_shared_dir(kit: &HostKit, hosts: usize, mount_point: &str) -> Self {
+        let site = Self::booted_with_shared_dir(kit, hosts, mount_point);
+        site.form_cluster();
+        site
+    }
+
+    /// Like [`Site::booted`], with a directory that all hosts share at `mount_point`.
+    pub fn booted_with_shared_dir(kit: &HostKit, hosts: usize, mount_point: &str) -> Self {
         let mut site = Self::powered_off(kit, hosts);
         let dir = Arc::new(
             TempDir::with_prefix("peerage-shared-").expect("a temporary folder can be made"),
@@ -58,7 +65,6 @@ impl Site {
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).expect("it is ours");
         site.iter_mut().for_each(|host| host.add_shared_dir(dir.clone(), mount_point));
         site.power_on();
-        site.form_cluster();
         site
     }
 

@@ -147,7 +147,7 @@ fn sign_in(host: &Host) -> Browser {
 }
 
 /// Waits until the screen has more white pixels than `before`, and returns their number.
-fn wait_for_drawing(browser: &Browser, before: u64) -> u64 {
+pub(super) fn wait_for_drawing(browser: &Browser, before: u64) -> u64 {
     let script = "const canvas = document.querySelector('#console canvas');
         return canvas?.width && canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data
             .filter((value, index) => index % 4 === 0 && value > 200).length";
@@ -159,7 +159,7 @@ fn wait_for_drawing(browser: &Browser, before: u64) -> u64 {
     )
 }
 
-fn paste(browser: &Browser, text: &str) {
+pub(super) fn paste(browser: &Browser, text: &str) {
     browser.click_text("Paste");
     browser.type_into("#console-text", text);
     browser.click_text("Send");

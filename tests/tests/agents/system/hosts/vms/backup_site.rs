@@ -12,10 +12,12 @@ pub(super) const TWO_DISKS: &str =
 
 /// Returns a [`migration_site`] whose shared storage `san` also takes backups.
 pub(super) fn backup_site(hosts: usize) -> Option<Site> {
-    let site = migration_site(hosts)?;
+    migration_site(hosts).inspect(allow_backups)
+}
+
+pub(super) fn allow_backups(site: &Site) {
     site.for_each_parallel(|host| drop(run(host, "peerage helper allow backups --yes")));
     run(&site[0], "peerage storage set san content=images,iso,backup --wait all");
-    Some(site)
 }
 
 /// Adds a storage for backups, after running `mount` with its directory on each host.

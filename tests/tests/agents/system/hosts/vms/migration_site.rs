@@ -12,7 +12,12 @@ use super::site::{console, prepare, run, try_run, wait_for};
 /// Returns a [`vm_site`](super::site::vm_site) that also has the shared storage `san`, and the image
 /// `counter.raw` on it and on each `nas1`.
 pub(super) fn migration_site(hosts: usize) -> Option<Site> {
-    let site = prepare(Site::with_shared_dir(&HostKit::with_engines()?, hosts, "/mnt/san"));
+    Some(prepare_migrations(Site::with_shared_dir(&HostKit::with_engines()?, hosts, "/mnt/san")))
+}
+
+/// Sets a cluster that shares /mnt/san up as [`migration_site`] does.
+pub(super) fn prepare_migrations(site: Site) -> Site {
+    let (hosts, site) = (site.len(), prepare(site));
     run(&site[0], "peerage storage add san type=dir path=/mnt/san content=images,iso shared=true");
     wait_for(
         &site[0],
@@ -27,7 +32,7 @@ pub(super) fn migration_site(hosts: usize) -> Option<Site> {
         );
     });
     run(&site[0], "peerage image add san /srv/counter.raw");
-    Some(site)
+    site
 }
 
 /// Creates and starts the guest on a storage, and returns its console with the counter at 1.

@@ -7,5 +7,7 @@ mod guest_agents;
 mod hosts;
 mod migration;
 mod pages;
+mod reports;
 mod snapshots;
+mod story;
 mod virsh;
