@@ -17,10 +17,11 @@ use peerage_tests::binary::workspace_root;
 type Section = (&'static str, &'static str);
 
 /// The sections that need the machine for themselves.
-const EXCLUSIVE: [Section; 4] = [
+const EXCLUSIVE: [Section; 5] = [
     ("serf", "compare_serf --nodes 10,32,64 --rows join,cold,message,goodbye,kill --runs 5"),
     ("etcd", "compare_etcd --nodes 3,10 --rows one,sustained --runs 3"),
     ("simulated", "scale --simulated 100,1000,3000"),
+    ("joins", "scale --joins 150"),
     ("large", "scale --nodes 300"),
 ];
 

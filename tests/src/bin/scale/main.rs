@@ -6,6 +6,7 @@
 //! ends with the growth exponent of each cost. With [--years 10] twenty nodes are simulated for
 //! that many years, and the table shows the state that accumulates on each.
 
+mod joins;
 mod node_meta;
 mod processes;
 mod simulated;
@@ -26,6 +27,9 @@ struct ScaleBenchArgs {
     /// Cluster sizes to measure on a simulated network
     #[arg(long, value_delimiter = ',', value_parser = min_integer_parser(2))]
     simulated: Vec<usize>,
+    /// Cluster size at which to compare a mass join with version 0.1; needs PEERAGE_OLD_BINS
+    #[arg(long, value_parser = min_integer_parser(2))]
+    joins: Option<usize>,
     /// Number of years to simulate with twenty nodes
     #[arg(long, default_value_t = 0)]
     years: usize,
@@ -44,6 +48,9 @@ fn main() {
     }
     if !args.simulated.is_empty() {
         println!("{}", simulated::measure_simulated_clusters(&args.simulated));
+    }
+    if let Some(size) = args.joins {
+        joins::compare_joins(size, args.at_once);
     }
     if args.years > 0 {
         println!("{}", years::measure_state_growth(args.years));

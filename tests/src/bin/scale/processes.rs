@@ -26,6 +26,9 @@ const JOIN_TRIES: usize = 10;
 /// from the agents being measured.
 const POLLS_PER_SECOND: u64 = 400;
 
+/// What follows a member's name in the log when it is declared down.
+const OFFLINE: &str = " is offline: ";
+
 /// Number of agents to kill.
 const KILLS: usize = 5;
 
@@ -41,7 +44,11 @@ pub(crate) fn measure_process_clusters(sizes: &[usize], at_once: usize, window: 
             eprintln!("N = {size}: {row}: {figure}");
             table.set_cell(row, size, figure);
         };
-        let mut fleet = measure_join(size, at_once, &mut record_result);
+        let mut fleet = Fleet::start_standalone(size);
+        record_result(
+            &format!("All join, {at_once} at a time, until all see each other"),
+            format_seconds(measure_join(&fleet, at_once)),
+        );
         let while_joining = measure_cold_start(&mut fleet, &mut record_result);
         measure_idle(&fleet, window, &mut record_result);
         let reports = count_log_lines(&fleet, is_member_down_log_line);
@@ -65,12 +72,7 @@ pub(crate) fn measure_process_clusters(sizes: &[usize], at_once: usize, window: 
 }
 
 /// Creates a cluster and measures joining the other agents, `at_once` at a time.
-fn measure_join(
-    size: usize,
-    at_once: usize,
-    record_result: &mut impl FnMut(&str, String),
-) -> Fleet {
-    let fleet = Fleet::start_standalone(size);
+pub(crate) fn measure_join(fleet: &Fleet, at_once: usize) -> Duration {
     fleet[0].create_cluster("scale");
     let token = fleet[0].create_join_token(json!({"uses": "any"}));
     let started = Instant::now();
@@ -90,12 +92,8 @@ fn measure_join(
             });
         }
     });
-    wait_until_all_see_all_alive(&fleet, started);
-    record_result(
-        &format!("All join, {at_once} at a time, until all see each other"),
-        format_seconds(started.elapsed()),
-    );
-    fleet
+    wait_until_all_see_all_alive(fleet, started);
+    started.elapsed()
 }
 
 /// Measures a restart of all agents after killing them. Returns the number of failure reports that the
@@ -182,7 +180,7 @@ fn measure_failure_detection(fleet: &mut Fleet, record_result: &mut impl FnMut(&
 
 /// Returns how long after `killed` the agent logged that member `name` is down.
 fn time_until_logged_down(agent: &Agent, name: &str, killed_at: SystemTime) -> Duration {
-    let words = format!(" {name} is offline: ");
+    let words = format!(" {name}{OFFLINE}");
     eventually(&format!("{} logs that {name} is down", agent.name()), SOON, || {
         let log = whole_log(agent);
         let line = log.lines().rfind(|line| line.contains(&words));
@@ -241,7 +239,7 @@ fn bytes_out(agent: &Agent) -> f64 {
 }
 
 fn is_member_down_log_line(line: &str) -> bool {
-    line.contains(" down: ")
+    line.contains(OFFLINE)
 }
 
 /// Counts the matching lines in all agents' logs.
