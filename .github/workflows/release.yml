@@ -1,5 +1,5 @@
 ---
-# Builds and checks the release files. For a tag such as v0.2.0, it also attaches them to a draft release.
+# Builds and checks the release files. For a tag such as v0.3.0, it also attaches them to a draft release.
 name: Release
 
 on:
