@@ -41,7 +41,7 @@ pub enum InvalidMessage {
     #[error("it contains {0}")]
     Content(&'static str),
     /// A record is not signed by the node that it describes.
-    #[error("the guest inventory contains a record that its node did not sign")]
+    #[error("it contains a record that its node did not sign")]
     Unsigned,
 }
 
@@ -73,6 +73,13 @@ enum MetaMessage {
     /// The records that the responder requested.
     #[serde(rename = "words")]
     Words(Vec<ForwardedRecord>),
+}
+
+/// [`MetaMessage::Ask`] as it is sent: each version is an array, without field names, which saves 11 of
+/// an entry's 28 bytes. Every release decodes a struct from either form.
+#[derive(Serialize)]
+struct CompactAsk {
+    ask: Vec<(NodeIdPrefix, (u64, u64))>,
 }
 
 /// The result of handling a message.
@@ -186,10 +193,10 @@ impl NodeMetaTable {
 
     /// Returns the digest message that starts an exchange.
     pub fn digest_message(&self) -> Vec<u8> {
-        let digest = self
-            .records()
-            .map(|(record, _)| MetaDigestEntry(id_prefix(&record.node), record.version));
-        codec::encode(&MetaMessage::Ask(digest.take(DIGEST_ENTRIES_MAX).collect()))
+        let digest = self.records().map(|(record, _)| {
+            (id_prefix(&record.node), (record.version.boot, record.version.count))
+        });
+        codec::encode(&CompactAsk { ask: digest.take(DIGEST_ENTRIES_MAX).collect() })
     }
 
     /// Returns all records in node order, each with its last-seen time (`None` for this node's
@@ -311,7 +318,7 @@ impl NodeMetaTable {
             let node = record.node;
             if last >= Some(node) || record.datacenter != self.datacenter {
                 return Err(InvalidMessage::Content(
-                    "the data has two records of one node, or a record from another cluster",
+                    "two records of one node, or a record from another cluster",
                 ));
             }
             last = Some(node);
@@ -403,6 +410,17 @@ mod tests {
             (stored_load_of(&a, 2), stored_load_of(&a, 3), stored_load_of(&c, 1)),
             (Some(9.0), Some(3.0), Some(1.0))
         );
+    }
+
+    #[test]
+    fn compact_digest_decodes_as_the_released_message() {
+        let sent = table_of_node(1, 7).digest_message();
+        let released = MetaMessage::Ask(vec![MetaDigestEntry(
+            id_prefix(&id(1)),
+            MetaVersion { boot: 7, count: 1 },
+        )]);
+        assert_eq!(sent.len() + 11, codec::encode(&released).len());
+        assert_eq!(codec::decode(&sent, MESSAGE_MAX), Ok(released));
     }
 
     #[test]
