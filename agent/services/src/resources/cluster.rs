@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::Message;
@@ -116,11 +117,9 @@ impl Resources {
             None => true,
         };
         if has_changed || Instant::now() >= schedule.next_renewal {
-            // An average over a long quiet period would hide the change that ends it.
-            let is_recent = |at| sample.at < at + record_interval(members) + SAMPLE_INTERVAL;
             let earlier = published
                 .as_ref()
-                .filter(|(last, _)| last.at < sample.at && (!has_changed || is_recent(last.at)));
+                .filter(|(last, _)| may_average(sample.at - last.at, has_changed, members));
             let record =
                 record_with(earlier.map_or(sample.figures, |(last, _)| sample.figures_since(last)));
             gossip.publish(self.0.node.key(), &record).await;
@@ -177,6 +176,12 @@ impl Resources {
     }
 }
 
+/// Returns whether a record may hold the rates of the whole `period` since the previous one. An average
+/// over a long quiet period would hide the change that ends it.
+fn may_average(period: Duration, has_changed: bool, members: usize) -> bool {
+    !period.is_zero() && (!has_changed || period < record_interval(members) + SAMPLE_INTERVAL)
+}
+
 /// Chooses among the peers that are connected anyway. Version 0.1 does not take part.
 fn choose_partner(membership: &Membership) -> Option<NodeId> {
     let metadata = membership.vitals.all().borrow().clone();
@@ -188,4 +193,16 @@ fn choose_partner(membership: &Membership) -> Option<NodeId> {
             .is_some_and(|version| !is_version_0_1(Some(version)))
     });
     peers.choose(&mut rand::rng()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_is_not_averaged_with_the_quiet_period_before_it() {
+        let periods = [Duration::ZERO, record_interval(32), Duration::from_secs(200)];
+        assert_eq!(periods.map(|it| may_average(it, true, 32)), [false, true, false]);
+        assert_eq!(periods.map(|it| may_average(it, false, 32)), [false, true, true]);
+    }
 }
