@@ -331,6 +331,13 @@ esac
         migrate("pve-4")
             .assert_exit(4)
             .assert_stderr_contains(&["not in the guest's Proxmox VE cluster"]);
+        run_cli_line(&fleet[1], "node drain pve-2 --yes").assert_exit(0);
+        fleet.wait_converged();
+        migrate("pve-2 --detach")
+            .assert_exit(4)
+            .assert_stderr_contains(&["peerage node resume pve-2"]);
+        run_cli_line(&fleet[1], "node resume pve-2").assert_exit(0);
+        fleet.wait_converged();
         let task = migrate("--storage local-lvm --bwlimit 1M --detach").assert_exit(0).stdout;
         let commands = || fs::read_to_string(run.path().join("commands")).unwrap_or_default();
         until("qm is called", LATER, commands, |it| {
