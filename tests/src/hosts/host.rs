@@ -200,10 +200,18 @@ impl Host {
     /// # Panics
     /// If it does not shut down.
     pub fn reboot(&mut self) {
+        self.begin_reboot();
+        self.power_on();
+    }
+
+    /// Shuts the host down for a reboot. It stays off until [`Self::power_on`].
+    ///
+    /// # Panics
+    /// If it does not shut down.
+    pub fn begin_reboot(&mut self) {
         self.run(&["systemctl", "--no-block", "reboot"]).assert_exit(0);
         let ended = self.wait_for_shutdown();
         assert_eq!(ended.code(), Some(REBOOT_EXIT_CODE), "{} went down to boot again", self.name);
-        self.power_on();
     }
 
     /// Boots the host again if it has shut down to reboot. Returns whether it has.
