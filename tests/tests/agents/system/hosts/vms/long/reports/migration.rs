@@ -28,6 +28,28 @@ fn node_is_not_drained_while_a_vm_can_arrive() {
     run(host, &format!("peerage node resume pve-2; {MIGRATE}"));
 }
 
+/// The same, after the target has accepted the VM, but before its worker has reported anything.
+#[test]
+fn node_is_not_drained_while_its_receiving_worker_starts() {
+    let Some(site) = migration_site(2) else { return };
+    create(&site[0], "a", "");
+    // Holds the receiving worker of the migration, but not that of the checks before it.
+    let wrapper = r#"#!/bin/bash
+[[ $* = *'VM worker'* ]] || exec /usr/bin/systemd-run "$@"
+input=$(cat)
+if [[ $input = *'"receive"'* && $input = *'"is_dry_run":false'* ]]; then
+    touch /run/held
+    until [ -e /run/released ]; do sleep 0.1; done
+fi
+exec /usr/bin/systemd-run "$@" < <(printf %s "$input")"#;
+    std::fs::write(site[1].path("/usr/local/sbin/systemd-run"), wrapper).unwrap();
+    run(&site[1], "chmod +x /usr/local/sbin/systemd-run");
+    let task = run(&site[0], &format!("{MIGRATE} --detach 2>/dev/null"));
+    wait_for(&site[1], "ls /run", "held");
+    refuses(&site[1], "peerage node drain pve-2 --yes", "a migration has not ended");
+    prints(&site[1], &format!("touch /run/released; peerage task follow {task}"), "a was migrated");
+}
+
 /// KubeVirt 18845: a VM could not migrate once its network had a lower MTU.
 #[test]
 fn remedy_for_a_lowered_mtu_works() {
