@@ -130,14 +130,16 @@ pub(crate) fn measure_traffic_after_restarts(
     }
 }
 
-/// Measures what an idle agent uses beyond one of the previous release. Both clusters run at once.
+/// Measures what an idle agent uses beyond one of a release. Both clusters run at once.
 pub(crate) fn compare_with_old_version(
+    version: &str,
+    commit: &str,
     nodes: usize,
     runs: usize,
     record_result: &mut impl FnMut(&str, String),
 ) {
-    let Some(old) = binary::old_version_binary(binary::RELEASE_0_1) else {
-        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of 0.1");
+    let Some(old) = binary::old_version_binary(commit) else {
+        return eprintln!("  not measured: PEERAGE_OLD_BINS has no binary of {version}");
     };
     let fleets = [old.as_path(), binary::peerage_binary()].map(|program| {
         Fleet::create_from_agents(
@@ -172,11 +174,11 @@ pub(crate) fn compare_with_old_version(
             Vec::from_iter(windows.iter().map(|[old, new]| value(old[at], new[at])))
         };
         record_result(
-            &format!("Idle agent of 0.1: {name}"),
+            &format!("Idle agent of {version}: {name}"),
             format_median_range(&row(|old, _| old), unit),
         );
         record_result(
-            &format!("Added since 0.1: {name}"),
+            &format!("Added since {version}: {name}"),
             format_median_range(&row(|old, new| new - old), unit),
         );
     }
