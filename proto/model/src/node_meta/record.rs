@@ -15,6 +15,8 @@ use super::NodeMeta;
 pub const RECORD_BYTES_MAX: usize = 4096;
 
 /// The version of a node's record. Higher versions are newer.
+///
+/// Digests carry it as an array, so the number and order of its fields are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct MetaVersion {
     /// The number of times that the node's agent has started.

@@ -419,7 +419,8 @@ mod tests {
             id_prefix(&id(1)),
             MetaVersion { boot: 7, count: 1 },
         )]);
-        assert_eq!(sent.len() + 11, codec::encode(&released).len());
+        let prefix = codec::encode(&id_prefix(&id(1)));
+        assert_eq!(sent, [b"\x81\xa3ask\x91\x92", &prefix[..], b"\x92\x07\x01"].concat());
         assert_eq!(codec::decode(&sent, MESSAGE_MAX), Ok(released));
     }
 
