@@ -28,7 +28,7 @@ fn node_is_not_drained_while_a_vm_can_arrive() {
     run(host, &format!("peerage node resume pve-2; {MIGRATE}"));
 }
 
-/// The same, after the target has accepted the VM, but before its worker has reported anything.
+/// The target has accepted the VM, but its worker has not reported the migration yet.
 #[test]
 fn node_is_not_drained_while_its_receiving_worker_starts() {
     let Some(site) = migration_site(2) else { return };
