@@ -37,8 +37,18 @@ impl HostKit {
     /// # Panics
     /// If the package, the image or a tool is missing.
     pub fn detect() -> Option<Self> {
-        let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(IMAGE)) else {
-            fail_missing_dependency(&format!("{PACKAGE} and {IMAGE}, as .ci/run sets them"));
+        Self::detect_image(IMAGE)
+    }
+
+    /// Like [`detect`](Self::detect), for hosts with Docker, Podman, libvirt, LXC, LXD and machined.
+    /// These hosts have all capabilities.
+    pub fn with_engines() -> Option<Self> {
+        Some(Self { has_engines: true, ..Self::detect_image(ENGINES_IMAGE)? })
+    }
+
+    fn detect_image(variable: &str) -> Option<Self> {
+        let (Some(package), Some(image)) = (env::var_os(PACKAGE), env::var_os(variable)) else {
+            fail_missing_dependency(&format!("{PACKAGE} and {variable}, as .ci/run sets them"));
         };
         require_programs(TOOLS);
         if let Err(why) = check_can_boot_hosts() {
@@ -46,16 +56,6 @@ impl HostKit {
             return None;
         }
         Some(Self { image: image.into(), package: package.into(), has_engines: false })
-    }
-
-    /// Like [`detect`](Self::detect), for hosts with Docker, Podman, libvirt, LXC, LXD and machined.
-    /// These hosts have all capabilities.
-    pub fn with_engines() -> Option<Self> {
-        let kit = Self::detect()?;
-        let Some(image) = env::var_os(ENGINES_IMAGE) else {
-            fail_missing_dependency(&format!("{ENGINES_IMAGE}, as .ci/run sets it"));
-        };
-        Some(Self { image: image.into(), has_engines: true, ..kit })
     }
 
     pub(super) fn has_engines(&self) -> bool {
