@@ -10,11 +10,13 @@ use peerage_tests::process::{
 use crate::side::{MembershipUnderTest, wait_all_live};
 use peerage_tests::comparison::{BenchResults, Unit};
 
-/// Time to wait for startup activity to end before measuring an idle cluster.
-const SETTLE: Duration = Duration::from_secs(30);
+/// Time to wait for startup activity to end before measuring an idle cluster. The resource gossip
+/// keeps its short intervals while the records from the start spread.
+const SETTLE: Duration = Duration::from_secs(180);
 
-/// Duration of one measurement. It covers one of each agent's periodic exchanges of node metadata.
-const WINDOW: Duration = Duration::from_secs(30);
+/// Duration of one measurement. It is the mean interval between an idle agent's exchanges of
+/// resource records. Three measurements cover the interval between its records.
+const WINDOW: Duration = Duration::from_secs(80);
 
 /// Measures the CPU, memory and network use of idle agents, by sampling the kernel's counters
 /// before and after a period without activity.
