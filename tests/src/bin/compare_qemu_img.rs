@@ -16,9 +16,11 @@ const SETUP: &str = "peerage helper allow storage vms backups --yes
 const BACKUP: &str = "peerage guest backup pve-1/a --json";
 const CONVERT: &str = "qemu-img convert -U -T none -t writeback -O qcow2 /mnt/san/images/*/disk0.qcow2 /mnt/san/copy.qcow2";
 
-/// Prints the peak resident memory of the workers in KiB, while the last background job runs.
-const PEAK: &str = "job=$!; while [ -e /proc/$job/fd/0 ]; do sleep 0.1
-    for it in $(pgrep -f '^/usr/bin/peerage @vm-worker'); do grep -s VmHWM /proc/$it/status; done; done | tr -dc '0-9\n' | sort -n | tail -1";
+/// Samples the workers' peak resident memory until the script exits, and then prints it in KiB.
+const SAMPLE_PEAK: &str = "touch /srv/sampling; trap 'rm /srv/sampling; wait' EXIT
+    while [ -e /srv/sampling ]; do sleep 0.1
+        for it in $(pgrep -f '^/usr/bin/peerage @vm-worker'); do grep -s VmHWM /proc/$it/status || true; done
+    done | tr -dc '0-9\n' | sort -n | tail -1 &";
 
 /// Compare a backup with qemu-img convert. Needs root, PEERAGE_DEB and PEERAGE_ENGINES_IMAGE.
 #[derive(Debug, Parser)]
@@ -45,7 +47,7 @@ fn main() {
         write(host, (1..mebibytes).map(|it| format!("write -s /srv/random {it}M 1M")));
         println!(
             "the worker's memory with {mebibytes} MiB: {} KiB",
-            host.shell(&format!("{BACKUP} --full >/dev/null 2>&1 & {PEAK}"))
+            host.shell(&format!("{SAMPLE_PEAK} {BACKUP} --full >/dev/null"))
         );
     }
 
