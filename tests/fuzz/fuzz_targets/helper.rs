@@ -4,6 +4,7 @@
 #![no_main]
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::write_seed_corpus;
@@ -22,6 +23,14 @@ const SAMPLES: [&str; 6] = [
     r#"{"webroot":{"root":"/var/www","token":"t","text":"t.k"}}"#,
 ];
 
+/// The number of lines in the unit of a harmless mount request.
+static UNIT_LINES: LazyLock<usize> = LazyLock::new(|| {
+    let Ok(Request::Mount { id, storage }) = serde_json::from_str(SAMPLES[1]) else {
+        panic!("the second sample is not a mount request");
+    };
+    storage.layout(&id, Path::new("/c")).unwrap().unit.unwrap().text.lines().count()
+});
+
 fuzz_target!(
     init: write_seed_corpus(SAMPLES.map(|sample| sample.as_bytes().to_vec())),
     |bytes: &[u8]| match serde_json::from_slice(bytes) {
@@ -30,7 +39,9 @@ fuzz_target!(
             assert!(folders.iter().chain([&path]).all(|path| path.split('/').all(|part| part != "..")));
             if let Some(MountUnit { name, text, .. }) = unit {
                 assert_eq!(MountUnit::storage_of(&text), Some((id.as_str(), path.as_str())));
-                assert!(text.lines().count() == 13 && !text.contains(['\\', '%', '\r']) && !name.contains('/'));
+                assert_eq!(text.lines().count(), *UNIT_LINES, "{text}");
+                // "%%" is a literal percent sign, and any other use is a specifier.
+                assert!(!text.replace("%%", "").contains(['\\', '%', '\r']) && !name.contains('/'), "{text}");
             }
         }
         Ok(Request::Deploy(files)) if files.check().is_ok() => {
