@@ -1,7 +1,7 @@
 //! A read-only NBD client with structured replies and block status (NBD's `doc/proto.md`).
 //!
-//! The maintained client, libnbd, is a C library, which the static binary cannot link. The server is a
-//! VM's QEMU and is not trusted, so every length is checked.
+//! The maintained client, libnbd, is a C library that every host would have to install, even one
+//! without VMs. The server is a VM's QEMU and is not trusted, so every length is checked.
 
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
