@@ -1,9 +1,10 @@
-//! Compares a mass join with that of version 0.1, in alternating runs.
+//! Measures a mass join, and optionally that of another build in alternating runs.
 
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::binary::{RELEASE_0_1, old_version_binary};
+use peerage_tests::binary::peerage_binary;
 use peerage_tests::process::cpu_seconds;
 use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
@@ -15,32 +16,40 @@ const RUNS: usize = 3;
 /// The CPU time includes this much after the joins, because gossip is deferred until then.
 const AFTERMATH: Duration = Duration::from_secs(30);
 
-/// Prints the table.
-pub(crate) fn compare_joins(size: usize, at_once: usize) {
-    let old = old_version_binary(RELEASE_0_1).expect("PEERAGE_OLD_BINS has version 0.1");
-    let run = |is_old: bool| {
+/// Prints the table. With a `baseline` binary, it also has that build's figures and the ratios.
+pub(crate) fn measure_mass_joins(size: usize, at_once: usize, baseline: Option<&Path>) {
+    let run = |binary: &Path| {
         let agents = (1..=size).map(|number| Agent::new(&format!("pve-{number}")));
-        let fleet = Fleet::start_standalone_from(
-            agents.map(|it| if is_old { it.with_binary(&old) } else { it }).collect(),
-        );
+        let fleet =
+            Fleet::start_standalone_from(agents.map(|agent| agent.with_binary(binary)).collect());
         let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
-        let (before, time) = (cpu(), measure_join(&fleet, at_once));
+        let before = cpu();
+        let time = measure_join(&fleet, at_once);
         thread::sleep(AFTERMATH);
         fleet.iter().for_each(Agent::pause);
         [time.as_secs_f64(), cpu() - before]
     };
-    let runs = [(); RUNS].map(|()| (run(false), run(true)));
-    println!(
-        "| {size} agents, {at_once} at a time | peerage | 0.1 | Ratio |\n| --- | ---: | ---: | ---: |"
-    );
+    let heading = format!("| {size} agents, {at_once} at a time | peerage |");
     let rows = [
         "Until all see each other".to_owned(),
         format!("CPU time of all, until {AFTERMATH:?} later"),
     ];
+
+    let Some(baseline) = baseline else {
+        let runs = [(); RUNS].map(|()| run(peerage_binary()));
+        println!("{heading}\n| --- | ---: |");
+        for (at, row) in rows.iter().enumerate() {
+            println!("| {row} | {} |", format_median_range(&runs.map(|times| times[at]), "s"));
+        }
+        return;
+    };
+
+    let runs = [(); RUNS].map(|()| (run(peerage_binary()), run(baseline)));
+    println!("{heading} Baseline | Ratio |\n| --- | ---: | ---: | ---: |");
     for (at, row) in rows.iter().enumerate() {
-        let new = format_median_range(&runs.map(|it| it.0[at]), "s");
-        let old = format_median_range(&runs.map(|it| it.1[at]), "s");
-        let ratio = format_median_range(&runs.map(|it| it.0[at] / it.1[at]), "×");
+        let new = format_median_range(&runs.map(|(new, _)| new[at]), "s");
+        let old = format_median_range(&runs.map(|(_, old)| old[at]), "s");
+        let ratio = format_median_range(&runs.map(|(new, old)| new[at] / old[at]), "×");
         println!("| {row} | {new} | {old} | {ratio} |");
     }
 }

@@ -12,6 +12,7 @@ mod processes;
 mod simulated;
 mod years;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
@@ -27,9 +28,12 @@ struct ScaleBenchArgs {
     /// Cluster sizes to measure on a simulated network
     #[arg(long, value_delimiter = ',', value_parser = min_integer_parser(2))]
     simulated: Vec<usize>,
-    /// Cluster size at which to compare a mass join with version 0.1; needs PEERAGE_OLD_BINS
+    /// Cluster size at which to measure a mass join
     #[arg(long, value_parser = min_integer_parser(2))]
     joins: Option<usize>,
+    /// Another build of peerage to compare the mass join with
+    #[arg(long, value_name = "FILE", requires = "joins")]
+    baseline: Option<PathBuf>,
     /// Number of years to simulate with twenty nodes
     #[arg(long, default_value_t = 0)]
     years: usize,
@@ -50,7 +54,7 @@ fn main() {
         println!("{}", simulated::measure_simulated_clusters(&args.simulated));
     }
     if let Some(size) = args.joins {
-        joins::compare_joins(size, args.at_once);
+        joins::measure_mass_joins(size, args.at_once, args.baseline.as_deref());
     }
     if args.years > 0 {
         println!("{}", years::measure_state_growth(args.years));
