@@ -49,6 +49,7 @@ topics![
     "backup",
     "installing",
     "upgrading",
+    "changes",
     "updates",
     "limits",
     "benchmarks",
