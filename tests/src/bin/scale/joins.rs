@@ -4,7 +4,6 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::binary::peerage_binary;
 use peerage_tests::process::cpu_seconds;
 use peerage_tests::stats::format_median_range;
 use peerage_tests::{Agent, Fleet};
@@ -18,10 +17,15 @@ const AFTERMATH: Duration = Duration::from_secs(30);
 
 /// Prints the table. With a `baseline` binary, it also has that build's figures and the ratios.
 pub(crate) fn measure_mass_joins(size: usize, at_once: usize, baseline: Option<&Path>) {
-    let run = |binary: &Path| {
-        let agents = (1..=size).map(|number| Agent::new(&format!("pve-{number}")));
-        let fleet =
-            Fleet::start_standalone_from(agents.map(|agent| agent.with_binary(binary)).collect());
+    let run = |binary: Option<&Path>| {
+        let agents = (1..=size).map(|number| {
+            let agent = Agent::new(&format!("pve-{number}"));
+            match binary {
+                Some(binary) => agent.with_binary(binary),
+                None => agent,
+            }
+        });
+        let fleet = Fleet::start_standalone_from(agents.collect());
         let cpu = || fleet.iter().map(|agent| cpu_seconds(agent.pid())).sum::<f64>();
         let before = cpu();
         let time = measure_join(&fleet, at_once);
@@ -36,7 +40,7 @@ pub(crate) fn measure_mass_joins(size: usize, at_once: usize, baseline: Option<&
     ];
 
     let Some(baseline) = baseline else {
-        let runs = [(); RUNS].map(|()| run(peerage_binary()));
+        let runs = [(); RUNS].map(|()| run(None));
         println!("{heading}\n| --- | ---: |");
         for (at, row) in rows.iter().enumerate() {
             println!("| {row} | {} |", format_median_range(&runs.map(|times| times[at]), "s"));
@@ -44,7 +48,7 @@ pub(crate) fn measure_mass_joins(size: usize, at_once: usize, baseline: Option<&
         return;
     };
 
-    let runs = [(); RUNS].map(|()| (run(peerage_binary()), run(baseline)));
+    let runs = [(); RUNS].map(|()| (run(None), run(Some(baseline))));
     println!("{heading} Baseline | Ratio |\n| --- | ---: | ---: | ---: |");
     for (at, row) in rows.iter().enumerate() {
         let new = format_median_range(&runs.map(|(new, _)| new[at]), "s");
