@@ -32,7 +32,7 @@ where
         Ok(Self {
             sender,
             is_reused: false,
-            driver: AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades())),
+            driver: AbortOnDropHandle::new(crate::task::spawn(connection.with_upgrades())),
         })
     }
 

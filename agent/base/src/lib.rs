@@ -1,6 +1,6 @@
 //! Utilities for the agent's other crates: a caching DNS resolver, an HTTP client connection,
-//! passphrase encryption, log throttling, atomic file replacement, a process runner, route lookups
-//! and a bulkhead for calls that can hang.
+//! passphrase encryption, log throttling, atomic file replacement, a process runner, route lookups,
+//! type-erased tasks and a bulkhead for calls that can hang.
 
 pub mod age;
 pub mod atomic_file;
@@ -12,3 +12,4 @@ pub mod log_throttle;
 pub mod process;
 pub mod resolver;
 pub mod route;
+pub mod task;

@@ -136,7 +136,7 @@ impl<'a> Runner<'a> {
         let Self { mut command, timeout: time_max, input, has_own_group, .. } = self;
         let output = merge_output(&mut command).map_err(RunError::Spawn)?;
         let mut process = Process::spawn(command, input.is_some(), has_own_group)?;
-        let reading = tokio::spawn(read_lines(output, line_bytes_max, on_line));
+        let reading = crate::task::spawn(read_lines(output, line_bytes_max, on_line));
         let outcome = process.supervise(input, time_max, async { Ok(()) }).await;
         let _ = timeout(DRAIN_TIMEOUT, reading).await;
         outcome.map(|((), status)| status)

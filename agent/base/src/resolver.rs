@@ -243,7 +243,7 @@ impl Resolver {
         if entry.is_lookup_due(ttl, now) {
             let (in_flight, ends) = watch::channel(());
             entry.in_flight = Some(ends);
-            tokio::spawn(self.clone().run_lookup(name.clone(), in_flight));
+            crate::task::spawn(self.clone().run_lookup(name.clone(), in_flight));
         }
         (entry.addresses.clone(), entry.in_flight.clone())
     }

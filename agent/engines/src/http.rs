@@ -11,10 +11,10 @@ use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use peerage_base::http::HttpConnection;
+use peerage_base::task::spawn_blocking;
 use peerage_model::guests::Health;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::discovery::EngineSite;

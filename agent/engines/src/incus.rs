@@ -16,6 +16,7 @@ use hyper::header::{CONNECTION, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRAD
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use peerage_api::text::url_encoded;
+use peerage_base::task::spawn;
 use peerage_model::guests::{
     Action, Engine, GUESTS_MAX, Guest, Kind, Manager, ManagerKind, PowerOrder, PowerOutcome, State,
     machine_id_hash,
@@ -228,7 +229,7 @@ impl Driver for Incus {
         let (response, _connection) = self.client.open_stream(request).await?;
         let (socket, changed) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
         let notifier = changed.clone();
-        let reading = tokio::spawn(async move {
+        let reading = spawn(async move {
             // If the engine has no event stream, this task ends at once. The watcher then polls,
             // listing the guests after each reconnect.
             if let Ok(socket) = socket {

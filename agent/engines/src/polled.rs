@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use peerage_base::task::spawn_blocking;
 use peerage_model::guests::{Guest, Health};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::driver::{Driver, EngineError};

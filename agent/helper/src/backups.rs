@@ -6,11 +6,11 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 
 use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_base::task::spawn_blocking;
 use peerage_model::backup_schedule::{cluster_of_file, expired_files};
 use peerage_model::helper::{BackupUpload, Layout};
 use rustix::fs::Dir;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::task::spawn_blocking;
 
 use super::nofollow::{open_descendant_dir, reopen_readable, unlink_if_exists};
 use super::probe::{StorageProbe, probe_storage, resolve_storage_dir};

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use peerage_base::task::spawn_blocking;
 use peerage_model::helper::{FilesOutcome, GeneratedFile};
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::allowlist::Allowlist;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::process::RunError;
+use peerage_base::task::spawn;
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -117,7 +118,7 @@ pub(super) async fn start(
         Ok(())
     };
     let started = timeout(START_TIMEOUT, started).await;
-    tokio::spawn(async move { child.wait().await });
+    spawn(async move { child.wait().await });
     started?
 }
 

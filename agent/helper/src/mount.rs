@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerage_base::blocking::run_isolated;
+use peerage_base::task::spawn_blocking;
 use peerage_model::helper::{HostResponse, Layout, MOUNT_SECONDS, MountUnit, NewFile, Storage};
 use rustix::fs::{Dir, IFlags, Mode, fchmod, ioctl_getflags, ioctl_setflags};
 use serde::Deserialize;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 

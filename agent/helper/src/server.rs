@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
 use peerage_base::descriptor::send_fd;
+use peerage_base::task::spawn_blocking;
 use peerage_engines::EngineSite;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::certs::DnsProvider;
@@ -31,7 +32,7 @@ use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{info, warn};
 

@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_cluster::wire::{ALPN_JOIN, CloseCode, StreamKind};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
@@ -118,10 +119,10 @@ impl Mesh {
             events,
             relays,
         ));
-        tokio::spawn(accept::accept_connections(pool.clone(), accepting));
-        tokio::spawn(relay::send_packets_to_relays(Arc::downgrade(&pool), packets));
-        tokio::spawn(relay::handle_relay_messages(Arc::downgrade(&pool), messages));
-        tokio::spawn(icmp_refused::forward_icmp_errors(Arc::downgrade(&pool), refusals));
+        spawn(accept::accept_connections(pool.clone(), accepting));
+        spawn(relay::send_packets_to_relays(Arc::downgrade(&pool), packets));
+        spawn(relay::handle_relay_messages(Arc::downgrade(&pool), messages));
+        spawn(icmp_refused::forward_icmp_errors(Arc::downgrade(&pool), refusals));
         Ok(Self { pool })
     }
 

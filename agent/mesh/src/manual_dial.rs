@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::DIAL_TIMEOUT;
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
@@ -31,7 +32,7 @@ impl Mesh {
         }
         let (pool, addresses) = (self.pool.clone(), addresses.to_vec());
         // Spawned because the hello exchange is not cancel-safe.
-        let dial_task = tokio::spawn(async move { pool.connect_at(peer, &addresses).await });
+        let dial_task = spawn(async move { pool.connect_at(peer, &addresses).await });
         dial_task.await.unwrap_or(Err(DialError::Stopped))
     }
 }

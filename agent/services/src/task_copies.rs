@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerage_base::atomic_file::Replacement;
+use peerage_base::task::{spawn, spawn_blocking};
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::{Session, read_frame, write_response};
 use peerage_model::node_meta::is_version_0_1;
@@ -23,7 +24,7 @@ use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// How many nodes keep a copy, and how many are asked for it, since the ring may have changed.
@@ -73,8 +74,8 @@ impl TaskCopies {
     /// Starts sending this node's copy, and keeping those of others in `folder`.
     pub fn spawn(node: Arc<Node>, folder: PathBuf, sessions: mpsc::Receiver<Session>) -> Self {
         let copies = Self { node, folder, senders: Arc::default(), attempts: Arc::default() };
-        tokio::spawn(copies.clone().serve(sessions));
-        tokio::spawn(copies.clone().send_on_changes());
+        spawn(copies.clone().serve(sessions));
+        spawn(copies.clone().send_on_changes());
         copies
     }
 

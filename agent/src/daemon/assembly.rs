@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use peerage_base::task::spawn;
 use peerage_mesh::BulkConnection;
 use peerage_proto::address::Address;
 use peerage_proto::identity::Keypair;
@@ -177,9 +178,9 @@ pub(crate) async fn assemble_with_queues(
         key_place: context.key_place,
     };
     let node = Node::begin(parts, image).await?;
-    tokio::spawn(serve_joiners(node.clone(), clock, bind, joiners));
-    tokio::spawn(watch_disk(store.clone(), node.notices().clone()));
-    tokio::spawn(verify_journal_periodically(store, node.notices().clone()));
+    spawn(serve_joiners(node.clone(), clock, bind, joiners));
+    spawn(watch_disk(store.clone(), node.notices().clone()));
+    spawn(verify_journal_periodically(store, node.notices().clone()));
     Ok((
         AssembledAgent { node, calls, dispatches, challenges, inquiries, breaks },
         Queues { gossip, copy_requests, bulk_connections },

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use peerage_base::task::spawn;
 use peerage_node::tasks::Retention;
 use peerage_proto::address::Address;
 use peerage_proto::notice::{NoticeKind, NoticeText};
@@ -229,28 +230,28 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         resources: resources.clone(),
     };
     let rollouts = Rollouts::spawn(node.clone(), guests.clone(), host);
-    tokio::spawn(overdue_nodes::run(node.clone()));
-    tokio::spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
+    spawn(overdue_nodes::run(node.clone()));
+    spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;
     programs.start(&node, agent.sign_in().rights(), monitoring::meter(agent.clone()), dispatches);
-    tokio::spawn(agent.sign_in().realms().clone().run_syncs());
-    tokio::spawn(agent.vms().clone().run_recovery());
-    tokio::spawn(agent.vms().clone().run_backup_jobs());
-    tokio::spawn(agent.vms().clone().run_migrations(bulk_connections));
+    spawn(agent.sign_in().realms().clone().run_syncs());
+    spawn(agent.vms().clone().run_recovery());
+    spawn(agent.vms().clone().run_backup_jobs());
+    spawn(agent.vms().clone().run_migrations(bulk_connections));
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());
     let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
 
     // Spawn the daemon's background tasks and HTTP servers.
-    tokio::spawn(label::keep_label_updated(node.clone(), store, about.map(|about| about.label)));
-    tokio::spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
+    spawn(label::keep_label_updated(node.clone(), store, about.map(|about| about.label)));
+    spawn(watch_descriptors(notices.clone(), socket.watch_fd_exhaustion()));
     let serving_web = match web {
         Some(web) => {
             let guarded = http::with_security_layers(router.clone(), &config.web.trusted_origins);
             let guarded = guarded.context("web_trusted_origins")?;
-            Some(tokio::spawn(http::serve_web_with_proxy_networks(
+            Some(spawn(http::serve_web_with_proxy_networks(
                 web,
                 proxy_networks,
                 guarded,
@@ -259,18 +260,18 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
         }
         None => None,
     };
-    tokio::spawn(http::serve_calls(calls, router.clone(), shutdown.clone()));
-    let serving = tokio::spawn(http::serve(socket, router, shutdown.clone()));
+    spawn(http::serve_calls(calls, router.clone(), shutdown.clone()));
+    let serving = spawn(http::serve(socket, router, shutdown.clone()));
     if let Some(source) = config.join {
-        tokio::spawn(unattended::join(node.clone(), source, config.name.clone(), config.replace));
+        spawn(unattended::join(node.clone(), source, config.name.clone(), config.replace));
     }
-    tokio::spawn(warn_unresolved_names(names, addresses));
+    spawn(warn_unresolved_names(names, addresses));
     #[cfg(target_env = "gnu")]
-    tokio::spawn(malloc_trim::trim_heap());
+    spawn(malloc_trim::trim_heap());
     if let Some(port) = web_port {
-        tokio::spawn(publish_web_port(node.watch_membership(), port));
+        spawn(publish_web_port(node.watch_membership(), port));
     }
-    let supervised = tokio::spawn(supervision::report_to_systemd(node.clone()));
+    let supervised = spawn(supervision::report_to_systemd(node.clone()));
 
     if !repairs.is_empty() {
         let hint =

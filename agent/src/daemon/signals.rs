@@ -8,6 +8,7 @@
 
 use std::io::{self, IsTerminal};
 
+use peerage_base::task::spawn;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
@@ -71,7 +72,7 @@ impl Signals {
         let (sender, caught) = mpsc::channel(SIGNALS.len());
         for (name, signal, action) in SIGNALS {
             let signal = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
-            tokio::spawn(forward_signals(signal, name, action, sender.clone()));
+            spawn(forward_signals(signal, name, action, sender.clone()));
         }
         Ok(Self { receiver: caught, reload, on_terminal: io::stderr().is_terminal() })
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use peerage_base::task::spawn_blocking;
 use peerage_types::id::NodeId;
 use peerage_types::identity::Keypair;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -202,7 +203,7 @@ impl Store {
     ) -> Result<File, StoreError> {
         let backups = self.backups.clone().lock_owned().await;
         let copy = self.submit_job(Job::Copy).await?;
-        let task = tokio::task::spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             backup::build_backup(&copy, &backups, &node, key.as_ref(), &made)
         });
         task.await.unwrap_or(Err(StoreError::Closed))
@@ -221,9 +222,7 @@ impl Store {
     ) -> Result<File, StoreError> {
         let file = self.back_up(node, None, made).await?;
         let backups = self.backups.clone().lock_owned().await;
-        let task = tokio::task::spawn_blocking(move || {
-            backup::transform_backup(file, &backups, transform)
-        });
+        let task = spawn_blocking(move || backup::transform_backup(file, &backups, transform));
         task.await.unwrap_or(Err(StoreError::Closed))
     }
 

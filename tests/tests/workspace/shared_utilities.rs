@@ -50,6 +50,19 @@ fn processes_are_run_only_by_the_runner() {
     assert_only_in(&allowed, &calls, "peerage_base::process");
 }
 
+/// Each direct call adds to the build time.
+#[test]
+fn tasks_are_spawned_with_their_type_erased() {
+    let calls = ["tokio::spawn(", "tokio::task::spawn"];
+    let allowed = [
+        "agent/base/src/task.rs",
+        // These crates do not depend on `agent/base`.
+        "agent/console/src/resume.rs",
+        "agent/jobs/src/service.rs",
+    ];
+    assert_only_in(&allowed, &calls, "peerage_base::task");
+}
+
 /// Asserts that exactly the `allowed` files contain one of the `calls`.
 fn assert_only_in(allowed: &[&str], calls: &[&str], utility: &str) {
     let mut found = BTreeSet::new();

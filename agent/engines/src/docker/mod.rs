@@ -16,6 +16,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use peerage_api::text::url_encoded;
+use peerage_base::task::spawn;
 use peerage_model::guests::{Engine, GUESTS_MAX, Guest, Health, Kind, Manager, ManagerKind, State};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -279,7 +280,7 @@ impl Driver for Docker {
     async fn subscribe(&mut self) -> Result<(), EngineError> {
         let (client, path) = (EngineHttpClient::new(&self.site), format!("{}/events", self.prefix));
         let ((sender, ids), (on_opened, opened)) = (mpsc::channel(EVENTS_MAX), oneshot::channel());
-        let reading = tokio::spawn(async move {
+        let reading = spawn(async move {
             let opening = async {
                 let stream = client.open_stream(Request::get(path)).await?;
                 match stream.0.status() {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_console::read_chunk;
 use tokio::io::AsyncRead;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -34,7 +35,7 @@ impl ReadAhead {
         is_running: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self {
         let (sender, queue) = mpsc::channel(QUEUE_CHUNKS);
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let window = Arc::new(Semaphore::new(WINDOW_CHUNKS));
             let (may_have_exited, mut exits) = watch::channel(false);
             let checking = async {

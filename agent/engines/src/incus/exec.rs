@@ -13,6 +13,7 @@ use futures_util::stream::{self, BoxStream, SplitSink};
 use futures_util::{SinkExt as _, Stream, StreamExt as _};
 use hyper::{Method, Request};
 use peerage_api::text::url_encoded;
+use peerage_base::task::spawn;
 use peerage_console::{Attachment, HANG_UP_GRACE, handshake};
 use peerage_guest::GuestError;
 use peerage_guest::console::{Channel, ConsoleRequest, TerminalSize};
@@ -82,7 +83,7 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
             (read_only(connect("1").await?).await, read_only(connect("2").await?).await);
         stream::select(data_of(stdout, Channel::Main), data_of(stderr, Channel::Stderr)).boxed()
     };
-    let operation = tokio::spawn(async move { incus.get_metadata(&format!("{path}/wait")).await });
+    let operation = spawn(async move { incus.get_metadata(&format!("{path}/wait")).await });
     Ok(Box::new(IncusExec {
         control: Mutex::new(control),
         input: Mutex::new(input),
@@ -100,7 +101,7 @@ async fn to_websocket<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> WebSocket
 }
 
 fn read_pings(messages: impl Stream + Send + 'static) -> AbortOnDropHandle<usize> {
-    AbortOnDropHandle::new(tokio::spawn(messages.count()))
+    AbortOnDropHandle::new(spawn(messages.count()))
 }
 
 fn data_of(

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use peerage_base::descriptor::send_fd;
+use peerage_base::task::spawn_blocking;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::guests::Action;
 use tokio::net::UnixStream;
 use tokio::process::Child;
 use tokio::sync::SemaphorePermit;
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::{HelperServer, respond};

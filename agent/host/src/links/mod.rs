@@ -16,6 +16,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_store::{Store, StoreError, Write};
 use peerage_swim::isolation::Network;
 use peerage_types::address::Address;
@@ -276,7 +277,7 @@ impl LinksHandle {
             addresses,
             flap_damper: FlapDamper::default(),
         };
-        tokio::spawn(task.run(inbox));
+        spawn(task.run(inbox));
         Self { commands, own: own_seen, addresses: addresses_seen }
     }
 

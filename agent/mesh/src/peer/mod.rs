@@ -14,6 +14,7 @@ pub(super) mod stats;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::{Condition, ConnectionRank, Path};
 use peerage_cluster::wire::{CloseCode, Hello, StreamKind, truncate_message};
 use peerage_types::id::NodeId;
@@ -249,7 +250,7 @@ impl Peer {
         match self.outbox.enqueue_frame(frame) {
             EnqueueOutcome::Queued => self.outbox.wake_writer(),
             EnqueueOutcome::First => {
-                tokio::spawn(write_frames(
+                spawn(write_frames(
                     self.connection.clone(),
                     self.outbox.clone(),
                     self.black_hole.clone(),

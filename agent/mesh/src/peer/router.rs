@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use peerage_base::task::spawn;
 use peerage_cluster::wire::{CloseCode, StreamCode, StreamKind};
 use peerage_types::id::NodeId;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream};
@@ -237,7 +238,7 @@ pub(crate) async fn dispatch_incoming(
 pub(crate) fn poll_or_spawn(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if future.as_mut().now_or_never().is_none() {
-        tokio::spawn(future);
+        spawn(future);
     }
 }
 

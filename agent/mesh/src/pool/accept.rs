@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_cluster::wire::{ALPN_BULK, ALPN_JOIN, ALPN_MEMBER, CloseCode, RefusalCode};
 use peerage_types::id::NodeId;
 use peerage_types::links::canonical;
@@ -62,7 +63,7 @@ pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptCon
                     permit,
                     guard,
                 );
-                tokio::spawn(handshake);
+                spawn(handshake);
             }
             None => {
                 pool.counters.handshakes_shed.add(1);

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::{AckCheck, AckOutcome};
 use peerage_cluster::wire::CloseCode;
 use tokio::time::sleep;
@@ -15,7 +16,7 @@ impl Pool {
     pub(crate) fn expect_ack(self: &Arc<Self>, peer: &Arc<Peer>) {
         peer.ack_state.record_send();
         if peer.ack_state.try_start_monitor() {
-            tokio::spawn(monitor_acks(self.clone(), peer.clone()));
+            spawn(monitor_acks(self.clone(), peer.clone()));
         }
     }
 }

@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use std::time::Duration;
 
 use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::{AdaptiveTimeout, DIAL_TIMEOUT, DialDelay, Routes, permits_per_dial};
 use peerage_cluster::wire::ALPN_MEMBER;
 use peerage_types::address::Address;
@@ -274,7 +275,7 @@ impl Pool {
     }
 
     fn spawn_dial(self: &Arc<Self>, id: NodeId, dial_token: Arc<()>) {
-        tokio::spawn(self.clone().run_pending_dial(id, dial_token));
+        spawn(self.clone().run_pending_dial(id, dial_token));
     }
 
     async fn run_pending_dial(self: Arc<Self>, id: NodeId, dial_token: Arc<()>) {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::{Attempts, Path, PathAction, UPGRADE_DELAY_MAX};
 use peerage_cluster::wire::CloseCode;
 use peerage_types::address::Address;
@@ -45,7 +46,7 @@ impl Pool {
             None => {
                 let wake = Arc::new(Notify::new());
                 table.path_managers.insert(id, wake.clone());
-                tokio::spawn(manage_path(self.clone(), id, wake));
+                spawn(manage_path(self.clone(), id, wake));
             }
         }
     }

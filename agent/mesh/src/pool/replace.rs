@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_cluster::mesh::{ExistingConnection, Precedence};
 use peerage_cluster::wire::CloseCode;
 use peerage_types::address::Address;
@@ -92,7 +93,7 @@ impl Pool {
             "connected"
         );
         let pool = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let (router, counters) = (pool.router.clone(), pool.counters.clone());
             let error = dispatch_incoming(new.connection.clone(), new.id, router, counters).await;
             pool.on_connection_lost(&new, &error);
@@ -104,7 +105,7 @@ impl Pool {
     fn retire_connection(self: &Arc<Self>, peer: Arc<Peer>) {
         self.counters.duplicates.add(1);
         let pool = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let until = Instant::now() + RETIREMENT_MAX;
             loop {
                 let received = || peer.connection.stats().udp_rx.datagrams;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_cluster::black_hole::{BlackHoleDetector, BlackHoleProbes, UnackedPeriod};
 use peerage_cluster::wire::StreamKind;
 use tokio::task::yield_now;
@@ -62,7 +63,7 @@ impl Pool {
         let waits = AckObserver::for_connection(&peer.connection)
             .is_some_and(|observer| observer.unacked_since().is_some());
         if waits && peer.black_hole.try_start_monitor() {
-            tokio::spawn(monitor_black_hole(self.clone(), peer.clone()));
+            spawn(monitor_black_hole(self.clone(), peer.clone()));
         }
     }
 

@@ -10,6 +10,7 @@ use std::ops::Deref;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use peerage_api::events::Gap;
+use peerage_base::task::spawn;
 use tokio::sync::{mpsc, watch};
 
 /// Maximum number of items in the ring.
@@ -213,7 +214,7 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
             gap.as_ref().map_or_else(|| self.format_cursor(at), |gap: &Gap| gap.from.clone());
         let (sender, next) = mpsc::channel(FOLLOWER_QUEUE_MAX);
         let feed = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut grown = feed.published_count.subscribe();
             loop {
                 grown.borrow_and_update();

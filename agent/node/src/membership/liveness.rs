@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_host::clock::Clock;
 use peerage_swim::liveness::{Evidence, Liveness, LivenessEvent, MemberStatus, Outputs};
 use peerage_swim::overlay::ActiveView;
@@ -123,7 +124,7 @@ impl LivenessHandle {
             has_unpublished_updates: false,
             pending_events: Vec::new(),
         };
-        tokio::spawn(task.run(members, inbox, command_rx));
+        spawn(task.run(members, inbox, command_rx));
         Self { commands, statuses, health, events, short_digest, digest_mismatch: differing }
     }
 

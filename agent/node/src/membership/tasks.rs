@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,7 +22,7 @@ impl Tasks {
     /// Spawns a task that is cancelled when the membership ends.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // Boxed, because each wrapping future would otherwise embed a copy of it.
-        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(task.boxed()));
     }
 
     /// Ends all tasks, and waits for them, up to [`STOP_TIMEOUT`].

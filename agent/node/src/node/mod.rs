@@ -24,6 +24,7 @@ mod upload;
 
 use std::sync::Arc;
 
+use peerage_base::task::spawn;
 use peerage_cluster::roster::NodeName;
 use peerage_cluster::wire::CloseCode;
 use peerage_crdt::{Limits, SignedChange};
@@ -137,7 +138,7 @@ impl Node {
             }
             (None, _) => {}
         }
-        tokio::spawn(handle_membership_ends(node.clone(), ends));
+        spawn(handle_membership_ends(node.clone(), ends));
         Ok(node)
     }
 

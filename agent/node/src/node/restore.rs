@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use peerage_api::backup::BackupContents;
 use peerage_base::age;
+use peerage_base::task::spawn_blocking;
 use peerage_cluster::roster::{Roster, datacenter_name, datacenter_path, member_path};
 use peerage_crdt::{Actor, Replica};
 use peerage_host::clock::rfc3339;
@@ -16,7 +17,6 @@ use peerage_store::{
 };
 use peerage_types::id::DataCenterId;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 
 use super::archive::TransitionState;
 use super::disk::META_RESTORED;

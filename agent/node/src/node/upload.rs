@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_store::Upload;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -20,7 +21,7 @@ impl PendingUpload {
     pub(super) fn new(upload: Upload) -> Self {
         let upload = Arc::new(Mutex::new(Some(upload)));
         let expiring = upload.clone();
-        let expiry = tokio::spawn(async move {
+        let expiry = spawn(async move {
             sleep(IDLE_TIMEOUT).await;
             expiring.lock().unwrap_or_else(PoisonError::into_inner).take();
         });

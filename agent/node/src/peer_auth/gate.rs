@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_base::task::spawn;
 use peerage_cluster::roster::MembershipState;
 use peerage_cluster::wire::{DuplicateIdentityProof, Hello, Refusal, RefusalCode};
 use peerage_host::clock::Clock;
@@ -150,7 +151,7 @@ impl Gate for NodeGate {
         let Some(membership) = self.membership() else { return };
         let (refusals, is_duplicate) =
             (self.refusals.clone(), self.proves_duplicate_identity(&refusal));
-        tokio::spawn(async move {
+        spawn(async move {
             let name = membership.roster().name_of(&peer);
             match refusal.code {
                 // Log at debug level only: the peer has left or is still joining, and both are

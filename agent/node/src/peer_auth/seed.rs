@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_base::task::spawn;
 use peerage_cluster::admission::exchange::{InviteUsageRequest, InviteUsageResponse};
 use peerage_cluster::wire::{CloseCode, RefusalCode, StreamKind};
 use peerage_host::clock::Clock;
@@ -51,7 +52,7 @@ pub async fn serve_joiners(
         joiners.recv().await
     {
         let (node, bind, refusals) = (node.clone(), bind.clone(), refusals.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let served = match node.membership() {
                 Some(membership) => {
                     let (members, mesh) = (membership.members.clone(), membership.mesh.clone());
@@ -118,7 +119,7 @@ impl AdmissionTransport for MeshAdmissionTransport {
         let (result_tx, result_rx) = oneshot::channel();
         // Spawned so that the temporary mesh is shut down even if the caller stops waiting. The
         // shutdown also takes a round trip that the joiner need not wait for.
-        tokio::spawn(async move {
+        spawn(async move {
             let dialled = temporary_mesh.dial_join(node, &[address.into()]).await;
             if let Ok(connection) = &dialled {
                 connection.close(CloseCode::Done.number().into(), b"reached");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use peerage_base::task::spawn;
 use peerage_crdt::{Commit, Replica, SignedChange};
 use peerage_host::clock::Clock;
 
@@ -36,6 +37,6 @@ pub(crate) fn spawn_in_memory_replica(replica: Replica, clock: Clock) -> Replica
     let receipts = Arc::new(Receipts::default());
     let (task, handle) =
         ReplicaTask::new(replica, Arc::new(NoDisk), |_| NullOutlet, receipts, clock);
-    tokio::spawn(task.run());
+    spawn(task.run());
     handle
 }

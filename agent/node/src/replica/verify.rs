@@ -7,6 +7,7 @@ use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::sync::verify_changes;
 use peerage_crdt::{SignatureCache, SignedChange};
 use peerage_host::clock::Clock;
@@ -14,7 +15,7 @@ use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use serde_bytes::ByteBuf;
 use tokio::sync::Semaphore;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::error::{SyncError, WriteFailure};

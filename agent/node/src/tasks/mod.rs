@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use peerage_base::task::{spawn, spawn_blocking};
 use peerage_host::clock::Clock;
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
@@ -19,7 +20,6 @@ pub use running::RunningTask;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::warn;
 
@@ -192,7 +192,7 @@ impl TaskLog {
             ),
         };
         let _ = spawn_blocking(open).await;
-        tokio::spawn(self.clone().run_writer());
+        spawn(self.clone().run_writer());
     }
 
     /// Begins a task. It is listed as running, and as interrupted after a crash.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_base::task::spawn;
 use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
 use peerage_jobs::Jobs;
@@ -212,7 +213,7 @@ impl Agent {
 pub(super) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = ApiResult<T>> + Send + 'static,
 ) -> ApiResult<T> {
-    let done = tokio::spawn(work).await;
+    let done = spawn(work).await;
     done.unwrap_or_else(|error| {
         Err(ApiError::new(ErrorCode::Internal, format!("internal error in the agent: {error}"))
             .hint("see the agent's journal for details"))

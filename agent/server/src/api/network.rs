@@ -7,11 +7,11 @@ use peerage_api::network::{
 };
 use peerage_api::target::Target as Selector;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica};
 use peerage_host::links::{Device, learned_macs, list_devices};
 use peerage_model::access::{Area, Caller, Resource, Verb};
 use peerage_model::network::{Host, SECTION, guest_bridges, read_documents};
-use tokio::task::spawn_blocking;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::rights::authorize;

@@ -10,6 +10,7 @@ use peerage_api::resources::{
     ListUsage, NodeUsage, Range, UsageHistory,
 };
 use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Output};
+use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_model::guests::GuestKey;
 use peerage_model::resources::{Figure, Figures, FileSystem, Record};
@@ -76,7 +77,7 @@ impl Agent {
         let (permit, resources) = (self.disk_check_permit.clone(), self.resources.clone());
         let check = async move {
             let Ok(permit) = permit.acquire_owned().await else { return };
-            let _ = tokio::spawn(async move {
+            let _ = spawn(async move {
                 resources.check_disks(DISK_CHECK_AGE_MAX).await;
                 drop(permit);
             })

@@ -6,6 +6,7 @@ use peerage_api::rollback::{
     RevertSettings, RollbackOutcome, Verified, VerifyHistory, WrongChange,
 };
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::task::spawn_blocking;
 use peerage_cluster::roster::{Roster, unadmitted_signers};
 use peerage_crdt::{
     DOCUMENT_BYTES_MAX, Document, Edit, FIELDS_MAX, Field, Path, Replica, SignatureCache,
@@ -169,9 +170,7 @@ impl Serve<VerifyHistory> for Agent {
         let (changes, unadmitted) =
             membership.replica.read(look).await.map_err(write_error_to_api)?;
         // Verifying this many signatures is slow, so keep it off the async runtime.
-        let verified =
-            tokio::task::spawn_blocking(move || verify_changes(changes, &roster, &unadmitted))
-                .await;
+        let verified = spawn_blocking(move || verify_changes(changes, &roster, &unadmitted)).await;
         let mut verified =
             verified.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
         let visibility = self.visibility_filter(caller);

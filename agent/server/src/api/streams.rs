@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use peerage_api::Span;
 use peerage_api::events::{Event, FollowEvents, StreamEntry, WatchSettings, WatchedChange};
+use peerage_base::task::spawn;
 use peerage_crdt::SignedChange;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
@@ -151,7 +152,7 @@ where
     F: Future<Output = Option<U>> + Send,
 {
     let (sender, items) = mpsc::channel(QUEUED_ITEMS_MAX);
-    tokio::spawn(async move {
+    spawn(async move {
         for (id, item) in first {
             if sender.send(StreamStep { id, told: Some(StreamEntry::Item(item)) }).await.is_err() {
                 return;

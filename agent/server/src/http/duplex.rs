@@ -13,6 +13,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use peerage_api::duplex::Duplex;
 use peerage_api::{ApiError, ErrorCode, Operation, Outline, ROOT};
+use peerage_base::task::spawn;
 use peerage_console::{Connection, MessageSocket, Role, Traffic, handshake};
 use peerage_types::id::NodeId;
 use tokio::time::sleep;
@@ -54,9 +55,7 @@ impl DuplexRoutes {
         let resume = move |mut request: Request| {
             let stream = self.incoming.find(&stream_key(&request)?)?;
             let (headers, upgrade) = take_upgrade(&mut request)?;
-            tokio::spawn(async move {
-                stream.send(to_mesh_connection(upgrade.await.ok()?)?).await.ok()
-            });
+            spawn(async move { stream.send(to_mesh_connection(upgrade.await.ok()?)?).await.ok() });
             Some((StatusCode::SWITCHING_PROTOCOLS, headers))
         };
         router.route(
@@ -100,7 +99,7 @@ impl DuplexRoutes {
         let permits = (self.limits.streams.acquire_permit(client)?, forwarding.transpose()?);
         // This is checked last, because a browser learns the other errors only from a plain request.
         let (headers, upgrade) = upgrade.ok_or_else(not_upgraded_error)?;
-        tokio::spawn(async move {
+        spawn(async move {
             if let Some(socket) =
                 self.complete_upgrade(upgrade, client, stream, reply.traffic).await
             {

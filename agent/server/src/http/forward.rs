@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use peerage_api::events::HEARTBEAT;
 use peerage_api::{ApiError, ErrorCode, ROOT};
+use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_services::access::{RequestContext, SignIn};
 use peerage_types::id::NodeId;
@@ -259,7 +260,7 @@ pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: Cancellatio
             continue;
         };
         let (router, shutdown) = (router.clone(), shutdown.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let Some(taken) = arrived.accept().await else { return };
             let peer = Peer::authenticated(LimiterKey::Member(taken.by), taken.caller);
             let router = TowerToHyperService::new(router);

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use peerage_base::task::spawn;
 use tokio::time::{Instant, timeout};
 
 use super::connections::{HEAD_TIMEOUT, REFUSAL_TIMEOUT, WRITE_TIMEOUT, drain_request_body};
@@ -141,7 +142,7 @@ impl Drop for DrainingBody {
     fn drop(&mut self) {
         let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
         let request = self.request.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let _ = timeout(REFUSAL_TIMEOUT, drain_request_body(body)).await;
             drop(request);
         });

@@ -7,6 +7,7 @@ use std::thread::available_parallelism;
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::{Algorithm, Argon2, Params, PasswordHasher, PasswordVerifier, Version};
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::to_nfc;
 use tokio::sync::Semaphore;
 
@@ -85,7 +86,7 @@ impl PasswordHashPool {
         let queue_permit = self.queue_slots.clone().try_acquire_owned().map_err(|_| Overloaded)?;
         let run_permit = self.running.clone().acquire_owned().await.map_err(|_| Overloaded)?;
         // Hold the permits until the work ends, even if the caller is cancelled.
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_blocking(move || {
             let _held = (queue_permit, run_permit);
             lower_thread_priority();
             work()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_base::task::spawn;
 use peerage_cluster::preauth::Source;
 use peerage_crdt::Actor;
 use peerage_model::access::{
@@ -380,7 +381,7 @@ impl SignIn {
             }
         }
         let Some(membership) = self.0.node.membership() else { return };
-        tokio::spawn(async move {
+        spawn(async move {
             let actor = Actor { who: "the agent".into(), via: "agent".into() };
             let path = Subject::Token(token).path();
             if let Err(error) = membership.replica.write(path, edit, actor, false).await {

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use data_encoding::HEXLOWER;
 use peerage_base::atomic_file::Replacement;
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// Returns the hex SHA-256 of these length-prefixed strings.

@@ -8,6 +8,7 @@ use std::ptr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use peerage_base::task::spawn;
 use peerage_cluster::roster::Member;
 use peerage_crdt::{Path, Replica};
 use peerage_helper::HelperClient;
@@ -88,7 +89,7 @@ impl RunningConsumer {
     fn spawn_consumer(consumer: Consumer, context: Arc<ApplyContext>) -> Self {
         let consumer = Arc::new(consumer);
         let own = consumer.clone();
-        let task = tokio::spawn(async move { own.run_apply_loop(&context).await });
+        let task = spawn(async move { own.run_apply_loop(&context).await });
         Self { consumer, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }

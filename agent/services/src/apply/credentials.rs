@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::apply_status::Use;
+use peerage_base::task::spawn;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_model::settings::effective_fields_for_node;
 use peerage_node::node::Node;
@@ -113,9 +114,7 @@ pub(super) async fn serve_credentials(socket: PathBuf, node: Arc<Node>, units: C
     };
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
-                drop(tokio::spawn(handle_connection(stream, node.clone(), units.clone())))
-            }
+            Ok((stream, _)) => drop(spawn(handle_connection(stream, node.clone(), units.clone()))),
             Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
         }
     }

@@ -10,6 +10,7 @@ use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use peerage_base::task::spawn;
 use peerage_crdt::Path;
 use peerage_helper::HelperClient;
 use peerage_model::helper::{FilesRequest, GeneratedFile, REQUEST_BYTES_MAX, Request};
@@ -109,7 +110,7 @@ impl RenderPermit {
         staged.retain(|(_, sender)| !sender.is_closed());
         let (helper, checkpoints) = (helper.clone(), checkpoints.clone());
         // A task of its own, so that an edit of this template does not interrupt the others' files.
-        tokio::spawn(async move {
+        spawn(async move {
             let (files, senders): (Vec<_>, Vec<_>) = staged.into_iter().unzip();
             let results = install_and_reload(&files, &helper, &checkpoints).await;
             senders.into_iter().zip(results).for_each(|(sender, result)| drop(sender.send(result)));

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica, Stamp};
 use peerage_host::config::MirrorConfig;
 use peerage_model::access::{CustomRole, Grant, Grantee, Policy};
@@ -17,7 +18,6 @@ use peerage_node::replica::Views;
 use peerage_types::id::{GrantId, NodeId};
 use peerage_types::notice::{NoticeKind, NoticeText};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
 use super::folder::MirrorDir;

@@ -37,6 +37,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use peerage_api::apply_status::{TestTarget, Use};
 use peerage_api::storage::{StorageOnNode, StorageState};
+use peerage_base::task::spawn;
 use peerage_crdt::{Path, Stamp};
 use peerage_helper::HelperClient;
 use peerage_host::config::MirrorConfig;
@@ -112,20 +113,16 @@ impl Programs {
         dispatches: mpsc::Receiver<Message>,
     ) {
         if let Some(mirror) = self.mirror.clone() {
-            tokio::spawn(mirror.keep_in_sync(node.clone(), rights.clone()));
+            spawn(mirror.keep_in_sync(node.clone(), rights.clone()));
         }
         if let Some(socket) = self.credentials.clone() {
-            tokio::spawn(credentials::serve_credentials(
+            spawn(credentials::serve_credentials(
                 socket,
                 node.clone(),
                 self.consumers.units.clone(),
             ));
         }
-        tokio::spawn(self.clone().run_consumers_and_notifier(
-            node.clone(),
-            metrics_source,
-            dispatches,
-        ));
+        spawn(self.clone().run_consumers_and_notifier(node.clone(), metrics_source, dispatches));
     }
 
     /// Runs the hooks, templates and other consumers, and the notifier. Restarts them whenever the

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use peerage_api::apply_status::Use;
 use peerage_base::log_throttle::KeyedLogThrottle;
+use peerage_base::task::spawn_blocking;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
@@ -23,7 +24,7 @@ use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::notice::{NoticeKind, NoticeText};
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::warn;
 

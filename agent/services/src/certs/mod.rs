@@ -21,6 +21,7 @@ use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
 
+use peerage_base::task::spawn;
 use peerage_helper::HelperClient;
 use peerage_mesh::Session;
 use peerage_node::node::Node;
@@ -53,7 +54,7 @@ impl Certs {
     ) -> Self {
         let (certs, vault) = (Self::default(), data.join(VAULT_DIR));
         let context_tx = certs.0.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut memberships = node.watch_membership();
             loop {
                 let context = memberships.borrow_and_update().clone().map(|membership| {

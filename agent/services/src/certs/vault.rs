@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use peerage_base::atomic_file::{Replacement, sync_parent_dir};
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::Replica;
 use peerage_model::certs::{CertCase, Key, KeyType, Material, Slot};
 use peerage_node::replica::ReplicaHandle;
 use peerage_types::sealing::Envelope;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 use super::x509;
 

@@ -17,6 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use peerage_base::task::spawn;
 use peerage_model::certs::challenge::{WELL_KNOWN, is_token, key_authorization};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -53,9 +54,7 @@ impl Http01Listener {
         let (leases, seen) = watch::channel(Vec::new());
         Self {
             leased: leases,
-            task: AbortOnDropHandle::new(tokio::spawn(accept_connections(
-                socket, seen, is_proxied,
-            ))),
+            task: AbortOnDropHandle::new(spawn(accept_connections(socket, seen, is_proxied))),
         }
     }
 
@@ -81,7 +80,7 @@ async fn accept_connections(
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let serving = tokio::spawn(serve_connection(stream, leases.clone(), is_proxied));
+        let serving = spawn(serve_connection(stream, leases.clone(), is_proxied));
         open.retain(|connection| !connection.is_finished());
         open.push_front(AbortOnDropHandle::new(serving));
         open.truncate(CONNECTIONS_MAX);

@@ -26,12 +26,12 @@ use bytes::Bytes;
 use futures_util::future::select_ok;
 use http_body_util::Full;
 use peerage_base::http::HttpConnection;
+use peerage_base::task::spawn_blocking;
 use peerage_model::notify::FailureKind;
 use peerage_node::replica::ReplicaHandle;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::client::TlsStream;
 

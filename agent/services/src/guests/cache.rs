@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use peerage_base::atomic_file::Replacement;
+use peerage_base::task::spawn_blocking;
 use peerage_types::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 /// File extension, which is the format version.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::migration::IN_DOUBT_NOTICE;
+use peerage_base::task::{spawn, spawn_blocking};
 use peerage_engines::{self as engines, EnginePaths, EngineSite};
 use peerage_helper::HelperClient;
 use peerage_model::guests::{
@@ -15,7 +16,7 @@ use peerage_model::guests::{
 };
 use peerage_types::notice::{NoticeKind, NoticeText};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -80,13 +81,9 @@ pub(super) fn spawn_collector(
     });
     let ((reports, report_rx), (requests, request_rx)) =
         (mpsc::channel(REPORTS_MAX), mpsc::channel(REPORTS_MAX));
-    tokio::spawn(async move {
+    spawn(async move {
         let units = cache.read_items(UNITS).await;
-        tokio::spawn(save_guests_on_change(
-            local_guests.subscribe(),
-            cache.clone(),
-            history.clone(),
-        ));
+        spawn(save_guests_on_change(local_guests.subscribe(), cache.clone(), history.clone()));
         let task = CollectorTask {
             collector: GuestCollector::new(units.clone(), cache.read_items(LAST_KNOWN).await),
             saved_units: units,
@@ -259,7 +256,7 @@ impl CollectorTask {
                         self.helper.clone(),
                         self.reports.clone(),
                     );
-                    *task = AbortOnDropHandle::new(tokio::spawn(watch));
+                    *task = AbortOnDropHandle::new(spawn(watch));
                 }
             }
             CollectorRequest::SetAddresses(key, addresses) => {
@@ -355,11 +352,7 @@ impl CollectorTask {
         self.sources.retain(|_, (site, _)| host.sites.contains(site));
         for site in &host.sites {
             let task = || {
-                tokio::spawn(source::watch_engine(
-                    site.clone(),
-                    self.helper.clone(),
-                    self.reports.clone(),
-                ))
+                spawn(source::watch_engine(site.clone(), self.helper.clone(), self.reports.clone()))
             };
             self.sources
                 .entry(site.source)
@@ -450,7 +443,7 @@ impl CollectorTask {
         if self.collector.units().ne(&self.saved_units) {
             self.saved_units = self.collector.units().cloned().collect();
             let (cache, units) = (self.cache.clone(), self.saved_units.clone());
-            tokio::spawn(async move { cache.write_items(UNITS, units).await });
+            spawn(async move { cache.write_items(UNITS, units).await });
         }
     }
 }

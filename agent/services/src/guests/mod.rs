@@ -30,6 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_engines::EnginePaths;
 use peerage_helper::HelperClient;
 use peerage_jobs::Jobs;
@@ -102,13 +103,9 @@ impl Guests {
             history.clone(),
             change_count.clone(),
         );
-        tokio::spawn(agent_addresses::poll_guest_agents(
-            own.clone(),
-            helper.clone(),
-            collector.clone(),
-        ));
+        spawn(agent_addresses::poll_guest_agents(own.clone(), helper.clone(), collector.clone()));
         let guests = Self::from_parts(own, collector, helper, cache, history, change_count);
-        tokio::spawn(guests.clone().run_cluster_tasks(sessions));
+        spawn(guests.clone().run_cluster_tasks(sessions));
         guests
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use peerage_api::guests::Powered;
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_base::task::spawn;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_helper::HelperClient;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
@@ -243,7 +244,7 @@ impl Power {
     ) -> Result<Completion<Powered>, ApiError> {
         let (name, action) = (self.history.qualified_name(&guest), request.action);
         let (cancelled, (on_send, sent)) = (job.cancelled(), oneshot::channel());
-        let operation = tokio::spawn(async move {
+        let operation = spawn(async move {
             let _permit = permit;
             self.run_operation(&guest, &request, &job, on_send).await
         });

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use peerage_base::task::spawn;
 use peerage_cluster::wire::StreamKind;
 use peerage_model::guests::{
     Detail, Guest, GuestKey, GuestRpcRequest, GuestRpcResponse, Inventory, Load, QUERY_FANOUT,
@@ -278,7 +279,7 @@ impl RemoteInventories {
         entry: &mut RemoteNodeEntry,
         was_offline: bool,
     ) {
-        let task = tokio::spawn(self.clone().poll_loop(node, was_offline));
+        let task = spawn(self.clone().poll_loop(node, was_offline));
         entry.task = Some((AbortOnDropHandle::new(task), was_offline));
         entry.first_attempt_deadline = Some(Instant::now() + FIRST_RESPONSE_WAIT);
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::doctor::Finding;
+use peerage_base::task::spawn;
 use peerage_model::access::{Access, Realm, RealmLink, RealmStatus, RealmUsers, SyncRecord};
 use peerage_node::replica::Edits;
 use peerage_types::id::UserId;
@@ -47,9 +48,7 @@ impl RealmService {
                 let start = || {
                     (
                         realm.clone(),
-                        AbortOnDropHandle::new(tokio::spawn(
-                            self.clone().keep_synced(realm.clone()),
-                        )),
+                        AbortOnDropHandle::new(spawn(self.clone().keep_synced(realm.clone()))),
                     )
                 };
                 tasks.entry(realm.name.clone()).or_insert_with(start);

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
+use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica};
 use peerage_model::resources::alerts::{Alert, AlertState, Alerts, Observation};
 use peerage_model::resources::{SharedUsage, StorageUsage};
 use peerage_model::settings::effective_fields;
 use peerage_node::membership::Membership;
 use peerage_types::notice::{NoticeKind, NoticeText};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::{Measurement, Resources};

@@ -21,6 +21,7 @@ pub use alerts::ALERTS_FILE;
 pub use gossip::{Gossip, SendMessage};
 pub use history_file::HISTORY_FILE;
 use peerage_api::resources::{System, UsageHistory};
+use peerage_base::task::{spawn, spawn_blocking};
 use peerage_helper::HelperClient;
 use peerage_mesh::Message;
 use peerage_model::guests::GuestKey;
@@ -30,7 +31,6 @@ use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, NodeId};
 pub use sampler::Measurement;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use self::alerts::AlertStore;
@@ -170,8 +170,8 @@ impl Resources {
                 ),
             }
         }
-        tokio::spawn(self.clone().run_recorder());
-        tokio::spawn(self.clone().run_gossip(messages));
+        spawn(self.clone().run_recorder());
+        spawn(self.clone().run_gossip(messages));
     }
 
     /// Measures the host, unless that has just been done.

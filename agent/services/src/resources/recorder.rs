@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use peerage_api::resources::{Range, UsageHistory};
+use peerage_base::task::spawn_blocking;
 use peerage_model::resources::Figures;
 use peerage_node::membership::Membership;
 use peerage_types::address::Address;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 

@@ -11,6 +11,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_base::task::spawn;
 use peerage_crdt::Replica;
 use peerage_model::node_meta::is_version_0_1;
 use peerage_model::rollout::{Plan, Progress, ROOT, Rollout, RolloutRecords, RolloutState};
@@ -46,7 +47,7 @@ pub struct Rollouts(JoinHandle<()>);
 impl Rollouts {
     /// Starts the task. It goes on with a step that a restart or a reboot has interrupted.
     pub fn spawn(node: Arc<Node>, guests: Guests, host: impl RolloutHost) -> Self {
-        Self(tokio::spawn(async move {
+        Self(spawn(async move {
             let mut memberships = node.watch_membership();
             loop {
                 let membership = memberships.borrow_and_update().clone();

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_base::task::spawn;
 use peerage_guest::GuestError;
 use peerage_guest::vm::{
     VmContext, VmDetails, VmError, VmErrorKind, VmEvent, VmHost, VmOutcome, VmRequest,
@@ -70,7 +71,7 @@ impl Vms {
         let query = async {
             let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
             let (events, _input) = self.start_worker(request, context).await?;
-            let result = tokio::spawn(async move {
+            let result = spawn(async move {
                 let _permit = permit;
                 wait_for_result(events).await
             });

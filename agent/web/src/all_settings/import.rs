@@ -6,10 +6,10 @@ use maud::html;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::formats::parse_detecting_format;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::task::spawn_blocking;
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
 
 use super::{
     Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,

@@ -14,6 +14,7 @@ use peerage_api::jobs::FollowTask;
 use peerage_api::target::Target;
 use peerage_api::tasks::TaskStatus;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::task::spawn;
 use peerage_model::access::{Caller, Verb};
 use peerage_server::api::{Agent, ApiResult};
 use tokio::sync::mpsc;
@@ -195,7 +196,7 @@ pub(super) async fn run_power_action(
     };
     let limit = view.options.get("max_workers").and_then(serde_json::Value::as_u64);
     let concurrency = limit.map_or(CONCURRENCY, |it| it.clamp(1, CONCURRENCY as u64) as usize);
-    tokio::spawn(stream::iter(pending).buffer_unordered(concurrency).for_each(report));
+    spawn(stream::iter(pending).buffer_unordered(concurrency).for_each(report));
     let (deadline, mut outcomes) = (Instant::now() + wait_max, BTreeMap::new());
     while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
         outcomes.insert(at, outcome);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use peerage_base::task::spawn;
 use peerage_model::node_meta::{
     InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
 };
@@ -169,7 +170,7 @@ impl NodeMetaHandle {
             recent_partners: Vec::new(),
         };
         task.update_members();
-        tokio::spawn(task.run(inbox, handles));
+        spawn(task.run(inbox, handles));
         Self { own, all, subset_size: circle, alive }
     }
 

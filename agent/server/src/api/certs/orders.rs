@@ -6,6 +6,7 @@ use peerage_api::certs::{
     Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
 };
 use peerage_api::settings::Fields;
+use peerage_base::task::spawn_blocking;
 use peerage_model::access::Caller;
 use peerage_model::certs::{
     CERTS, Catalog, Entry, Fleet, Issuer, Outcome, Revocation, Shape, Slot, Source, Spec,
@@ -86,7 +87,7 @@ impl Serve<PlanCert> for Agent {
         });
         let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
         let spec = draft?.spec;
-        let plan = tokio::task::spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
+        let plan = spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
         plan.map_err(|error| failed_error(error.to_string()))?.map_err(refused_error)
     }
 }

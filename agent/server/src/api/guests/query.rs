@@ -11,6 +11,7 @@ use peerage_api::guests::{
 };
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_base::task::spawn;
 use peerage_model::access::Caller;
 use peerage_model::guests::{Action, Engine, GuestKey, PowerRequirement, mac};
 use peerage_types::id::NodeId;
@@ -133,7 +134,7 @@ impl Serve<WatchGuests> for Agent {
         let target = self.parse_selector(&request.target)?;
         let (sender, steps) = mpsc::channel(1);
         let (agent, caller) = (self.clone(), caller.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 _ = agent.stream_guest_changes(&caller, &target, &sender) => {}
                 () = sender.closed() => {}

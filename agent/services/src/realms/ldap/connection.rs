@@ -6,6 +6,7 @@
 use std::io;
 
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, StdStream};
+use peerage_base::task::spawn;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, split};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
@@ -66,7 +67,7 @@ impl Server {
         let (driver, ldap) = LdapConnAsync::with_settings(settings, "ldapi://pair")
             .await
             .map_err(|error| error.to_string())?;
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let ((from_server, mut to_server), (mut from_client, mut to_client)) =
                 (split(stream), ours.into_split());
             // The end of this half closes its socket, so the driver still reads what has arrived.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_base::task::spawn;
 use peerage_guest::vm::{MigrationPhase, MigrationState, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_mesh::{BulkConnection, PerPeerLimits};
 use peerage_model::guests::GuestKey;
@@ -34,7 +35,7 @@ impl Vms {
             while let Some(bulk) = connections.recv().await {
                 if let Ok(permit) = limits.semaphore_for_peer(bulk.peer).try_acquire_owned() {
                     let vms = self.clone();
-                    tokio::spawn(async move { (Box::pin(vms.serve_peer(bulk)).await, permit) });
+                    spawn(async move { (Box::pin(vms.serve_peer(bulk)).await, permit) });
                 }
             }
         };
