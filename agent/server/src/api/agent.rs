@@ -1,5 +1,6 @@
 //! The shared state of the API handlers.
 
+use std::borrow::Borrow;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
@@ -38,14 +39,16 @@ pub(super) const FORWARDED_UPLOADS_MAX: usize = 3;
 
 /// The services of one node that the API handlers use. Every route has a clone, so they are behind one
 /// `Arc`.
+// The trait object hides the services' fields from the compiler. It would otherwise walk all their
+// types, to prove `Send` and `Sync`, once for every handler and extractor.
 #[derive(Clone)]
-pub struct Agent(Arc<AgentServices>);
+pub struct Agent(Arc<dyn Borrow<AgentServices> + Send + Sync>);
 
 impl Deref for Agent {
     type Target = AgentServices;
 
     fn deref(&self) -> &AgentServices {
-        &self.0
+        (*self.0).borrow()
     }
 }
 
@@ -138,17 +141,16 @@ impl Agent {
 
     /// Adds the service that has the tasks of offline nodes.
     #[must_use]
-    pub fn with_task_copies(mut self, copies: TaskCopies) -> Self {
-        Arc::make_mut(&mut self.0).task_copies = Some(copies);
-        self
+    pub fn with_task_copies(self, copies: TaskCopies) -> Self {
+        Self(Arc::new(AgentServices { task_copies: Some(copies), ..AgentServices::clone(&self) }))
     }
 
     /// Adds the configuration with which the agent has started.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_config(mut self, config: Config) -> Self {
-        Arc::make_mut(&mut self.0).config = Some(Arc::new(config));
-        self
+    pub fn with_config(self, config: Config) -> Self {
+        let config = Some(Arc::new(config));
+        Self(Arc::new(AgentServices { config, ..AgentServices::clone(&self) }))
     }
 
     /// Returns the service that measures this host.
