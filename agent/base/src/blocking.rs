@@ -36,11 +36,12 @@ pub async fn run_isolated<T: Send + 'static>(
 ) -> Result<T, HungError> {
     let slot = Slot::acquire(key, limit).await?;
     let (sender, result) = oneshot::channel();
-    let run = move || {
+    // Boxed, so that the code that starts a thread is compiled only once.
+    let run: Box<dyn FnOnce() + Send> = Box::new(move || {
         let result = call();
         drop(slot);
         let _ = sender.send(result);
-    };
+    });
     thread::Builder::new().name("isolated".to_owned()).spawn(run).map_err(|_| HungError)?;
     timeout(limit, result).await.map_err(|_| HungError)?.map_err(|_| HungError)
 }

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use peerage_api::{ApiError, ErrorCode, Exit, HumanDuration, text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use serde::Serialize;
@@ -260,16 +261,28 @@ impl Console {
         progress: impl AsyncFn() -> Option<String>,
         work: impl Future<Output = T>,
     ) -> T {
+        let mut output = None;
+        let work = Box::pin(async { output = Some(work.await) });
+        self.show_progress_during(activity, &|| Box::pin(progress()), work).await;
+        output.expect("the work has ended")
+    }
+
+    /// Runs `work`, and draws the progress line. This is not generic, so it is compiled only once.
+    async fn show_progress_during<'a>(
+        &mut self,
+        activity: &str,
+        progress: &dyn Fn() -> LocalBoxFuture<'a, Option<String>>,
+        mut work: LocalBoxFuture<'_, ()>,
+    ) {
         if self.json || !self.terminal.err {
             return work.await;
         }
         let begun = Instant::now();
         let mut ticks = tokio::time::interval_at(begun + PROGRESS_DELAY, PROGRESS_EVERY);
         let mut is_drawn = false;
-        tokio::pin!(work);
-        let done = loop {
+        loop {
             tokio::select! {
-                done = &mut work => break done,
+                () = &mut work => break,
                 _ = ticks.tick() => {
                     is_drawn = true;
                     let progress = timeout(PROGRESS_EVERY, progress()).await.ok().flatten();
@@ -279,12 +292,11 @@ impl Console {
                     let _ = self.err.flush();
                 }
             }
-        };
+        }
         if is_drawn {
             let _ = write!(self.err, "{CLEAR_LINE}");
             let _ = self.err.flush();
         }
-        done
     }
 
     /// Prints a string and returns the exit code.

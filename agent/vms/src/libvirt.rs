@@ -1,6 +1,7 @@
 //! A blocking connection to libvirt, which is opened when it is needed.
 
 use std::cell::Cell;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use peerage_engines::{DomainState, EngineError, EngineSite, LibvirtAdmin};
@@ -66,6 +67,15 @@ impl Libvirt {
             }
             result
         };
+        self.block_on(limit, pin!(exchange))
+    }
+
+    /// Takes a trait object, so that the runtime's code is not compiled again for each call.
+    fn block_on<T>(
+        &self,
+        limit: Duration,
+        exchange: Pin<&mut dyn Future<Output = std::result::Result<T, EngineError>>>,
+    ) -> Result<T> {
         match self.runtime.block_on(async { timeout(limit, exchange).await }) {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(error)) => fail!(Failed, "libvirt: {error}"),

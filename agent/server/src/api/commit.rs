@@ -44,6 +44,19 @@ pub(super) async fn commit_and_wait(
     timeout: Option<Span>,
     decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 ) -> ApiResult<CommitOutcome> {
+    commit_boxed_and_wait(node, visibility, wait, timeout, Box::new(decide)).await
+}
+
+type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send>;
+
+/// Implements [`commit_and_wait`]. This is not generic, so it is compiled only once.
+async fn commit_boxed_and_wait(
+    node: &Node,
+    visibility: &VisibilityFilter,
+    wait: Wait,
+    timeout: Option<Span>,
+    decide: Decision,
+) -> ApiResult<CommitOutcome> {
     let membership = require_membership(node)?;
     let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(member_count) > member_count.max(1) {

@@ -6,9 +6,11 @@
 use std::io::Cursor;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use peerage_api::{ApiError, ErrorCode, Operation, TaskSpec};
 use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
+use peerage_node::tasks::RunningTask;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -32,21 +34,28 @@ const REFUSED_ENTRY: [ErrorCode; 4] =
 /// Shorter values are not masked, since they would match parts of ordinary words.
 const MASKED_CHARS_MIN: usize = 4;
 
+/// A request whose task has begun.
+struct RecordedRequest {
+    task: RunningTask,
+    fields: Value,
+    is_rate_limited: bool,
+}
+
 impl Agent {
     /// Runs an operation that has been authorized, and records it.
     ///
     /// # Errors
     /// Any error of the operation.
-    pub(crate) async fn serve_and_record<O>(
-        &self,
-        caller: &Caller,
+    pub(crate) fn serve_and_record<'a, O>(
+        &'a self,
+        caller: &'a Caller,
         request: O,
-    ) -> ApiResult<Reply<O>>
+    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
-        self.serve_and_record_unless(caller, request, &[]).await
+        self.serve_and_record_unless(caller, request, &[])
     }
 
     /// Authorizes and runs an operation for a web form. A refused entry is not recorded: the form
@@ -64,44 +73,45 @@ impl Agent {
         self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await
     }
 
-    async fn serve_and_record_unless<O>(
-        &self,
-        caller: &Caller,
+    /// This is compiled for each operation, so all that does not depend on its type is in
+    /// [`run_and_record`]. The future is boxed so that callers do not depend on the handler's type.
+    fn serve_and_record_unless<'a, O>(
+        &'a self,
+        caller: &'a Caller,
         request: O,
-        unrecorded: &[ErrorCode],
-    ) -> ApiResult<Reply<O>>
+        unrecorded: &'static [ErrorCode],
+    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
-        let spec = request.task().filter(|_| !request.is_dry_run());
-        let is_rate_limited = spec.is_some_and(|it| it.is_rate_limited);
-        let mut recording = spec.map(|spec| {
-            let fields = small_fields(&request);
-            let task = self.describe_task(spec, caller, request.right(), &fields);
-            (self.node.tasks().begin_unlisted(task.by(&self.caller_label(caller))), fields)
-        });
-        let listing = async {
-            if let Some((task, _)) = &mut recording {
-                tokio::time::sleep(LISTING_DELAY).await;
-                task.list();
-            }
-            std::future::pending().await
-        };
-        let result = tokio::select! {
-            biased;
-            result = self.serve(caller, request) => result,
-            never = listing => never,
-        };
-        if let Some((task, fields)) = recording {
-            match &result {
-                Ok(_) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
-                Err(error) if error.code == ErrorCode::Busy && is_rate_limited => task.discard(),
-                Err(error) if unrecorded.contains(&error.code) => task.discard(),
-                Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
-            }
-        }
-        result
+        Box::pin(async move {
+            let recorded = match request.task() {
+                Some(spec) if !request.is_dry_run() => {
+                    Some(self.begin_task(spec, caller, request.right(), small_fields(&request)))
+                }
+                _ => None,
+            };
+            let mut reply = None;
+            let handler = async {
+                reply = Some(self.serve(caller, request).await?);
+                Ok(())
+            };
+            run_and_record(Box::pin(handler), recorded, unrecorded).await?;
+            Ok(reply.expect("a handler that has succeeded has replied"))
+        })
+    }
+
+    fn begin_task(
+        &self,
+        spec: TaskSpec<'_>,
+        caller: &Caller,
+        right: Right<'_>,
+        fields: Value,
+    ) -> RecordedRequest {
+        let record = self.describe_task(spec, caller, right, &fields);
+        let task = self.node.tasks().begin_unlisted(record.by(&self.caller_label(caller)));
+        RecordedRequest { task, fields, is_rate_limited: spec.is_rate_limited }
     }
 
     fn describe_task(
@@ -161,6 +171,34 @@ impl Agent {
         let subject = spec.subject.map_or(subject, str::to_owned);
         TaskRecord::new(spec.action, spec.target.unwrap_or(&target), subject)
     }
+}
+
+/// Runs a handler, and ends the request's task with the result. The `unrecorded` errors discard it.
+async fn run_and_record(
+    handler: BoxFuture<'_, ApiResult<()>>,
+    recorded: Option<RecordedRequest>,
+    unrecorded: &[ErrorCode],
+) -> ApiResult<()> {
+    let Some(RecordedRequest { mut task, fields, is_rate_limited }) = recorded else {
+        return handler.await;
+    };
+    let listing = async {
+        tokio::time::sleep(LISTING_DELAY).await;
+        task.list();
+        std::future::pending().await
+    };
+    let result = tokio::select! {
+        biased;
+        result = handler => result,
+        never = listing => never,
+    };
+    match &result {
+        Ok(()) => task.end(TaskStatus::Ok, &changed_fields(&fields)),
+        Err(error) if error.code == ErrorCode::Busy && is_rate_limited => task.discard(),
+        Err(error) if unrecorded.contains(&error.code) => task.discard(),
+        Err(error) => task.end(TaskStatus::Failed, &masked_error(error, &fields)),
+    }
+    result
 }
 
 /// Returns the fields of a request, or null if it is large.
