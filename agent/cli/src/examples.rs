@@ -9,21 +9,28 @@ const SHOWN_MAX: usize = 5;
 
 /// Adds examples to every command below `command`, whose own command line is `path`.
 pub(super) fn with_examples(command: Command, path: &str) -> Command {
+    let lines: Vec<_> = EXAMPLES.lines().collect();
+    add_examples(command, path, &lines)
+}
+
+/// Searches only the parent's examples for those of a subcommand, since every start of the CLI does this.
+fn add_examples(command: Command, path: &str, examples: &[&str]) -> Command {
     command.mut_subcommands(|command| {
         let path = format!("{path} {}", command.get_name());
         let is_example = |line: &&str| {
             line.strip_prefix(&path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
         };
-        let lines = Vec::from_iter(EXAMPLES.lines().filter(is_example).take(SHOWN_MAX));
+        let lines: Vec<_> = examples.iter().copied().filter(is_example).collect();
         if lines.is_empty() {
             return command;
         }
-        let text = format!("Examples:\n  {}", lines.join("\n  "));
+        let shown = &lines[..lines.len().min(SHOWN_MAX)];
+        let text = format!("Examples:\n  {}", shown.join("\n  "));
         let command = match command.get_after_long_help().map(|more| format!("{more}\n\n{text}")) {
             Some(long) => command.after_long_help(long),
             None => command,
         };
-        with_examples(command.after_help(text), &path)
+        add_examples(command.after_help(text), &path, &lines)
     })
 }
 
