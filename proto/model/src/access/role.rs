@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use peerage_types::id::RoleId;
 use serde::{Deserialize, Serialize};
@@ -118,6 +119,14 @@ impl BuiltIn {
     /// Returns the verbs that a grant or a deny rule covers. Whoever is denied the operation of a
     /// guest or a node is also denied its console, and the management of VMs.
     pub(super) fn verbs_in_rule(self, is_deny_rule: bool) -> Verbs {
+        // Each decision asks this for each rule.
+        static VERBS: [[OnceLock<Verbs>; 2]; BuiltIn::ALL.len()] =
+            [const { [OnceLock::new(), OnceLock::new()] }; BuiltIn::ALL.len()];
+        let cached = &VERBS[self as usize][usize::from(is_deny_rule)];
+        *cached.get_or_init(|| self.select_verbs(is_deny_rule))
+    }
+
+    fn select_verbs(self, is_deny_rule: bool) -> Verbs {
         let has = |verb: &Verb| match self {
             _ if verb.is_opt_in() && !is_deny_rule => self == Self::Administrator,
             _ if [Verb::GUEST_LOGS, Verb::NODE_LOGS, Verb::ROLLOUT].contains(verb) => {
