@@ -1,4 +1,5 @@
-//! Sets `PEERAGE_BUILD_VERSION`, which `--version` prints: the package version and the commit.
+//! Sets `PEERAGE_BUILD_VERSION`, which `--version` prints: the package version and the commit. Also
+//! sets how a development build is linked.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,6 +20,19 @@ fn main() {
         version += &format!(" ({})", commit.get(..COMMIT_DIGITS).unwrap_or(&commit));
     }
     println!("cargo::rustc-env=PEERAGE_BUILD_VERSION={version}");
+
+    // Relocating the unoptimized binary is a third of the time that a CLI command takes, and the tests
+    // run thousands. An optimized build stays position-independent.
+    if is_dynamically_linked_dev_build() {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+}
+
+fn is_dynamically_linked_dev_build() -> bool {
+    let variable = |name| env::var(name).unwrap_or_default();
+    variable("PROFILE") == "debug"
+        && variable("TARGET") == "x86_64-unknown-linux-gnu"
+        && !variable("CARGO_CFG_TARGET_FEATURE").contains("crt-static")
 }
 
 /// Returns the commit that `cargo package` recorded.
