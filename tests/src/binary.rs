@@ -19,6 +19,12 @@ pub const RELEASE_0_1: &str = "7aa0ab4";
 /// The commit of release 0.2.
 pub const RELEASE_0_2: &str = "8b12463e";
 
+/// The commit of release 0.3.
+pub const RELEASE_0_3: &str = "d1644903";
+
+/// The last commit in `.ci/releases`. Only the long tier has the binaries of the others.
+pub const LATEST_RELEASE: &str = RELEASE_0_3;
+
 /// Returns the path of an up-to-date `peerage` binary.
 ///
 /// # Panics

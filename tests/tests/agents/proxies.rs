@@ -103,32 +103,6 @@ mod system {
     use super::*;
 
     #[test]
-    fn proxy_that_an_older_version_stored_is_inactive_until_confirmed() {
-        let old = binary::old_version_binary(binary::RELEASE_0_1)
-            .unwrap_or_else(|| fail_missing_dependency("release 0.1 in PEERAGE_OLD_BINS"));
-        for confirm in ["settings approve options --yes", "settings set options http_proxy=URL"] {
-            let [proxy, hook] = [Protocol::Http; 2].map(RecordingServer::start);
-            let mut fleet = Fleet::create_from_agents(vec![Agent::new("pve-1").with_binary(&old)]);
-            fleet[0].set_fields("options", json!({"http_proxy": proxy_url(&proxy)}));
-            fleet[0].stop();
-            fleet[0].upgrade();
-            fleet[0].restart();
-            fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
-            fleet[0].set_fields("options", json!({"keyboard": "de"}));
-
-            test_hook(&fleet[0]).assert_exit(0);
-            assert_eq!((hook.received().len(), proxy.received().len()), (1, 0));
-            let status = fleet[0].run_cli(&["settings", "status", "options"]).stdout;
-            assert!(status.contains("settings approve"), "{status}");
-
-            let confirm = confirm.replace("URL", &proxy_url(&proxy));
-            fleet[0].run_cli(&Vec::from_iter(confirm.split(' '))).assert_exit(0);
-            test_hook(&fleet[0]).assert_exit(0);
-            assert_eq!((hook.received().len(), proxy.received().len()), (1, 1));
-        }
-    }
-
-    #[test]
     fn certificate_is_ordered_through_tinyproxy() {
         require_programs(&["tinyproxy"]);
         let Some(site) = AcmeSite::with_nodes(1) else { return };
@@ -161,5 +135,37 @@ mod system {
         agent.wait_for_valid_cert("www");
         let log = fs::read_to_string(folder.path().join("log")).unwrap();
         assert!(log.contains(&format!("CONNECT {address}:443")), "{log}");
+    }
+
+    mod long {
+        use super::*;
+
+        #[test]
+        fn proxy_that_an_older_version_stored_is_inactive_until_confirmed() {
+            let old = binary::old_version_binary(binary::RELEASE_0_1)
+                .unwrap_or_else(|| fail_missing_dependency("release 0.1 in PEERAGE_OLD_BINS"));
+            for confirm in ["settings approve options --yes", "settings set options http_proxy=URL"]
+            {
+                let [proxy, hook] = [Protocol::Http; 2].map(RecordingServer::start);
+                let mut fleet =
+                    Fleet::create_from_agents(vec![Agent::new("pve-1").with_binary(&old)]);
+                fleet[0].set_fields("options", json!({"http_proxy": proxy_url(&proxy)}));
+                fleet[0].stop();
+                fleet[0].upgrade();
+                fleet[0].restart();
+                fleet[0].set_fields("notify/hook", webhook_target(&hook, "http"));
+                fleet[0].set_fields("options", json!({"keyboard": "de"}));
+
+                test_hook(&fleet[0]).assert_exit(0);
+                assert_eq!((hook.received().len(), proxy.received().len()), (1, 0));
+                let status = fleet[0].run_cli(&["settings", "status", "options"]).stdout;
+                assert!(status.contains("settings approve"), "{status}");
+
+                let confirm = confirm.replace("URL", &proxy_url(&proxy));
+                fleet[0].run_cli(&Vec::from_iter(confirm.split(' '))).assert_exit(0);
+                test_hook(&fleet[0]).assert_exit(0);
+                assert_eq!((hook.received().len(), proxy.received().len()), (1, 1));
+            }
+        }
     }
 }

@@ -8,22 +8,42 @@ use std::process::Command;
 
 use peerage_model::resources::Figure;
 use peerage_model::resources::history::{History, Range};
-use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2};
+use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, RELEASE_0_3};
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, ProcessOutput};
 use serde_json::{Value, json};
 
 const FORMAT_0: &str = "a154ff7";
-const FORMAT_1: [&str; 2] = [RELEASE_0_1, RELEASE_0_2];
+const FORMAT_1: [&str; 3] = [RELEASE_0_1, RELEASE_0_2, RELEASE_0_3];
+const WITH_TASKS_AND_HISTORY: [&str; 2] = [RELEASE_0_2, RELEASE_0_3];
 const REFUSED: i32 = 4;
 
-fn golden(release: &str, name: &str) -> PathBuf {
+pub(crate) fn golden(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(release).join(name)
 }
 
 /// Returns what the release itself printed.
 fn printed(release: &str, name: &str) -> Value {
     serde_json::from_slice(&fs::read(golden(release, name)).unwrap()).unwrap()
+}
+
+/// Asserts that JSON equals what a release printed, except that objects may have gained fields.
+#[track_caller]
+pub(crate) fn assert_has_fields(current: &Value, released: &Value) {
+    assert!(has_fields(current, released), "{current:#} differs from the released {released:#}");
+}
+
+fn has_fields(current: &Value, released: &Value) -> bool {
+    match (current, released) {
+        (Value::Object(current), Value::Object(released)) => released
+            .iter()
+            .all(|(key, old)| current.get(key).is_some_and(|new| has_fields(new, old))),
+        (Value::Array(current), Value::Array(released)) => {
+            current.len() == released.len()
+                && current.iter().zip(released).all(|(new, old)| has_fields(new, old))
+        }
+        _ => current == released,
+    }
 }
 
 fn agent_with_data_of(release: &str) -> Agent {
@@ -190,41 +210,58 @@ fn backup_of_format_1_is_restored() {
 }
 
 #[test]
-fn task_log_of_0_2_is_listed_as_that_release_printed_it() {
-    // The tasks are older than the default retention.
-    let mut agent = agent_with_data_of(RELEASE_0_2).with_config("task_log_days = 3650\n");
-    agent.restart();
+fn task_log_is_listed_as_its_release_printed_it() {
+    for release in WITH_TASKS_AND_HISTORY {
+        // The tasks are older than the default retention.
+        let mut agent = agent_with_data_of(release).with_config("task_log_days = 3650\n");
+        agent.restart();
 
-    let tasks = agent.run_cli(&["tasks", "--json"]).assert_exit(0).json();
+        let tasks = agent.run_cli(&["tasks", "--json"]).assert_exit(0).json();
 
-    let expected = printed(RELEASE_0_2, "tasks.json");
-    assert!(!expected.as_array().unwrap().is_empty());
-    for expected in expected.as_array().unwrap() {
-        let task = tasks.as_array().unwrap().iter().find(|task| task["id"] == expected["id"]);
-        let task = task.unwrap_or_else(|| panic!("{expected} is not in {tasks}"));
-        for (key, value) in expected.as_object().unwrap() {
-            assert_eq!(&task[key], value, "{key} of {expected}");
+        let expected = printed(release, "tasks.json");
+        assert!(!expected.as_array().unwrap().is_empty());
+        for expected in expected.as_array().unwrap() {
+            let task = tasks.as_array().unwrap().iter().find(|task| task["id"] == expected["id"]);
+            let task = task.unwrap_or_else(|| panic!("{expected} is not in {tasks}"));
+            for (key, value) in expected.as_object().unwrap() {
+                assert_eq!(&task[key], value, "{key} of {expected}");
+            }
         }
     }
 }
 
 /// The samples are older than any range of the API, so the test decodes the file itself.
 #[test]
-fn history_file_of_0_2_has_the_averages_that_that_release_printed() {
-    let mut agent = agent_with_data_of(RELEASE_0_2);
-    let file = agent.data().join("history");
-    let usage = printed(RELEASE_0_2, "usage.json");
-    let end_s = usage["start_s"].as_u64().unwrap() + 3600 - 1;
+fn history_file_has_the_averages_that_its_release_printed() {
+    for release in WITH_TASKS_AND_HISTORY {
+        let mut agent = agent_with_data_of(release);
+        let file = agent.data().join("history");
+        let usage = printed(release, "usage.json");
+        let end_s = usage["start_s"].as_u64().unwrap() + 3600 - 1;
 
-    let history = History::decode(&fs::read(&file).unwrap()).unwrap();
+        let history = History::decode(&fs::read(&file).unwrap()).unwrap();
 
-    let column = Figure::ALL.iter().position(|it| *it == Figure::Cpus).unwrap();
-    let expected = Vec::from_iter(usage["cpus"].as_array().unwrap().iter().map(Value::as_f64));
-    assert!(expected.iter().any(Option::is_some));
-    let averages = history.series("node").unwrap().averages(column, Range::Hour, end_s);
-    // The agent may have taken another sample between printing and stopping.
-    let mut pairs = expected.iter().zip(&averages);
-    assert!(pairs.all(|(printed, read)| printed.is_none() || printed == read), "{averages:?}");
+        let column = Figure::ALL.iter().position(|it| *it == Figure::Cpus).unwrap();
+        let expected = Vec::from_iter(usage["cpus"].as_array().unwrap().iter().map(Value::as_f64));
+        assert!(expected.iter().any(Option::is_some));
+        let averages = history.series("node").unwrap().averages(column, Range::Hour, end_s);
+        // The agent may have taken another sample between printing and stopping.
+        let mut pairs = expected.iter().zip(&averages);
+        assert!(pairs.all(|(printed, read)| printed.is_none() || printed == read), "{averages:?}");
+        agent.restart();
+        assert!(!file.with_extension("damaged").exists());
+    }
+}
+
+#[test]
+fn realm_of_0_3_keeps_its_options_rules_and_secret() {
+    let mut agent = agent_with_data_of(RELEASE_0_3);
     agent.restart();
-    assert!(!file.with_extension("damaged").exists());
+
+    let mut realms = agent.run_cli(&["realm", "list", "--json"]).assert_exit(0).json();
+
+    // They follow from the web UI's address, and the release ran without one.
+    realms[0]["redirect_urls"] = json!([]);
+    assert_eq!(realms[0]["has_secret"], true);
+    assert_has_fields(&realms, &printed(RELEASE_0_3, "realms.json"));
 }

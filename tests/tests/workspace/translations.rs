@@ -122,7 +122,7 @@ mod system {
     use super::*;
 
     /// The releases that have catalogs.
-    const RELEASES: [&str; 1] = ["8b12463e"];
+    const RELEASES: [&str; 2] = [binary::RELEASE_0_2, binary::RELEASE_0_3];
 
     /// Returns the path of each catalog, relative to the workspace.
     fn catalog_paths() -> Vec<std::path::PathBuf> {

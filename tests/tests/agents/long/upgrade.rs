@@ -1,13 +1,14 @@
-//! Upgrades five hosts from the package of the last release, under writes.
+//! Upgrades five hosts from the package of 0.1, under writes.
 
+use std::fs;
 use std::time::Duration;
-use std::{env, fs};
 
+use peerage_tests::binary::{self, RELEASE_0_1};
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, until};
-use peerage_tests::{binary, fail_missing_dependency};
 use serde_json::{Value, json};
 
+use crate::system::hosts::package::install_release;
 use crate::system::hosts::writer::{Writer, wait_for_documents};
 
 /// An agent keeps only a few thousand events, and an alarm must not be pushed out by writes.
@@ -16,15 +17,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 #[test]
 fn five_hosts_are_upgraded_from_the_release_without_loss_or_alarm() {
     let Some(kit) = HostKit::detect() else { return };
-    let old = env::var_os("PEERAGE_OLD_DEB").unwrap_or_else(|| {
-        fail_missing_dependency("PEERAGE_OLD_DEB, as `tests/run --long` sets it")
-    });
     let site = Site::booted(&kit, 5);
-    site.for_each_parallel(|host| {
-        fs::copy(&old, host.path("/srv/old.deb")).unwrap();
-        host.run(&["dpkg", "--install", "/srv/old.deb"]).assert_exit(0);
-        host.wait_ready();
-    });
+    site.for_each_parallel(|host| install_release(host, RELEASE_0_1));
     site.create_and_join();
     site[0]
         .shell("peerage user add ada && peerage grant add --to user:ada --role Auditor --path /");

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use peerage_tests::binary::{RELEASE_0_1, RELEASE_0_2, old_version_binary};
+use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_1, RELEASE_0_2, old_version_binary};
 use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Client, Fleet, StateReports, fail_missing_dependency};
@@ -30,31 +30,44 @@ const WRITES: u64 = 10;
 /// and the test must not miss one that declares a node down.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Turns each function into a module with one test for each release.
-macro_rules! test_with_each_release {
-    ($($test:ident),*) => {$(
-        mod $test {
+/// Turns a function into a module with one test for each of these releases.
+macro_rules! test_with_releases {
+    ($test:ident: $($name:ident = $commit:ident),*) => {
+        mod $test {$(
             #[test]
-            fn with_0_1() {
-                super::$test(&super::old_binary(super::RELEASE_0_1));
+            fn $name() {
+                super::$test(&super::old_binary(super::$commit));
             }
+        )*}
+    };
+}
 
-            #[test]
-            fn with_0_2() {
-                super::$test(&super::old_binary(super::RELEASE_0_2));
-            }
-        }
+macro_rules! test_with_latest_release {
+    ($($test:ident),*) => {$(test_with_releases!($test: with_latest = LATEST_RELEASE);)*};
+}
+
+macro_rules! test_with_older_releases {
+    ($($test:ident),*) => {$(
+        test_with_releases!($test: with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2);
     )*};
 }
 
-test_with_each_release!(
-    console_names_the_node_or_helper_to_upgrade,
+test_with_latest_release!(
     new_nodes_join_old_cluster,
     old_nodes_join_new_cluster,
     old_and_new_nodes_share_a_sparse_overlay,
-    rolling_upgrade_under_load_loses_nothing,
-    vm_administrator_spares_a_custom_role_and_binds_old_nodes
+    rolling_upgrade_under_load_loses_nothing
 );
+
+#[test]
+fn nodes_tell_the_latest_release_from_this_version() {
+    let old = Agent::new("pve-2").with_binary(&old_binary(LATEST_RELEASE));
+    let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
+    for agent in fleet.iter() {
+        let report = || agent.run_cli(&["doctor", "--all"]).stdout;
+        until("doctor warns", LATER, report, |report| report.contains("the versions differ"));
+    }
+}
 
 fn console_names_the_node_or_helper_to_upgrade(old: &Path) {
     let fleet =
@@ -315,11 +328,6 @@ impl Drop for StopWritersOnDrop<'_> {
     }
 }
 
-#[test]
-fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
-    query_old_node();
-}
-
 fn query_old_node() -> StateReports {
     let [founder, second, third] = three_agents();
     let second = second.with_binary(&old_binary(RELEASE_0_1));
@@ -341,12 +349,6 @@ fn query_old_node() -> StateReports {
     assert_eq!(fleet[0].client().get("hosts/pve-2/history").unwrap()["partial"], true);
     wait_for_no_notice(&fleet[1]);
     reports.finish(&fleet)
-}
-
-/// Uses the features that 0.1 lacks, with one of its nodes relaying and storing their records.
-#[test]
-fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
-    use_newer_features_and_upgrade();
 }
 
 /// Returns the reports from before the upgrade.
@@ -410,7 +412,17 @@ fn wait_for_no_notice(agent: &Agent) {
 mod long {
     use super::*;
 
-    test_with_each_release!(rolling_upgrade_causes_no_false_positive);
+    test_with_older_releases!(
+        console_names_the_node_or_helper_to_upgrade,
+        new_nodes_join_old_cluster,
+        old_nodes_join_new_cluster,
+        old_and_new_nodes_share_a_sparse_overlay,
+        rolling_upgrade_under_load_loses_nothing,
+        vm_administrator_spares_a_custom_role_and_binds_old_nodes
+    );
+
+    test_with_releases!(rolling_upgrade_causes_no_false_positive:
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);
 
     fn rolling_upgrade_causes_no_false_positive(old: &Path) {
         let reports = rolling_upgrade_under_load_loses_nothing(old);
@@ -424,5 +436,16 @@ mod long {
         assert!(reports.of_kind("suspect").is_empty(), "{reports:#?}");
         let reports = use_newer_features_and_upgrade();
         assert!(reports.of_kind("down").is_empty(), "{reports:#?}");
+    }
+
+    #[test]
+    fn old_node_stays_connected_and_has_no_resource_data_or_tasks() {
+        query_old_node();
+    }
+
+    /// Uses the features that 0.1 lacks, with one of its nodes relaying and storing their records.
+    #[test]
+    fn old_node_carries_the_records_of_newer_features_through_its_upgrade() {
+        use_newer_features_and_upgrade();
     }
 }

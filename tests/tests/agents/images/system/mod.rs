@@ -59,21 +59,6 @@ fn redirect_to_loopback_is_refused() {
     });
 }
 
-#[test]
-fn image_commands_name_the_node_to_upgrade() {
-    let old = Agent::new("pve-2").with_binary(&old_binary("8b12463"));
-    let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
-    let path = fleet[1].temp_file_path("store");
-    fleet[0].set_fields(
-        "storage/store",
-        json!({"type": "dir", "path": path, "content": ["iso"], "nodes": ["pve-2"]}),
-    );
-    for line in ["image list", "image add store - --name a.iso", "image remove store/a.iso"] {
-        let output = fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(4);
-        output.assert_stderr_contains(&["upgrade peerage on pve-2"]);
-    }
-}
-
 mod long {
     use super::*;
     use crate::images::downloads::start_stalling_download;
@@ -89,5 +74,20 @@ mod long {
         }
         output_without_eof(child).assert_exit(1);
         site.wait_until_empty();
+    }
+
+    #[test]
+    fn image_commands_name_the_node_to_upgrade() {
+        let old = Agent::new("pve-2").with_binary(&old_binary("8b12463"));
+        let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
+        let path = fleet[1].temp_file_path("store");
+        fleet[0].set_fields(
+            "storage/store",
+            json!({"type": "dir", "path": path, "content": ["iso"], "nodes": ["pve-2"]}),
+        );
+        for line in ["image list", "image add store - --name a.iso", "image remove store/a.iso"] {
+            let output = fleet[0].run_cli(&Vec::from_iter(line.split(' '))).assert_exit(4);
+            output.assert_stderr_contains(&["upgrade peerage on pve-2"]);
+        }
     }
 }

@@ -9,6 +9,8 @@ use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{ProcessOutput, binary};
 use serde_json::json;
 
+use crate::system::versions::old_binary;
+
 /// Package version to upgrade to.
 pub(crate) const NEWER: &str = "99.0-1";
 
@@ -42,43 +44,6 @@ fn rolling_upgrade_keeps_data_and_configuration() {
     let config = site[1].shell("cat /etc/peerage/peerage.toml");
     assert!(config.contains("peerage::mesh=debug"), "{config}");
     assert_eq!(site[1].unit_property("NeedDaemonReload"), "no");
-}
-
-#[test]
-fn upgrade_from_0_1_keeps_edited_configuration_files() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 1);
-    let host = &site[0];
-    let folder = tempfile::tempdir().unwrap();
-    fs::copy(version_0_1_package(kit.package(), folder.path()), host.path("/srv/old.deb")).unwrap();
-    host.run(&["dpkg", "--install", "/srv/old.deb"]).assert_exit(0);
-    host.wait_ready();
-    host.shell("mkdir /etc/a /etc/b && peerage create north");
-    host.shell("printf '[[folder]]\\npath = \"/etc/a\"\\n' >>/etc/peerage/hands.toml");
-    host.shell("echo 'hands = \"/run/peerage-hands.sock\"' >>/etc/peerage/peerage.toml");
-    let write_template = |directory: &str, text: &str| {
-        host.shell(&format!(
-            "peerage settings set templates/app-{directory} text={text} file=/etc/{directory}/conf"
-        ));
-        let file = || fs::read_to_string(host.path(&format!("/etc/{directory}/conf"))).ok();
-        until("the helper writes the file", LATER, file, |file| file.as_deref() == Some(text));
-    };
-    write_template("a", "before");
-    let edited = || host.shell("cat /etc/peerage/hands.toml /etc/peerage/peerage.toml");
-    let before = edited();
-
-    // dpkg has no terminal here, so a question about a conffile would fail the upgrade.
-    host.install();
-    host.wait_ready();
-    assert_eq!(edited(), before);
-    write_template("a", "after");
-
-    host.shell("printf '[[folder]]\\npath = \"/etc/b\"\\n' >>/etc/peerage/helper.toml");
-    write_template("b", "both");
-    write_template("a", "both");
-
-    host.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
-    host.shell("! test -e /etc/peerage");
 }
 
 #[test]
@@ -132,6 +97,14 @@ fn invite_and_join(seed: &Host, host: &Host) {
     host.cli(&["join", token.trim(), "--yes"]).assert_exit(0);
 }
 
+/// Installs the package of a released commit, and waits for its agent.
+pub(crate) fn install_release(host: &Host, commit: &str) {
+    let package = old_binary(commit).with_extension("deb");
+    fs::copy(package, host.path("/srv/old.deb")).expect("`tests/run --long` builds the package");
+    host.run(&["dpkg", "--install", "/srv/old.deb"]).assert_exit(0);
+    host.wait_ready();
+}
+
 /// Repackages `package` with a higher version.
 pub(crate) fn newer_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, NEWER, |_| {})
@@ -141,8 +114,7 @@ pub(crate) fn newer_package(package: &Path, folder: &Path) -> PathBuf {
 /// and `hands.toml` are conffiles.
 fn version_0_1_package(package: &Path, folder: &Path) -> PathBuf {
     repackage(package, folder, "0.1.0-1", |tree| {
-        let binary = binary::old_version_binary(binary::RELEASE_0_1)
-            .expect("PEERAGE_OLD_BINS has release 0.1");
+        let binary = old_binary(binary::RELEASE_0_1);
         fs::copy(binary, tree.join("usr/bin/peerage")).unwrap();
         fs::remove_dir_all(tree.join("usr/share/peerage")).unwrap();
         fs::create_dir_all(tree.join("etc/peerage")).unwrap();
@@ -180,4 +152,46 @@ fn repackage(package: &Path, folder: &Path, version: &str, edit: impl FnOnce(&Pa
     )
     .assert_exit(0);
     rebuilt
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn upgrade_from_0_1_keeps_edited_configuration_files() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        let folder = tempfile::tempdir().unwrap();
+        fs::copy(version_0_1_package(kit.package(), folder.path()), host.path("/srv/old.deb"))
+            .unwrap();
+        host.run(&["dpkg", "--install", "/srv/old.deb"]).assert_exit(0);
+        host.wait_ready();
+        host.shell("mkdir /etc/a /etc/b && peerage create north");
+        host.shell("printf '[[folder]]\\npath = \"/etc/a\"\\n' >>/etc/peerage/hands.toml");
+        host.shell("echo 'hands = \"/run/peerage-hands.sock\"' >>/etc/peerage/peerage.toml");
+        let write_template = |directory: &str, text: &str| {
+            host.shell(&format!(
+                "peerage settings set templates/app-{directory} text={text} file=/etc/{directory}/conf"
+            ));
+            let file = || fs::read_to_string(host.path(&format!("/etc/{directory}/conf"))).ok();
+            until("the helper writes the file", LATER, file, |file| file.as_deref() == Some(text));
+        };
+        write_template("a", "before");
+        let edited = || host.shell("cat /etc/peerage/hands.toml /etc/peerage/peerage.toml");
+        let before = edited();
+
+        // dpkg has no terminal here, so a question about a conffile would fail the upgrade.
+        host.install();
+        host.wait_ready();
+        assert_eq!(edited(), before);
+        write_template("a", "after");
+
+        host.shell("printf '[[folder]]\\npath = \"/etc/b\"\\n' >>/etc/peerage/helper.toml");
+        write_template("b", "both");
+        write_template("a", "both");
+
+        host.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
+        host.shell("! test -e /etc/peerage");
+    }
 }

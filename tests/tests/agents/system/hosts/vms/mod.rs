@@ -3,10 +3,12 @@
 mod adoption;
 mod backup_site;
 mod backups;
+mod crashes;
 mod guards;
 mod life_cycle;
 mod long;
 mod migration;
 mod migration_site;
+mod released_vms;
 mod sequence_guest;
 mod site;

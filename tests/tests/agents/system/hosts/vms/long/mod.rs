@@ -1,8 +1,7 @@
-//! The tests of VMs with several hosts, a real guest, or many crashes.
+//! The tests of VMs with several hosts, a real guest, or many faults.
 
 mod backups;
 mod cloud_init;
-mod crashes;
 mod guest_agents;
 mod hosts;
 mod migration;

@@ -1,13 +1,11 @@
-//! The life of a cluster and of one VM in it, from the last release to the loss of a node.
+//! The life of a cluster and of one VM in it, from a release to the loss of a node.
 
-use std::{env, fs};
-
-use peerage_tests::fail_missing_dependency;
+use peerage_tests::binary::{LATEST_RELEASE, RELEASE_0_2};
 use peerage_tests::hosts::{HostKit, Site};
 use peerage_tests::wait::LATER;
 
 use crate::long::rollouts::{add_updates, boot_until};
-use crate::system::hosts::package::NEWER;
+use crate::system::hosts::package::{NEWER, install_release};
 use crate::system::hosts::vms::backup_site::allow_backups;
 use crate::system::hosts::vms::migration_site::{
     copies, prepare_migrations, start_counter, wait_for_counter, wait_until_settled,
@@ -16,8 +14,17 @@ use crate::system::hosts::vms::site::{console, prints, refuses, run, wait_for};
 
 #[test]
 fn upgraded_cluster_runs_migrates_backs_up_and_restores_a_vm() {
+    run_story(LATEST_RELEASE);
+}
+
+#[test]
+fn cluster_of_a_release_without_vms_does_the_same() {
+    run_story(RELEASE_0_2);
+}
+
+fn run_story(release: &str) {
     let Some(kit) = HostKit::with_engines() else { return };
-    let mut site = prepare_migrations(upgraded_site(&kit));
+    let mut site = prepare_migrations(upgraded_site(&kit, release));
     allow_backups(&site);
 
     // The console is on a node that never has the VM. The guest counts in its RAM, and `w` saves that.
@@ -58,16 +65,11 @@ fn upgraded_cluster_runs_migrates_backs_up_and_restores_a_vm() {
     wait_for_counter(&mut console(&site[0], "pve-2/web"), 3);
 }
 
-/// Forms a cluster with the package of 0.2, and upgrades one host at a time.
-fn upgraded_site(kit: &HostKit) -> Site {
-    let old = env::var_os("PEERAGE_LAST_DEB").unwrap_or_else(|| {
-        fail_missing_dependency("PEERAGE_LAST_DEB, as `tests/run --long` sets it")
-    });
+/// Forms a cluster with the package of a release, and upgrades one host at a time.
+fn upgraded_site(kit: &HostKit, release: &str) -> Site {
     let site = Site::booted_with_shared_dir(kit, 3, "/mnt/san");
     site.for_each_parallel(|host| {
-        fs::copy(&old, host.path("/srv/old.deb")).unwrap();
-        prints(host, "dpkg --install /srv/old.deb; peerage --version", "peerage 0.2.0");
-        host.wait_ready();
+        install_release(host, release);
         run(host, "peerage helper allow guests storage network");
     });
     site.create_and_join();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerage_tests::wait::until;
 
 use crate::system::hosts::vms::backup_site::{backup_site, wait_until_clean};
-use crate::system::hosts::vms::long::crashes::WORKER;
+use crate::system::hosts::vms::crashes::stepping::WORKER;
 use crate::system::hosts::vms::site::{prints, run, wait_for};
 
 /// The guest is emulated.

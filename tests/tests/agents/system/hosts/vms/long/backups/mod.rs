@@ -1,7 +1,6 @@
 //! Backups with real libvirt: their chains, their jobs, and the faults.
 
 mod chains;
-mod crashes;
 mod decay;
 mod faults;
 mod in_place;

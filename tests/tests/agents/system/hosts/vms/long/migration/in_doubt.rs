@@ -6,10 +6,9 @@ use peerage_tests::browser::Browser;
 use peerage_tests::hosts::Site;
 use peerage_tests::wait::{LATER, until};
 
-use super::super::crashes::WORKER;
 use super::pages::inspect;
-use super::{phase, stops, trace_workers};
 use crate::long::rollouts::in_browser;
+use crate::system::hosts::vms::crashes::stepping::{WORKER, phase, stops, trace_workers};
 use crate::system::hosts::vms::migration_site::{
     copies, migration_site, start_counter, wait_for_counter, wait_until_settled,
 };

@@ -4,11 +4,11 @@ use std::fs;
 
 use peerage_tests::hosts::Host;
 
+use super::stepping::{WORKER, WRAPPER, interrupt};
 use crate::system::hosts::vms::backup_site::{
     TWO_DISKS, assert_same_disks, backup_site, backups, directory, disk_file, disk_io,
     wait_until_clean,
 };
-use crate::system::hosts::vms::long::crashes::{WORKER, WRAPPER, interrupt};
 use crate::system::hosts::vms::site::{prints, run, try_run, wait_for};
 
 /// The participants take turns, and the worker is killed at every step.
@@ -95,48 +95,53 @@ fn backup_is_whole_or_absent_and_the_chain_goes_on() {
     });
 }
 
-#[test]
-fn restore_in_place_replaces_all_disks_or_none() {
-    interrupt_each_step(
-        "peerage guest backup pve-1/a",
-        "peerage guest restore san/a --in-place --yes",
-        write_to_both,
-        assert_old_or_new,
-    );
-}
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
 
-#[test]
-fn rollback_takes_all_disks_back_or_none() {
-    let setup = "peerage guest backup pve-1/a; peerage guest snapshot add pve-1/a one";
-    interrupt_each_step(
-        setup,
-        "peerage guest snapshot rollback pve-1/a one --yes",
-        write_to_both,
-        assert_old_or_new,
-    );
-}
+    #[test]
+    fn restore_in_place_replaces_all_disks_or_none() {
+        interrupt_each_step(
+            "peerage guest backup pve-1/a",
+            "peerage guest restore san/a --in-place --yes",
+            write_to_both,
+            assert_old_or_new,
+        );
+    }
 
-#[test]
-fn snapshot_is_whole_or_absent() {
-    interrupt_each_step(
-        "virsh start a",
-        "peerage guest snapshot add pve-1/a one --memory",
-        write_to_both,
-        |host| {
-            if !run(host, "virsh -q snapshot-list a").is_empty() {
-                run(
-                    host,
-                    "peerage guest snapshot rollback pve-1/a one --yes; peerage guest snapshot remove pve-1/a one --yes",
+    #[test]
+    fn rollback_takes_all_disks_back_or_none() {
+        let setup = "peerage guest backup pve-1/a; peerage guest snapshot add pve-1/a one";
+        interrupt_each_step(
+            setup,
+            "peerage guest snapshot rollback pve-1/a one --yes",
+            write_to_both,
+            assert_old_or_new,
+        );
+    }
+
+    #[test]
+    fn snapshot_is_whole_or_absent() {
+        interrupt_each_step(
+            "virsh start a",
+            "peerage guest snapshot add pve-1/a one --memory",
+            write_to_both,
+            |host| {
+                if !run(host, "virsh -q snapshot-list a").is_empty() {
+                    run(
+                        host,
+                        "peerage guest snapshot rollback pve-1/a one --yes; peerage guest snapshot remove pve-1/a one --yes",
+                    );
+                }
+                assert_eq!(
+                    run(
+                        host,
+                        "for it in /mnt/nas1/images/*/*.qcow2; do qemu-img snapshot -U -l $it; done"
+                    ),
+                    ""
                 );
-            }
-            assert_eq!(
-                run(
-                    host,
-                    "for it in /mnt/nas1/images/*/*.qcow2; do qemu-img snapshot -U -l $it; done"
-                ),
-                ""
-            );
-            prints(host, "virsh domstate a", "running");
-        },
-    );
+                prints(host, "virsh domstate a", "running");
+            },
+        );
+    }
 }

@@ -7,8 +7,7 @@ use std::process::Stdio;
 use peerage_tests::hosts::Site;
 use peerage_tests::wait::{LATER, until};
 
-use super::super::crashes::WORKER;
-use super::{phase, stops, trace_workers};
+use super::stepping::{WORKER, phase, stops, trace_workers};
 use crate::system::hosts::vms::migration_site::{
     copies, migration_site, read_counter, start_counter, wait_until_settled,
 };
@@ -26,31 +25,6 @@ enum Fault {
 #[test]
 fn worker_is_killed() {
     cut_each_step(Fault::Kill("pkill -KILL -f '^/usr/bin/peerage @vm-worker'"));
-}
-
-/// KubeVirt 18763: an agent that restarted right after a migration removed the VM.
-#[test]
-fn agent_is_killed() {
-    cut_each_step(Fault::Kill(
-        "systemctl kill -s KILL peerage; systemctl reset-failed; systemctl restart peerage",
-    ));
-}
-
-#[test]
-fn libvirtd_is_killed() {
-    cut_each_step(Fault::Kill(
-        "systemctl reset-failed; systemctl kill -s KILL --kill-whom main libvirtd",
-    ));
-}
-
-#[test]
-fn power_is_cut() {
-    cut_each_step(Fault::PowerCut);
-}
-
-#[test]
-fn network_is_cut() {
-    cut_each_step(Fault::Partition);
 }
 
 /// The VM has a copied and a shared disk. OpenNebula 5444: the cleanup deleted the shared one.
@@ -147,4 +121,34 @@ fn assert_one_owner(site: &Site, stored: u16, may_lose_memory: bool) -> usize {
     );
     serial.type_text("r").expect(&format!("={stored:04X};"));
     owner
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    /// KubeVirt 18763: an agent that restarted right after a migration removed the VM.
+    #[test]
+    fn agent_is_killed() {
+        cut_each_step(Fault::Kill(
+            "systemctl kill -s KILL peerage; systemctl reset-failed; systemctl restart peerage",
+        ));
+    }
+
+    #[test]
+    fn libvirtd_is_killed() {
+        cut_each_step(Fault::Kill(
+            "systemctl reset-failed; systemctl kill -s KILL --kill-whom main libvirtd",
+        ));
+    }
+
+    #[test]
+    fn power_is_cut() {
+        cut_each_step(Fault::PowerCut);
+    }
+
+    #[test]
+    fn network_is_cut() {
+        cut_each_step(Fault::Partition);
+    }
 }

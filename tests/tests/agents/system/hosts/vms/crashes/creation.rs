@@ -1,49 +1,16 @@
-//! Kills each participant at each step of an operation.
-//!
-//! strace stops the worker after its Nth fsync, with which every step ends. The test then kills a
-//! participant or cancels the job, and lets the worker go on.
+//! Kills each participant at each step of creating, changing and removing a VM.
 
 use std::fs;
 
 use peerage_tests::hosts::Host;
 use peerage_tests::wait::{LATER, until};
 
+use super::stepping::{WORKER, WRAPPER, interrupt};
 use crate::system::hosts::vms::site::{SMALL, hardware, remains, run, vm_site, wait_for};
-
-/// Stands in for systemd-run, and traces workers while /run/step exists.
-pub(super) const WRAPPER: &str = r#"#!/bin/bash
-[ "${!#}" = @vm-worker ] && [ -e /run/step ] || exec /usr/bin/systemd-run "$@"
-exec /usr/bin/systemd-run "${@:1:$#-2}" strace -A -o /srv/trace -e trace=fsync \
-    -e "inject=fsync:signal=STOP:when=$(</run/step)" "${@: -2}"
-"#;
-
-pub(super) const WORKER: &str = "-f '^/usr/bin/peerage @vm-worker'";
 
 #[test]
 fn worker_is_killed() {
     interrupt_each_step(&format!("pkill -KILL {WORKER}"));
-}
-
-#[test]
-fn agent_is_killed() {
-    interrupt_each_step(
-        "systemctl kill -s KILL peerage; systemctl reset-failed; systemctl restart peerage",
-    );
-}
-
-#[test]
-fn helper_is_killed() {
-    interrupt_each_step("systemctl kill -s KILL peerage-hands.service");
-}
-
-#[test]
-fn libvirtd_is_killed() {
-    interrupt_each_step("systemctl reset-failed; systemctl kill -s KILL --kill-whom main libvirtd");
-}
-
-#[test]
-fn job_is_cancelled() {
-    interrupt_each_step("peerage task cancel $task");
 }
 
 fn interrupt_each_step(fault: &str) {
@@ -83,26 +50,6 @@ fn interrupt_each_step(fault: &str) {
     assert!(counts.iter().all(|count| *count >= 5), "too few steps: {counts:?}");
 }
 
-/// Returns whether the operation has reached the step.
-pub(super) fn interrupt(host: &Host, command: &str, step: usize, fault: &str) -> bool {
-    println!("step {step} of {command}");
-    let started =
-        host.shell(&format!(": >/srv/trace; echo {step} >/run/step; {command} --detach --json"));
-    let task = started.parse::<serde_json::Value>().unwrap()["task"].as_str().unwrap().to_owned();
-    let is_stopped = || fs::read_to_string(host.path("/srv/trace")).unwrap().contains("stopped by");
-    let has_ended =
-        || host.client().get(&format!("tasks/{task}")).is_ok_and(|it| it["status"] != "running");
-    until("the worker stops or ends", LATER, || is_stopped() || has_ended(), |it| *it);
-    run(host, "rm /run/step");
-    if is_stopped() {
-        run(host, &format!("task={task}; {fault}"));
-    }
-    // Each of its threads can stop once.
-    let resume = || run(host, &format!("pkill -CONT {WORKER} || true"));
-    until("the task ends", LATER, || (resume(), has_ended()), |it| it.1);
-    is_stopped()
-}
-
 /// Waits for the recovery, and returns whether the VM exists.
 fn assert_whole_or_gone(host: &Host) -> bool {
     let unsettled = format!(
@@ -126,4 +73,33 @@ fn assert_whole_or_gone(host: &Host) -> bool {
     assert_eq!(disk["path"], run(host, "find /mnt/nas1/images -type f ! -name '*.json'"));
     run(host, &format!("qemu-img check {}", disk["path"]));
     true
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    #[test]
+    fn agent_is_killed() {
+        interrupt_each_step(
+            "systemctl kill -s KILL peerage; systemctl reset-failed; systemctl restart peerage",
+        );
+    }
+
+    #[test]
+    fn helper_is_killed() {
+        interrupt_each_step("systemctl kill -s KILL peerage-hands.service");
+    }
+
+    #[test]
+    fn libvirtd_is_killed() {
+        interrupt_each_step(
+            "systemctl reset-failed; systemctl kill -s KILL --kill-whom main libvirtd",
+        );
+    }
+
+    #[test]
+    fn job_is_cancelled() {
+        interrupt_each_step("peerage task cancel $task");
+    }
 }
