@@ -2,8 +2,9 @@
 //! cgroup in every hierarchy that it uses. The cgroups also let tests find and freeze all of the
 //! host's processes.
 
-use std::fs;
-use std::io;
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -95,6 +96,19 @@ impl Cgroups {
         });
     }
 
+    /// Adds the host's CPU time to that of the test, if `.ci/cpu-time` measures it.
+    fn log_cpu_time(&self) -> io::Result<()> {
+        let Some(log) = env::var_os("PEERAGE_CPU_LOG") else { return Ok(()) };
+        let label = env::var("PEERAGE_CPU_LABEL").map_err(io::Error::other)?;
+        let stat = fs::read_to_string(self.unified_cgroup_dir().join("cpu.stat"))?;
+        let usage = stat.lines().find_map(|line| line.strip_prefix("usage_usec "));
+        let microseconds = usage.ok_or(io::ErrorKind::InvalidData)?;
+
+        // One write, so that the lines of concurrent tests do not mix.
+        let line = format!("{microseconds} {label}\n");
+        File::options().create(true).append(true).open(log)?.write_all(line.as_bytes())
+    }
+
     fn unified_cgroup_dir(&self) -> &Path {
         &self.folders[0]
     }
@@ -102,6 +116,9 @@ impl Cgroups {
 
 impl Drop for Cgroups {
     fn drop(&mut self) {
+        if let Err(error) = self.log_cpu_time() {
+            eprintln!("the host's CPU time was not logged: {error}");
+        }
         for folder in &self.folders {
             // Retry the removal, because some of the host's processes can still be exiting after
             // its init has ended.
