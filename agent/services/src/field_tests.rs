@@ -226,6 +226,7 @@ fn check_type(section: &Section, of_type: Option<&'static Type>, values: &[Value
 }
 
 #[test]
+#[ignore = "slow: `tests/run --system` runs it"]
 fn every_accepted_value_can_be_applied() {
     let (values, mut failures) = (candidate_values(), Vec::new());
     for section in SECTIONS {

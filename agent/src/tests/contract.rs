@@ -57,6 +57,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "slow: `tests/run --system` runs it"]
 fn every_operation_responds_on_a_member_or_standalone() {
     type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
     // Wrap each check in a closure that creates its future. Creating all the futures in one stack

@@ -222,6 +222,7 @@ fn write_after_huge_causal_context_is_accepted() {
 /// A document has so many concurrent writes that a new write cannot list them all without exceeding
 /// the reference limit. The document must stay writable.
 #[test]
+#[ignore = "slow: `tests/run --system` runs it"]
 fn document_with_many_siblings_stays_writable() {
     let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
     let values = |value: &'static str| fields().map(move |field| (field, json!(value)));

@@ -470,22 +470,6 @@ mod tests {
         }
 
         #[test]
-        fn large_vector_is_fragmented_and_reassembled(writers in 1u64..40_000) {
-            let writer = |n| Writer { node: NodeId([1; 32]), incarnation: n };
-            let vector = VersionVector::from((0..writers).map(|n| (writer(n), n + 1)).collect::<Vec<_>>());
-            let frame = SyncFrame::Kept(vector.clone());
-            let mut parts = Vec::new();
-            for part in frame.clone().split() {
-                let bytes = part.encode();
-                prop_assert!(bytes.len() < FRAME_BYTES_MAX);
-                match SyncFrame::decode(&bytes).unwrap() {
-                    SyncFrame::Part(part) => parts.push(part),
-                    last => prop_assert_eq!(&last.with_fragments(mem::take(&mut parts)), &frame),
-                }
-            }
-        }
-
-        #[test]
         fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
             let _ = SyncFrame::decode(&bytes);
             let _ = PushFrame::decode(&bytes);
@@ -504,6 +488,42 @@ mod tests {
             prop_assert_eq!(recipients.len(), if relay { FANOUT } else { others.len() });
             let distinct: std::collections::BTreeSet<_> = recipients.iter().collect();
             prop_assert_eq!(distinct.len(), recipients.len());
+        }
+    }
+
+    #[test]
+    fn large_vector_is_fragmented_and_reassembled() {
+        let full = WRITERS_PER_FRAME as u64;
+        for writers in [1, full - 1, full, full + 1, 2 * full, 4 * full + 7] {
+            assert_vector_is_reassembled(writers);
+        }
+    }
+
+    fn assert_vector_is_reassembled(writers: u64) {
+        let writer = |n| Writer { node: NodeId([1; 32]), incarnation: n };
+        let vector =
+            VersionVector::from((0..writers).map(|n| (writer(n), n + 1)).collect::<Vec<_>>());
+        let frame = SyncFrame::Kept(vector.clone());
+        let mut parts = Vec::new();
+        for part in frame.clone().split() {
+            let bytes = part.encode();
+            assert!(bytes.len() < FRAME_BYTES_MAX);
+            match SyncFrame::decode(&bytes).unwrap() {
+                SyncFrame::Part(part) => parts.push(part),
+                last => assert_eq!(&last.with_fragments(mem::take(&mut parts)), &frame),
+            }
+        }
+    }
+
+    mod long {
+        use super::*;
+
+        proptest! {
+            #[test]
+            #[ignore = "slow: `tests/run --long` runs it"]
+            fn vector_of_any_size_is_reassembled(writers in 1u64..40_000) {
+                assert_vector_is_reassembled(writers);
+            }
         }
     }
 }

@@ -67,6 +67,8 @@ pub struct Host {
     namespace: Arc<Namespace>,
     groups: Cgroups,
     has_engines: bool,
+    /// The package under test, which is mounted at [`PACKAGE`].
+    package: PathBuf,
     volume: Option<Volume>,
     /// Directories that other hosts have too, with their mount points.
     shared: Vec<(Arc<TempDir>, String)>,
@@ -86,8 +88,6 @@ impl Host {
         let home = home.expect("a temporary folder can be made");
         let disk = Disk::mount_overlay(kit.image(), home.path());
         fs::write(disk.root().join("etc/hostname"), format!("{name}\n")).expect("a root is ours");
-        fs::copy(kit.package(), disk.root().join(PACKAGE.trim_start_matches('/')))
-            .expect("the package is there");
         let machine = unique_name();
         Self {
             name: name.to_owned(),
@@ -97,6 +97,7 @@ impl Host {
             groups: Cgroups::new(&machine),
             machine,
             has_engines: kit.has_engines(),
+            package: kit.package().canonicalize().expect("the package is there"),
             volume: None,
             shared: Vec::new(),
             disk,
@@ -117,6 +118,11 @@ impl Host {
     /// Returns the host name, which is also the node name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the package under test, as this process can open it.
+    pub fn package(&self) -> &Path {
+        &self.package
     }
 
     /// Returns the volume with the agent's data.
@@ -151,6 +157,7 @@ impl Host {
             .arg(format!("--network-namespace-path={}", self.namespace.path()))
             // The host needs this capability to configure the firewall in its network namespace.
             .arg("--capability=CAP_NET_ADMIN")
+            .arg(format!("--bind-ro={}:{PACKAGE}", self.package.display()))
             .arg("--directory")
             .arg(self.disk.root());
         if let Some(volume) = &self.volume {

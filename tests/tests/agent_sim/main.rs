@@ -39,9 +39,6 @@ use self::scenario::{AgentSimulation, Outcome, is_sparse_mode};
 /// Number of runs in the default test tier.
 const SEEDS: u64 = 4;
 
-/// Number of runs within which an injected bug must be caught.
-const SEEDS_PER_INJECTED_BUG: u64 = 12;
-
 /// Log substrings that identify each kind of fault. With enough runs, each must occur at least
 /// once.
 const FAULT_PATTERNS: [&str; 14] = [
@@ -169,24 +166,6 @@ fn simulation_is_deterministic() {
     assert_ne!(first.digest, other.digest);
 }
 
-/// Verifies the invariant checkers by injecting bugs that they must detect.
-#[test]
-fn every_injected_bug_violates_its_invariant() {
-    for (bug, invariants) in [
-        (AgentSimBug::AcknowledgesBeforeCommit, &["AcknowledgedMeansKept"][..]),
-        (AgentSimBug::LosesCommits, &["AcknowledgedMeansKept", "RemovedStaysRemoved"]),
-        (AgentSimBug::NeverHeals, &["AlwaysWritable"]),
-        (AgentSimBug::WritesWhileIdle, &["Quiet"]),
-    ] {
-        let broken = (0..SEEDS_PER_INJECTED_BUG)
-            .find_map(|seed| Some((seed, ChildRunReport::run_child(seed, Some(bug)).violation?)));
-        let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
-        println!("{bug:?}: seed {seed}: {broken}");
-        let named = invariants.iter().any(|invariant| broken.starts_with(invariant));
-        assert!(named, "{bug:?}, seed {seed}: {broken}");
-    }
-}
-
 /// Runs one simulation in this process and prints the outcome.
 fn run_in_process(seed: u64) {
     let bug = env::var(BUG_VAR).ok().and_then(|name| AgentSimBug::from_name(&name));
@@ -312,12 +291,39 @@ fn env_number(variable: &str) -> Option<u64> {
 }
 
 #[cfg(feature = "system")]
-mod system {
+mod long {
     use super::*;
 
     /// Runs enough seeds that every kind of fault must be injected at least once.
     #[test]
     fn invariants_hold_for_20_more_seeds() {
         run_seeds(SEEDS..SEEDS + RUNS_FOR_ALL_FAULTS, None);
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    /// Number of runs within which an injected bug must be caught.
+    const SEEDS_PER_INJECTED_BUG: u64 = 12;
+
+    /// Verifies the invariant checkers by injecting bugs that they must detect.
+    #[test]
+    fn every_injected_bug_violates_its_invariant() {
+        for (bug, invariants) in [
+            (AgentSimBug::AcknowledgesBeforeCommit, &["AcknowledgedMeansKept"][..]),
+            (AgentSimBug::LosesCommits, &["AcknowledgedMeansKept", "RemovedStaysRemoved"]),
+            (AgentSimBug::NeverHeals, &["AlwaysWritable"]),
+            (AgentSimBug::WritesWhileIdle, &["Quiet"]),
+        ] {
+            let broken = (0..SEEDS_PER_INJECTED_BUG).find_map(|seed| {
+                Some((seed, ChildRunReport::run_child(seed, Some(bug)).violation?))
+            });
+            let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
+            println!("{bug:?}: seed {seed}: {broken}");
+            let named = invariants.iter().any(|invariant| broken.starts_with(invariant));
+            assert!(named, "{bug:?}, seed {seed}: {broken}");
+        }
     }
 }

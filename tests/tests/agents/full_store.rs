@@ -1,6 +1,5 @@
 //! Behaviour of a store that has reached its quota.
 
-use peerage_tests::wait::{SOON, until};
 use peerage_tests::{Agent, Fleet};
 use serde_json::{Value, json};
 
@@ -20,53 +19,6 @@ fn usage_bytes(agent: &Agent, key: &str) -> u64 {
     storage_usage(agent)[key]
         .as_u64()
         .unwrap_or_else(|| panic!("{key} is no number: {}", storage_usage(agent)))
-}
-
-fn remove_log_document(agent: &Agent, number: usize) {
-    agent.client().delete(&format!("settings/logs/{number}")).unwrap();
-}
-
-/// Four documents of 0.9 MB that are updated many times and then removed must not exhaust the
-/// quota.
-#[test]
-fn superseded_data_frees_quota_and_compact_frees_disk() {
-    let mut node = Agent::start("pve-1");
-    node.create_cluster("north");
-    for number in 0..4 * 29 + 20 {
-        node.set_fields(&format!("logs/{}", number % 4), large_document_fields(number));
-    }
-    for number in 0..4 {
-        remove_log_document(&node, number);
-    }
-    node.set_fields("a/b", json!({"x": 1}));
-    let before = storage_usage(&node);
-    assert!(
-        before["history_bytes"].as_u64() > Some(90_000_000),
-        "history uses the quota: {before}"
-    );
-    let kept = ["live_bytes", "history_bytes", "marker_bytes"].map(|key| usage_bytes(&node, key));
-    assert!(kept.iter().sum::<u64>() <= usage_bytes(&node, "limit_bytes"), "{before}");
-
-    let compacted = node.run_cli(&["settings", "compact", "--json"]).assert_exit(0).json();
-    assert!(compacted["forgotten"].as_u64() > Some(90), "{compacted}");
-    let after = &compacted["after"];
-    assert!(after["history_bytes"].as_u64() < Some(10_000), "{compacted}");
-    assert!(compacted["after"]["journal_bytes"].as_u64() < Some(1_000_000), "{compacted}");
-    // Poll until the sizes match, because garbage collection of the removed documents might be
-    // writing to the journal right now.
-    let sizes = || {
-        let on_disk = std::fs::metadata(node.data().join("journal")).unwrap().len();
-        (on_disk, usage_bytes(&node, "journal_bytes"))
-    };
-    until("the status reports the journal's size", SOON, sizes, |(found, reported)| {
-        found == reported
-    });
-
-    node.stop();
-    node.restart();
-    assert_eq!(node.document_fields("a/b"), json!({"x": 1}));
-    assert_eq!(node.status()["settings"]["documents"], 1);
-    node.set_fields("logs/0", large_document_fields(1));
 }
 
 /// A change sets a large and a small value. Once the large one is superseded it must stop counting
@@ -119,8 +71,8 @@ fn superseded_value_frees_quota_while_its_change_is_live() {
 }
 
 #[cfg(feature = "system")]
-mod system {
-    use peerage_tests::wait::{LATER, eventually};
+mod long {
+    use peerage_tests::wait::{LATER, SOON, eventually, until};
 
     use super::*;
 
@@ -213,5 +165,53 @@ mod system {
         let text = "x".repeat(usize::try_from(left()).unwrap() - 600);
         agent.set_fields("last", json!({ "text": text }));
         assert!(left() < 500, "{}", storage_usage(agent));
+    }
+
+    /// Four documents of 0.9 MB that are updated many times and then removed must not exhaust the
+    /// quota.
+    #[test]
+    fn superseded_data_frees_quota_and_compact_frees_disk() {
+        let mut node = Agent::start("pve-1");
+        node.create_cluster("north");
+        for number in 0..4 * 29 + 20 {
+            node.set_fields(&format!("logs/{}", number % 4), large_document_fields(number));
+        }
+        for number in 0..4 {
+            remove_log_document(&node, number);
+        }
+        node.set_fields("a/b", json!({"x": 1}));
+        let before = storage_usage(&node);
+        assert!(
+            before["history_bytes"].as_u64() > Some(90_000_000),
+            "history uses the quota: {before}"
+        );
+        let kept =
+            ["live_bytes", "history_bytes", "marker_bytes"].map(|key| usage_bytes(&node, key));
+        assert!(kept.iter().sum::<u64>() <= usage_bytes(&node, "limit_bytes"), "{before}");
+
+        let compacted = node.run_cli(&["settings", "compact", "--json"]).assert_exit(0).json();
+        assert!(compacted["forgotten"].as_u64() > Some(90), "{compacted}");
+        let after = &compacted["after"];
+        assert!(after["history_bytes"].as_u64() < Some(10_000), "{compacted}");
+        assert!(compacted["after"]["journal_bytes"].as_u64() < Some(1_000_000), "{compacted}");
+        // Poll until the sizes match, because garbage collection of the removed documents might be
+        // writing to the journal right now.
+        let sizes = || {
+            let on_disk = std::fs::metadata(node.data().join("journal")).unwrap().len();
+            (on_disk, usage_bytes(&node, "journal_bytes"))
+        };
+        until("the status reports the journal's size", SOON, sizes, |(found, reported)| {
+            found == reported
+        });
+
+        node.stop();
+        node.restart();
+        assert_eq!(node.document_fields("a/b"), json!({"x": 1}));
+        assert_eq!(node.status()["settings"]["documents"], 1);
+        node.set_fields("logs/0", large_document_fields(1));
+    }
+
+    fn remove_log_document(agent: &Agent, number: usize) {
+        agent.client().delete(&format!("settings/logs/{number}")).unwrap();
     }
 }

@@ -1,22 +1,12 @@
 //! `settings apply` takes whatever `settings export` prints, however large it is.
 
-use std::fs;
-
 use peerage_tests::Agent;
-use serde_json::{Value, json};
+use serde_json::json;
 
 fn start_cluster() -> Agent {
     let agent = Agent::start("pve-1");
     agent.create_cluster("lab");
     agent
-}
-
-fn apply(agent: &Agent, text: &str, options: &[&str]) -> Value {
-    let file = agent.temp_file_path("settings.json");
-    fs::write(&file, text).unwrap();
-    let words = ["settings", "apply", "--json", "--file", file.to_str().unwrap()];
-    let applied = agent.run_cli(&[&words, options].concat()).assert_exit(0).json();
-    json!([applied["changed"], applied["unchanged"], applied["removed"]])
 }
 
 #[test]
@@ -31,22 +21,12 @@ fn small_file_with_an_overlong_name_writes_nothing() {
     assert_eq!(agent.documents(), json!([]));
 }
 
-#[test]
-fn export_above_the_request_limit_is_applied_without_a_flag() {
-    let (old, new) = (start_cluster(), start_cluster());
-    for n in 0..18 {
-        old.set_fields(&format!("logs/{n}"), json!({"text": "x".repeat(1_000_000)}));
-    }
-    new.set_fields("logs/stale", json!({"a": 1}));
-    let export = old.run_cli(&["settings", "export"]).assert_exit(0).stdout;
-
-    assert_eq!(apply(&new, &export, &["--prune", "logs"]), json!([18, 0, 1]));
-
-    assert!(new.documents() == old.documents());
-}
-
 #[cfg(feature = "system")]
-mod system {
+mod long {
+    use std::fs;
+
+    use serde_json::Value;
+
     use super::*;
 
     #[test]
@@ -56,5 +36,27 @@ mod system {
         let file = Value::from_iter((0..17_000).map(document)).to_string();
 
         assert_eq!(apply(&agent, &file, &[]), json!([17_000, 0, 0]));
+    }
+
+    #[test]
+    fn export_above_the_request_limit_is_applied_without_a_flag() {
+        let (old, new) = (start_cluster(), start_cluster());
+        for n in 0..18 {
+            old.set_fields(&format!("logs/{n}"), json!({"text": "x".repeat(1_000_000)}));
+        }
+        new.set_fields("logs/stale", json!({"a": 1}));
+        let export = old.run_cli(&["settings", "export"]).assert_exit(0).stdout;
+
+        assert_eq!(apply(&new, &export, &["--prune", "logs"]), json!([18, 0, 1]));
+
+        assert!(new.documents() == old.documents());
+    }
+
+    fn apply(agent: &Agent, text: &str, options: &[&str]) -> Value {
+        let file = agent.temp_file_path("settings.json");
+        fs::write(&file, text).unwrap();
+        let words = ["settings", "apply", "--json", "--file", file.to_str().unwrap()];
+        let applied = agent.run_cli(&[&words, options].concat()).assert_exit(0).json();
+        json!([applied["changed"], applied["unchanged"], applied["removed"]])
     }
 }

@@ -1,10 +1,11 @@
 //! Deterministic simulation: checks the invariants in thousands of runs with injected faults.
 //!
-//! - `cargo test --test simulation` runs the first 60 seeds, and `tests/run --system` 1,000 in all.
-//! - `PEERAGE_SEEDS=100000` runs that many instead of the first 60.
+//! - `cargo test --test simulation` runs the first 12 seeds, `tests/run --system` 60 in all, and
+//!   `tests/run --long simulation` the rest of 1,000.
+//! - `PEERAGE_SEEDS=100000` runs that many instead of the first 12.
 //! - `PEERAGE_SEED=17` runs only that seed and prints its full event log, even if it passes.
 //!
-//! A test below checks that bugs injected into the I/O shell ([`InjectedBug`]) are caught. To check the
+//! A system test checks that bugs injected into the I/O shell (`InjectedBug`) are caught. To check the
 //! same for the core, introduce a bug in `proto` (make `Register::insert_unless_superseded` clear the siblings, or
 //! take `removed` out of the terminal fields) and run this.
 
@@ -19,13 +20,10 @@ use std::panic;
 use std::thread;
 use std::time::Instant;
 
-use peerage_tests::sim::{InjectedBug, Invariant, Simulation};
+use peerage_tests::sim::Simulation;
 
 /// Number of runs in the default test tier.
-const SEEDS: u64 = 60;
-
-/// Number of runs within which an injected bug must be caught.
-const SEEDS_PER_INJECTED_BUG: u64 = 600;
+const SEEDS: u64 = 12;
 
 /// Number of worker threads.
 const THREADS: u64 = 2;
@@ -80,63 +78,6 @@ fn simulation_is_deterministic() {
         Simulation::run_with_seed(0, None).log.digest(),
         Simulation::run_with_seed(1, None).log.digest()
     );
-}
-
-#[test]
-fn every_fault_kind_is_injected() {
-    let logs: Vec<String> =
-        (0..60).map(|seed| Simulation::run_with_seed(seed, None).log.tail(usize::MAX)).collect();
-    for fault in [
-        "parted from the others",
-        "not heard by the others",
-        "is killed",
-        "is rolled back",
-        "is destroyed",
-        "cannot store",
-        "ms ahead",
-        "removes h",
-        "has left",
-        "refusal",
-        "all agreed to",
-        "returns",
-        "is full: the settings are full",
-    ] {
-        assert!(logs.iter().any(|log| log.contains(fault)), "in no world anything {fault}");
-    }
-}
-
-/// Verifies the invariant checkers by injecting bugs that they must detect.
-#[test]
-fn every_injected_bug_violates_its_invariant() {
-    let of_forgetting =
-        vec![Invariant::AlwaysWritable, Invariant::AcknowledgedMeansKept, Invariant::Equality];
-    let caught = [
-        (InjectedBug::PushesBeforeCommit, vec![Invariant::CommitBeforeSend]),
-        (InjectedBug::AcknowledgesBeforeCommit, vec![Invariant::AcknowledgedMeansKept]),
-        (InjectedBug::ShowsBeforeCommit, vec![Invariant::CommitBeforeSend]),
-        (
-            InjectedBug::DiskLies,
-            vec![Invariant::AcknowledgedMeansKept, Invariant::CommitBeforeSend],
-        ),
-        (InjectedBug::ReusesIncarnation, vec![Invariant::DotsAreUnique]),
-        // This bug loses a change, which can be a setting or a member removal, so either invariant
-        // can fail.
-        (
-            InjectedBug::AcceptsTruncatedSessions,
-            vec![Invariant::AlwaysWritable, Invariant::RemovedStaysRemoved],
-        ),
-        (InjectedBug::AdmitsRemovedNodes, vec![Invariant::RemovedStaysRemoved]),
-        (InjectedBug::CollectsWithoutAllAcks, of_forgetting.clone()),
-        (InjectedBug::IgnoresWatermarks, of_forgetting.clone()),
-        (InjectedBug::ResyncsByMerging, of_forgetting),
-    ];
-    for (bug, invariants) in caught {
-        let broken = (0..SEEDS_PER_INJECTED_BUG)
-            .find_map(|seed| Some((seed, Simulation::run_with_seed(seed, Some(bug)).violation?)));
-        let (seed, broken) = broken.unwrap_or_else(|| panic!("{bug:?} is not caught"));
-        println!("{bug:?}: seed {seed}: {broken}");
-        assert!(invariants.contains(&broken.invariant), "{bug:?}, seed {seed}: {broken}");
-    }
 }
 
 /// Runs one thread's share of the seeds and returns the number of acknowledged writes. Panics at

@@ -40,19 +40,6 @@ fn lossy_cold_start_of_150_converges() {
     assert_eq!(sim.false_downs(), 0);
 }
 
-/// Some hosts are still overloaded when all members have seen each other, while their monitors are not.
-#[test]
-fn stalls_after_a_cold_start_cause_no_false_positive() {
-    let mut sim = SwimSim::new(300, 0.01, 3);
-    sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
-    for second in 0..50 {
-        sim.stall_node(second * 6, Duration::from_millis(500 + 50 * second as u64));
-        sim.advance(Duration::from_secs(1));
-    }
-    sim.advance(Duration::from_secs(5));
-    assert_eq!(sim.false_downs(), 0);
-}
-
 #[test]
 fn failures_right_after_a_cold_start_are_still_detected() {
     let mut sim = SwimSim::new(150, 0.01, 5);
@@ -110,24 +97,6 @@ fn heavy_loss_causes_no_false_positive_among_100() {
     assert_eq!(sim.false_downs(), 0);
 }
 
-/// A restarted node must learn the state of every member quickly. It would miss the last few if it
-/// requested parts of the member table at random.
-#[test]
-fn restarted_node_learns_300_members_despite_loss() {
-    let mut sim = SwimSim::new(300, 0.25, 1);
-    sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
-    for node in 1..=12 {
-        sim.advance(Duration::from_secs(2));
-        sim.kill_agent(node);
-        sim.run_until_all_see_alive(298, MINUTE).expect("all know");
-        sim.restart_node(node);
-        // The limit is ten seconds because, after that, the restarted node can declare down any
-        // member that it has not heard of.
-        sim.run_until_all_see_alive(299, Duration::from_secs(10)).expect("it is back");
-    }
-    assert_eq!(sim.false_downs(), 0);
-}
-
 #[test]
 fn anti_entropy_reaches_nodes_missed_by_push() {
     for seed in 0..5 {
@@ -150,7 +119,7 @@ fn push_reaches_300_within_a_second_despite_loss() {
 }
 
 #[cfg(feature = "system")]
-mod system {
+mod long {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
 
@@ -184,5 +153,41 @@ mod system {
             sim.partition(|_| false);
             sim.run_until_all_see_alive(199, Duration::from_secs(15)).expect("it heals");
         }
+    }
+}
+
+#[cfg(feature = "system")]
+mod system {
+    use super::*;
+
+    /// Some hosts are still overloaded when all members have seen each other, while their monitors are not.
+    #[test]
+    fn stalls_after_a_cold_start_cause_no_false_positive() {
+        let mut sim = SwimSim::new(300, 0.01, 3);
+        sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
+        for second in 0..50 {
+            sim.stall_node(second * 6, Duration::from_millis(500 + 50 * second as u64));
+            sim.advance(Duration::from_secs(1));
+        }
+        sim.advance(Duration::from_secs(5));
+        assert_eq!(sim.false_downs(), 0);
+    }
+
+    /// A restarted node must learn the state of every member quickly. It would miss the last few if it
+    /// requested parts of the member table at random.
+    #[test]
+    fn restarted_node_learns_300_members_despite_loss() {
+        let mut sim = SwimSim::new(300, 0.25, 1);
+        sim.run_until_all_see_alive(299, MINUTE).expect("all see all");
+        for node in 1..=12 {
+            sim.advance(Duration::from_secs(2));
+            sim.kill_agent(node);
+            sim.run_until_all_see_alive(298, MINUTE).expect("all know");
+            sim.restart_node(node);
+            // The limit is ten seconds because, after that, the restarted node can declare down any
+            // member that it has not heard of.
+            sim.run_until_all_see_alive(299, Duration::from_secs(10)).expect("it is back");
+        }
+        assert_eq!(sim.false_downs(), 0);
     }
 }

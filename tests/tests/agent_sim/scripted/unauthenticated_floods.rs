@@ -50,16 +50,6 @@ fn distributed_silent_peers_do_not_block_joins() {
     simulate(|cluster| assert_withstands(cluster, distributed(FloodKind::Silence)));
 }
 
-#[test]
-fn distributed_handshake_flood_does_not_block_joins() {
-    simulate(|cluster| assert_withstands(cluster, distributed(FloodKind::Handshakes)));
-}
-
-#[test]
-fn distributed_forged_invitations_do_not_block_joins() {
-    simulate(|cluster| assert_withstands(cluster, distributed(FloodKind::ForgedInvitations)));
-}
-
 fn single_source(kind: FloodKind) -> Flood {
     Flood { kind, sources: 1, dialers: SINGLE_SOURCE_DIALERS, pause: PAUSE }
 }
@@ -108,4 +98,19 @@ fn assert_withstands(cluster: &mut Cluster, flood: Flood) {
     let mut lines = log_lines().split_off(lines_before);
     lines.retain(|line| !line.contains(&name) && !line.contains(&ip));
     assert!(lines.len() <= LOG_LINES_MAX, "{lines:#?}");
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    #[test]
+    fn distributed_forged_invitations_do_not_block_joins() {
+        simulate(|cluster| assert_withstands(cluster, distributed(FloodKind::ForgedInvitations)));
+    }
+
+    #[test]
+    fn distributed_handshake_flood_does_not_block_joins() {
+        simulate(|cluster| assert_withstands(cluster, distributed(FloodKind::Handshakes)));
+    }
 }

@@ -8,26 +8,6 @@ use serde_json::json;
 
 use super::fleet_with_containers;
 
-#[test]
-fn web_ui_tracks_and_controls_guests() {
-    let many: Vec<String> = (0..120).map(|number| format!("job-{number:03}")).collect();
-    let (mut fleet, dockerd) = fleet_with_containers(
-        &[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
-    );
-    let browser = Browser::start_signed_in(&fleet[0]);
-    dockerd.create_container("web", json!({"pid": std::process::id().to_string()}));
-    check_list_paging_and_filter(&browser);
-    check_live_updates_across_dockerd_restart(&browser, &dockerd);
-    check_bulk_stop_with_preview(&browser, &dockerd);
-    check_start_and_tag(&browser);
-    check_restart_asks_first(&browser, &dockerd);
-    many.iter().for_each(|name| dockerd.set_container_state(name, "exited"));
-    check_drain_and_resume(&browser, &dockerd);
-    fleet[1].kill();
-    check_guests_of_dead_node_are_unknown(&browser);
-    browser.assert_no_errors();
-}
-
 /// Saves a screenshot of the page and checks its accessibility.
 fn screenshot_and_check_accessibility(browser: &Browser, name: &str) {
     browser.save_screenshot(name);
@@ -136,4 +116,28 @@ fn check_guests_of_dead_node_are_unknown(browser: &Browser) {
     browser.open_page("/");
     browser.wait_for_text_within(LATER, "#guest-counts", "122 guests, 122 unknown");
     screenshot_and_check_accessibility(browser, "summary-offline");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn web_ui_tracks_and_controls_guests() {
+        let many: Vec<String> = (0..120).map(|number| format!("job-{number:03}")).collect();
+        let (mut fleet, dockerd) = fleet_with_containers(
+            &[&["db", "web"][..], &many.iter().map(String::as_str).collect::<Vec<_>>()].concat(),
+        );
+        let browser = Browser::start_signed_in(&fleet[0]);
+        dockerd.create_container("web", json!({"pid": std::process::id().to_string()}));
+        check_list_paging_and_filter(&browser);
+        check_live_updates_across_dockerd_restart(&browser, &dockerd);
+        check_bulk_stop_with_preview(&browser, &dockerd);
+        check_start_and_tag(&browser);
+        check_restart_asks_first(&browser, &dockerd);
+        many.iter().for_each(|name| dockerd.set_container_state(name, "exited"));
+        check_drain_and_resume(&browser, &dockerd);
+        fleet[1].kill();
+        check_guests_of_dead_node_are_unknown(&browser);
+        browser.assert_no_errors();
+    }
 }

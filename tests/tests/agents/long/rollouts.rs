@@ -89,7 +89,7 @@ fn site_with_updates(kit: &HostKit) -> Site {
 
 pub(crate) fn add_updates(site: &Site) {
     let folder = tempfile::tempdir().unwrap();
-    let package = site[0].path("/srv/peerage.deb");
+    let package = site[0].package().to_owned();
     let repository = folder.path().join("repository");
     fs::create_dir(&repository).unwrap();
     fs::rename(newer_package(&package, folder.path()), repository.join("peerage.deb")).unwrap();

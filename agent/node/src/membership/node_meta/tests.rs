@@ -264,6 +264,7 @@ async fn node_responds_to_peers_with_a_wider_subset() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: `tests/run --system` runs it"]
 async fn an_idle_node_among_hundreds_sends_few_bytes() {
     for of in [96, 192] {
         let net = Arc::new(Net::default());

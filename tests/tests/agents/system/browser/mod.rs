@@ -115,7 +115,12 @@ fn populated_cluster() -> Fleet {
 }
 
 #[test]
-fn pages_are_accessible_in_every_display_mode() {
+fn main_pages_are_accessible() {
+    check_pages(&PAGES[..6], &PAGES[..1]);
+}
+
+/// Checks the accessibility and the translation of `pages`, and `in_all_modes` in each display mode.
+fn check_pages(pages: &[(&str, &str)], in_all_modes: &[(&str, &str)]) {
     let fleet = populated_cluster();
     for words in [
         "ca init",
@@ -130,11 +135,10 @@ fn pages_are_accessible_in_every_display_mode() {
         fleet[0].run_cli(&words.split(' ').collect::<Vec<_>>()).assert_exit(0);
     }
     let browser = Browser::start_signed_in(&fleet[0]);
-    let is_full = std::env::var_os("PEERAGE_FULL").is_some();
     let mut faults = Vec::new();
     for mode in DisplayMode::ALL {
         browser.set_display_mode(mode);
-        let pages = if is_full || mode == DisplayMode::Plain { PAGES } else { &PAGES[..6] };
+        let pages = if mode == DisplayMode::Plain { pages } else { in_all_modes };
         for (name, path) in pages {
             browser.open_page(path);
             browser.save_screenshot(&format!("{name}-{}", mode.as_str()));
@@ -143,7 +147,7 @@ fn pages_are_accessible_in_every_display_mode() {
         }
     }
     browser.set_display_mode(DisplayMode::Chinese);
-    for (name, path) in PAGES.iter().filter(|(name, _)| !["guide", "for-programs"].contains(name)) {
+    for (name, path) in pages.iter().filter(|(name, _)| !["guide", "for-programs"].contains(name)) {
         browser.open_page(path);
         faults.extend(english_prose(&browser).into_iter().map(|text| format!("{name}: {text}")));
     }
@@ -372,19 +376,6 @@ fn ui_reports_lost_node_and_reconnects() {
 }
 
 #[test]
-fn ui_measures_latency_of_unconnected_nodes_on_click() {
-    let fleet = Fleet::create_sparsely_connected(14);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/reachability");
-    browser.wait_for_text("main", "not measured");
-    let button = "a[href*='measure=true']";
-    browser.click(button);
-    until("every pair is measured", LATER, || browser.count_elements(button), |left| *left == 0);
-    assert!(browser.count_elements("main td") >= 14 * 13, "the map is still there");
-    browser.assert_no_errors();
-}
-
-#[test]
 fn read_only_user_has_no_buttons_and_is_signed_out() {
     let fleet = populated_cluster();
     fleet[0]
@@ -529,6 +520,38 @@ fn restricted_editor_starts_on_the_documents_they_can_edit() {
 }
 
 #[test]
+fn ui_creates_uses_and_rotates_ca() {
+    let fleet = Fleet::create(2);
+    let browser = Browser::start_signed_in(&fleet[0]);
+    browser.open_page("/ca");
+    browser.type_into("#permit", "lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.wait_for_text(".kv", "lab.example.org");
+    browser.open_page("/edit-cert?type=internal");
+    browser.fill_field("ID", "db");
+    browser.fill_field("Domains", "{node}.lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.wait_for_text(".plan", "2 of 2");
+    fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
+    browser.click("button[value='save']");
+    browser.wait_for_text("#served", "2 of 2 nodes");
+    browser.click("a[href='/edit-cert?name=db']");
+    browser.fill_field("Domains", "db.lab.example.org");
+    browser.click(".foot .btn.primary");
+    browser.click("button[value='save']");
+    browser.wait_for_text(".kv", "db.lab.example.org");
+
+    browser.open_page("/ca");
+    browser.click("button[value='rotate']");
+    browser.wait_for_text(".notice", "not finished");
+    let ca = || fleet[0].run_cli(&["ca", "show", "--json"]).assert_exit(0).json();
+    until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
+    browser.click("a[href='/ca/finish']");
+    browser.click("button.danger");
+    browser.wait_for_text("button[value='rotate']", "");
+}
+
+#[test]
 fn browser_trusts_all_nodes_during_ca_rotation() {
     let fleet = Fleet::create(3);
     let newest_root_after = |args: &[&str]| {
@@ -561,34 +584,29 @@ fn browser_trusts_all_nodes_during_ca_rotation() {
     expect(&[&new], None);
 }
 
-#[test]
-fn ui_creates_uses_and_rotates_ca() {
-    let fleet = Fleet::create(2);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/ca");
-    browser.type_into("#permit", "lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text(".kv", "lab.example.org");
-    browser.open_page("/edit-cert?type=internal");
-    browser.fill_field("ID", "db");
-    browser.fill_field("Domains", "{node}.lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text(".plan", "2 of 2");
-    fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
-    browser.click("button[value='save']");
-    browser.wait_for_text("#served", "2 of 2 nodes");
-    browser.click("a[href='/edit-cert?name=db']");
-    browser.fill_field("Domains", "db.lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.click("button[value='save']");
-    browser.wait_for_text(".kv", "db.lab.example.org");
+mod long {
+    use super::*;
 
-    browser.open_page("/ca");
-    browser.click("button[value='rotate']");
-    browser.wait_for_text(".notice", "not finished");
-    let ca = || fleet[0].run_cli(&["ca", "show", "--json"]).assert_exit(0).json();
-    until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
-    browser.click("a[href='/ca/finish']");
-    browser.click("button.danger");
-    browser.wait_for_text("button[value='rotate']", "");
+    #[test]
+    fn pages_are_accessible_in_every_display_mode() {
+        check_pages(PAGES, PAGES);
+    }
+
+    #[test]
+    fn ui_measures_latency_of_unconnected_nodes_on_click() {
+        let fleet = Fleet::create_sparsely_connected(14);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/reachability");
+        browser.wait_for_text("main", "not measured");
+        let button = "a[href*='measure=true']";
+        browser.click(button);
+        until(
+            "every pair is measured",
+            LATER,
+            || browser.count_elements(button),
+            |left| *left == 0,
+        );
+        assert!(browser.count_elements("main td") >= 14 * 13, "the map is still there");
+        browser.assert_no_errors();
+    }
 }

@@ -85,34 +85,6 @@ fn cluster_is_created_and_the_issuing_page_follows_joins() {
     browser.assert_no_errors();
 }
 
-#[test]
-fn storage_network_user_and_mail_target_are_added() {
-    let fleet = Fleet::create(2);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    add_nfs_storage(&browser);
-    add_vxlan_network(&browser);
-    add_user_with_permission(&browser);
-    browser.assert_no_errors();
-    browser.set_display_mode(DisplayMode::NoScript);
-    add_mail_target(&browser);
-
-    fleet.wait_converged();
-    let nfs = json!({"type": "nfs", "server": "192.0.2.9", "export": "/export/vm", "path": "/mnt/nas1", "content": ["images", "iso"], "nodes": ["pve-2"]});
-    assert_eq!(json!(fleet[1].document_fields("storage/nas1")), nfs);
-    assert_eq!(
-        json!(fleet[1].document_fields("network/lan")),
-        json!({"type": "vnet", "zone": "overlay", "tag": 100})
-    );
-    let ranges = json!([{"start": "10.9.0.10", "end": "10.9.0.19"}, {"start": "10.9.0.30", "end": "10.9.0.39"}]);
-    assert_eq!(fleet[1].document_fields("network/lan4")["dhcp-range"], ranges);
-    assert_eq!(
-        fleet[1].document_fields("notify/ops")["mailto"],
-        json!(["a@example.org", "b@example.org"])
-    );
-    let grants = fleet[1].client().get("access/grants").unwrap().to_string();
-    assert!(grants.contains("user:ada") && grants.contains("/nodes/pve-2"), "{grants}");
-}
-
 fn add_nfs_storage(browser: &Browser) {
     open_section(browser, "Storage");
     browser.click_text("Add");
@@ -228,21 +200,6 @@ fn add_mail_target(browser: &Browser) {
     browser.wait_for_text("[data-key='notify/ops']", "Disabled");
 }
 
-#[test]
-fn acme_account_dns_plugin_and_certificate_are_added() {
-    let options = SiteOptions { has_knot: true, ..SiteOptions::default() };
-    let Some(site) = AcmeSite::with_options(2, options) else { return };
-    site.lab.host(0).run_inside(|| {
-        let browser = Browser::start_signed_in(&site.fleet[0]);
-        open_section(&browser, "Certificates (ACME)");
-        add_acme_account(&browser, &site);
-        site.fleet[0].set_fields("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
-        add_dns_plugin(&browser, &site);
-        add_and_revoke_certificate(&browser);
-        browser.assert_no_errors();
-    });
-}
-
 fn add_acme_account(browser: &Browser, site: &AcmeSite) {
     browser.click_text("ACME Accounts");
     browser.click("[href='/acme/add-account']");
@@ -313,35 +270,82 @@ fn add_and_revoke_certificate(browser: &Browser) {
     until("another one replaces it", LATER, || browser.element_text("#serial"), is_new);
 }
 
-#[test]
-fn rollout_is_planned_followed_and_continued() {
-    let cluster = crate::rollouts::Cluster::of(Fleet::create(3));
-    let browser = Browser::start_signed_in(&cluster.fleet[0]);
-    cluster.set("fail-pve-2", true);
-    // The Updates page would wait for this machine's own package manager.
-    browser.open_page("/updates/new");
-    browser.fill_field("Nodes", "pve-9");
-    browser.click_text("Review");
-    browser.wait_for_text("#main", "no node pve-9");
-    check_page(&browser, "new-rollout");
-    browser.fill_field("Nodes", "");
-    browser.click_text("Review");
-    browser.wait_for_text("#plan", "pve-3");
-    browser.click_text("Start the rollout");
-    browser.wait_for_text_within(LATER, "#rollout", "<b>broken</b>");
-    check_page(&browser, "rollout-failed");
-    browser.click_text("Skip this node");
-    browser.wait_for_text_within(LATER, "#rollout-state", "Done");
-    assert_eq!(cluster.log(), "pve-1 pve-2 pve-3");
+mod long {
+    use super::*;
 
-    // The refused form has left an error in the console.
-    browser.console_errors();
-    browser.open_page("/nodes/pve-2");
-    browser.click("#reboot");
-    browser.wait_for_text("#main", "command reboot is not allowed on pve-2");
-    cluster.helpers[1].set_allowlist("[updates]\nshutdown = ['true']");
-    browser.open_page("/nodes/pve-2/power/shutdown");
-    check_page(&browser, "node-shutdown");
-    browser.click("#plan button");
-    browser.wait_for_text_within(LATER, "#rollout", "still online after its shutdown command");
+    #[test]
+    fn acme_account_dns_plugin_and_certificate_are_added() {
+        let options = SiteOptions { has_knot: true, ..SiteOptions::default() };
+        let Some(site) = AcmeSite::with_options(2, options) else { return };
+        site.lab.host(0).run_inside(|| {
+            let browser = Browser::start_signed_in(&site.fleet[0]);
+            open_section(&browser, "Certificates (ACME)");
+            add_acme_account(&browser, &site);
+            site.fleet[0].set_fields("acme/accounts/by-page", json!({"limits": "letsencrypt"}));
+            add_dns_plugin(&browser, &site);
+            add_and_revoke_certificate(&browser);
+            browser.assert_no_errors();
+        });
+    }
+
+    #[test]
+    fn storage_network_user_and_mail_target_are_added() {
+        let fleet = Fleet::create(2);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        add_nfs_storage(&browser);
+        add_vxlan_network(&browser);
+        add_user_with_permission(&browser);
+        browser.assert_no_errors();
+        browser.set_display_mode(DisplayMode::NoScript);
+        add_mail_target(&browser);
+
+        fleet.wait_converged();
+        let nfs = json!({"type": "nfs", "server": "192.0.2.9", "export": "/export/vm", "path": "/mnt/nas1", "content": ["images", "iso"], "nodes": ["pve-2"]});
+        assert_eq!(json!(fleet[1].document_fields("storage/nas1")), nfs);
+        assert_eq!(
+            json!(fleet[1].document_fields("network/lan")),
+            json!({"type": "vnet", "zone": "overlay", "tag": 100})
+        );
+        let ranges = json!([{"start": "10.9.0.10", "end": "10.9.0.19"}, {"start": "10.9.0.30", "end": "10.9.0.39"}]);
+        assert_eq!(fleet[1].document_fields("network/lan4")["dhcp-range"], ranges);
+        assert_eq!(
+            fleet[1].document_fields("notify/ops")["mailto"],
+            json!(["a@example.org", "b@example.org"])
+        );
+        let grants = fleet[1].client().get("access/grants").unwrap().to_string();
+        assert!(grants.contains("user:ada") && grants.contains("/nodes/pve-2"), "{grants}");
+    }
+
+    #[test]
+    fn rollout_is_planned_followed_and_continued() {
+        let cluster = crate::rollouts::Cluster::of(Fleet::create(3));
+        let browser = Browser::start_signed_in(&cluster.fleet[0]);
+        cluster.set("fail-pve-2", true);
+        // The Updates page would wait for this machine's own package manager.
+        browser.open_page("/updates/new");
+        browser.fill_field("Nodes", "pve-9");
+        browser.click_text("Review");
+        browser.wait_for_text("#main", "no node pve-9");
+        check_page(&browser, "new-rollout");
+        browser.fill_field("Nodes", "");
+        browser.click_text("Review");
+        browser.wait_for_text("#plan", "pve-3");
+        browser.click_text("Start the rollout");
+        browser.wait_for_text_within(LATER, "#rollout", "<b>broken</b>");
+        check_page(&browser, "rollout-failed");
+        browser.click_text("Skip this node");
+        browser.wait_for_text_within(LATER, "#rollout-state", "Done");
+        assert_eq!(cluster.log(), "pve-1 pve-2 pve-3");
+
+        // The refused form has left an error in the console.
+        browser.console_errors();
+        browser.open_page("/nodes/pve-2");
+        browser.click("#reboot");
+        browser.wait_for_text("#main", "command reboot is not allowed on pve-2");
+        cluster.helpers[1].set_allowlist("[updates]\nshutdown = ['true']");
+        browser.open_page("/nodes/pve-2/power/shutdown");
+        check_page(&browser, "node-shutdown");
+        browser.click("#plan button");
+        browser.wait_for_text_within(LATER, "#rollout", "still online after its shutdown command");
+    }
 }

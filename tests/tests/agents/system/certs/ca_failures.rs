@@ -80,15 +80,6 @@ fn rate_limit_pauses_registration_and_ari_requests() {
     assert!(pause_after(AcmeResource::RenewalInfo) >= PAUSE_SECONDS * 1000);
 }
 
-#[test]
-fn ten_nodes_share_one_request_budget() {
-    let Some(site) = AcmeSite::with_nodes(NODES) else { return };
-    site.add_plugin("usual", json!({"self-check": "off"}));
-    failing_name_is_tried_three_times(&site);
-    rate_limit_pauses_all_nodes(&site);
-    ca_outage_causes_no_retry_storm(&site);
-}
-
 fn failing_name_is_tried_three_times(site: &AcmeSite) {
     site.mock_dns().add_addresses(&cert_dns_name("astray"), &[site.ca_address()]);
 
@@ -165,4 +156,17 @@ fn error_on_a_pending_challenge_is_shown() {
         .run_cli(&["cert", "order", "www"])
         .assert_exit(0)
         .assert_stderr_contains(&["not in use"]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn ten_nodes_share_one_request_budget() {
+        let Some(site) = AcmeSite::with_nodes(NODES) else { return };
+        site.add_plugin("usual", json!({"self-check": "off"}));
+        failing_name_is_tried_three_times(&site);
+        rate_limit_pauses_all_nodes(&site);
+        ca_outage_causes_no_retry_storm(&site);
+    }
 }

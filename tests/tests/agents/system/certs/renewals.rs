@@ -92,14 +92,6 @@ fn minority_leaves_renewal_to_majority_unless_forced() {
     );
 }
 
-/// A slow host can only delay an order, so this test checks that orders are not early.
-#[test]
-fn bulk_renewals_do_not_crowd_the_start_of_the_window() {
-    let Some(parts) = renew_in_bulk(20_000) else { return };
-    let early = parts.iter().filter(|part| **part < PARTS / 2).count();
-    assert!(early <= MANY * 3 / 4, "{parts:?}");
-}
-
 /// Has [`MANY`] certificates renewed in a window of `length_ms`, and returns the part of the window
 /// in which each order came. Returns `None` after reporting a skip.
 fn renew_in_bulk(length_ms: u64) -> Option<Vec<u64>> {
@@ -164,5 +156,13 @@ mod long {
         let counts = Vec::from_iter(parts.chunk_by(u64::eq).map(<[_]>::len));
         println!("orders in each tenth of the window: {counts:?}");
         assert!(counts.iter().all(|count| *count <= MANY / 4), "{counts:?}");
+    }
+
+    /// A slow host can only delay an order, so this test checks that orders are not early.
+    #[test]
+    fn bulk_renewals_do_not_crowd_the_start_of_the_window() {
+        let Some(parts) = renew_in_bulk(20_000) else { return };
+        let early = parts.iter().filter(|part| **part < PARTS / 2).count();
+        assert!(early <= MANY * 3 / 4, "{parts:?}");
     }
 }

@@ -52,22 +52,6 @@ fn reboot_preserves_identity() {
 }
 
 #[test]
-fn host_booted_offline_reconnects() {
-    let Some(kit) = HostKit::detect() else { return };
-    let mut site = Site::with_cluster(&kit, 3);
-    site.network().cut_link(2, 0);
-    site.wait_for_state("pve-3", &["down"], LATER);
-    site[2].reboot();
-    site[2].wait_booted();
-    site[2].wait_ready();
-    site[2].set_fields("while/alone", json!({ "written": true })).unwrap();
-
-    site.network().restore_link(2, 0);
-    site.wait_all_alive();
-    site.wait_for_fields("while/alone", &json!({ "written": true }));
-}
-
-#[test]
 fn acknowledged_writes_survive_power_cuts() {
     let Some(kit) = HostKit::detect() else { return };
     let mut site = Site::powered_off(&kit, 3);
@@ -90,34 +74,6 @@ fn acknowledged_writes_survive_power_cuts() {
     site.power_on();
     site.wait_all_alive();
     site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
-}
-
-#[test]
-fn paused_host_returns() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::with_cluster(&kit, 3);
-    let paused = &site[2];
-    let agent = paused.unit_property("MainPID");
-
-    paused.freeze();
-    site.wait_for_state("pve-3", &["down"], LATER);
-    thread::sleep(PAUSE);
-    paused.thaw();
-    site.wait_all_alive();
-    for other in &site[..2] {
-        let back = || other.event_messages("alive", "pve-3");
-        let same = |reported: &Vec<String>| {
-            reported.last().is_some_and(|message| message.contains("its agent kept running"))
-        };
-        until("its return is reported", SOON, back, same);
-    }
-    assert_eq!(paused.unit_property("MainPID"), agent, "the watchdog let it live");
-}
-
-#[test]
-fn rolling_restart_is_graceful_and_loses_nothing() {
-    let Some(kit) = HostKit::detect() else { return };
-    restart_each_agent_during_writes(&Site::with_cluster(&kit, 5));
 }
 
 /// Restarts one agent after the other. Checks that each announces its stop, and that no write is
@@ -196,5 +152,49 @@ mod long {
 
     fn down_events(site: &Site) -> Vec<Value> {
         site.iter().flat_map(Host::events).filter(|event| event["kind"] == "down").collect()
+    }
+
+    #[test]
+    fn rolling_restart_is_graceful_and_loses_nothing() {
+        let Some(kit) = HostKit::detect() else { return };
+        restart_each_agent_during_writes(&Site::with_cluster(&kit, 5));
+    }
+
+    #[test]
+    fn paused_host_returns() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 3);
+        let paused = &site[2];
+        let agent = paused.unit_property("MainPID");
+
+        paused.freeze();
+        site.wait_for_state("pve-3", &["down"], LATER);
+        thread::sleep(PAUSE);
+        paused.thaw();
+        site.wait_all_alive();
+        for other in &site[..2] {
+            let back = || other.event_messages("alive", "pve-3");
+            let same = |reported: &Vec<String>| {
+                reported.last().is_some_and(|message| message.contains("its agent kept running"))
+            };
+            until("its return is reported", SOON, back, same);
+        }
+        assert_eq!(paused.unit_property("MainPID"), agent, "the watchdog let it live");
+    }
+
+    #[test]
+    fn host_booted_offline_reconnects() {
+        let Some(kit) = HostKit::detect() else { return };
+        let mut site = Site::with_cluster(&kit, 3);
+        site.network().cut_link(2, 0);
+        site.wait_for_state("pve-3", &["down"], LATER);
+        site[2].reboot();
+        site[2].wait_booted();
+        site[2].wait_ready();
+        site[2].set_fields("while/alone", json!({ "written": true })).unwrap();
+
+        site.network().restore_link(2, 0);
+        site.wait_all_alive();
+        site.wait_for_fields("while/alone", &json!({ "written": true }));
     }
 }

@@ -77,61 +77,68 @@ fn oidc_realm_from_the_form_signs_in_behind_a_load_balancer() {
     });
 }
 
-#[test]
-fn directory_from_the_form_signs_in_on_another_node() {
-    with_site(2, |site| {
-        let (_slapd, mut browser) =
-            (start_directory(site), Browser::start_signed_in(&site.fleet[0]));
-        browser.open_page("/permissions?tab=realms");
-        browser.click_text("Add LDAP");
-        for (field, text) in [
-            ("#name", "corp"),
-            ("#server", "ldap://localhost"),
-            ("#base_dn", "dc=org"),
-            ("#bind_dn", "uid=search,dc=org"),
-            ("#secret", SECRET),
-            ("#rules", "admins=opps"),
-        ] {
-            browser.fill_input(field, text);
-        }
-        browser.click_text("Save");
-        browser.wait_for_text("#about-rules", "no group \"opps\"");
-        browser.fill_input("#rules", "cn=admins,dc=org = ops\n\n");
-        browser.click_text("Save");
-        browser.click_text("Link a user");
-        browser.fill_input("#user", "ada@corp");
-        browser.click_text("Link");
-        browser.wait_for_text("#users tr", "ops");
-        browser.click_text("Sync now");
-        browser.wait_for_text(".facts", "Last sync");
-        browser.inspect_page("realm");
-        for mode in [DisplayMode::Phone, DisplayMode::Chinese] {
-            browser.set_display_mode(mode);
-            for (name, path) in [("realms", "/permissions?tab=realms"), ("realm", "/realms/corp")] {
-                browser.open_page(path);
-                browser.inspect_page(&format!("{name}-{}", mode.as_str()));
-                assert_eq!(
-                    browser.run_script("return document.documentElement.scrollWidth > innerWidth"),
-                    false
-                );
+mod long {
+    use super::*;
+
+    #[test]
+    fn directory_from_the_form_signs_in_on_another_node() {
+        with_site(2, |site| {
+            let (_slapd, mut browser) =
+                (start_directory(site), Browser::start_signed_in(&site.fleet[0]));
+            browser.open_page("/permissions?tab=realms");
+            browser.click_text("Add LDAP");
+            for (field, text) in [
+                ("#name", "corp"),
+                ("#server", "ldap://localhost"),
+                ("#base_dn", "dc=org"),
+                ("#bind_dn", "uid=search,dc=org"),
+                ("#secret", SECRET),
+                ("#rules", "admins=opps"),
+            ] {
+                browser.fill_input(field, text);
             }
-        }
-        browser.set_display_mode(DisplayMode::Plain);
+            browser.click_text("Save");
+            browser.wait_for_text("#about-rules", "no group \"opps\"");
+            browser.fill_input("#rules", "cn=admins,dc=org = ops\n\n");
+            browser.click_text("Save");
+            browser.click_text("Link a user");
+            browser.fill_input("#user", "ada@corp");
+            browser.click_text("Link");
+            browser.wait_for_text("#users tr", "ops");
+            browser.click_text("Sync now");
+            browser.wait_for_text(".facts", "Last sync");
+            browser.inspect_page("realm");
+            for mode in [DisplayMode::Phone, DisplayMode::Chinese] {
+                browser.set_display_mode(mode);
+                for (name, path) in
+                    [("realms", "/permissions?tab=realms"), ("realm", "/realms/corp")]
+                {
+                    browser.open_page(path);
+                    browser.inspect_page(&format!("{name}-{}", mode.as_str()));
+                    assert_eq!(
+                        browser
+                            .run_script("return document.documentElement.scrollWidth > innerWidth"),
+                        false
+                    );
+                }
+            }
+            browser.set_display_mode(DisplayMode::Plain);
 
-        site.ok("grant add --to group:ops --role Administrator --path /");
-        browser.sign_in(&site.fleet[1]);
-        sign_out(&browser);
-        browser.type_into("#name", "ada");
-        browser.choose_option("Realm", "corp");
-        browser.type_into("#password", "wrong\n");
-        browser.wait_for_text(".notice.bad", "is wrong");
-        browser.inspect_page("realm-wrong-password");
-        browser.type_into("#password", &format!("{PASSWORD}\n"));
-        browser.wait_for_text(".who", "ada@corp");
+            site.ok("grant add --to group:ops --role Administrator --path /");
+            browser.sign_in(&site.fleet[1]);
+            sign_out(&browser);
+            browser.type_into("#name", "ada");
+            browser.choose_option("Realm", "corp");
+            browser.type_into("#password", "wrong\n");
+            browser.wait_for_text(".notice.bad", "is wrong");
+            browser.inspect_page("realm-wrong-password");
+            browser.type_into("#password", &format!("{PASSWORD}\n"));
+            browser.wait_for_text(".who", "ada@corp");
 
-        browser.open_page("/realms/corp");
-        browser.click_text("Remove");
-        browser.click_text("Remove the realm corp");
-        browser.wait_for_text(".notice.bad", "no longer gives you access");
-    });
+            browser.open_page("/realms/corp");
+            browser.click_text("Remove");
+            browser.click_text("Remove the realm corp");
+            browser.wait_for_text(".notice.bad", "no longer gives you access");
+        });
+    }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::backup_site::{assert_same_disks, backups, directory, disk_io, label, wait_until_clean};
 use super::migration_site::wait_for_counter;
-use super::site::{console, refuses, run, wait_for};
+use super::site::{console, prints, refuses, run, wait_for};
 use crate::released_data::{assert_has_fields, golden};
 
 /// Each VM of `tests/golden/make-vms`, with the counter that its guest boots with, if it has a guest.
@@ -45,10 +45,14 @@ fn check_golden_vms(kit: &HostKit, data: &Path) {
     // A change has this version generate each definition from the release's record.
     for (vm, _) in VMS {
         run(host, &format!("peerage guest set pve-1/{vm} --cpu Nehalem"));
+        prints(host, &format!("virsh dumpxml {vm}"), "Nehalem");
         let cpu = &read_json(data, vm)["cpu"];
         run(host, &format!("peerage guest set pve-1/{vm} --cpu {cpu}"));
     }
-    assert_eq!(definitions(host), released_definitions);
+    for (current, released) in definitions(host).iter().zip(&released_definitions) {
+        assert_eq!(comparable_parts(current), comparable_parts(released));
+    }
+    assert_vms_start_unchanged(host, data);
     refuses(host, "peerage guest remove pve-1/base --yes", "linked");
 
     assert_chain_is_restored(host);
@@ -70,6 +74,24 @@ fn read_json(data: &Path, name: &str) -> Value {
 /// Returns libvirt's definition of each VM.
 fn definitions(host: &Host) -> [String; VMS.len()] {
     VMS.map(|(vm, _)| run(host, &format!("virsh dumpxml --inactive {vm}")))
+}
+
+/// Splits a definition into the elements of its second level, such as devices. They are sorted, because
+/// libvirt reorders the controllers when it loads one.
+fn comparable_parts(definition: &str) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for line in definition.lines() {
+        let is_inside_part = line.starts_with("      ") || line.starts_with("    </");
+        match parts.last_mut() {
+            Some(part) if is_inside_part => part.push_str(line),
+            _ => parts.push(line.trim().to_owned()),
+        }
+    }
+    // A change pins the firmware build that libvirt has selected. `vm-devices` compares its files.
+    let firmware = ["<os", "<firmware", "<loader", "<nvram"];
+    parts.retain(|part| !firmware.iter().any(|element| part.starts_with(element)));
+    parts.sort();
+    parts
 }
 
 fn assert_prints_as_released(host: &Host, data: &Path) {
@@ -120,7 +142,7 @@ fn assert_chain_is_restored(host: &Host) {
 
 /// Checks that a stopped VM's disk has the marks of `make-vms` up to `last`, and no later one.
 fn assert_has_marks(host: &Host, vm: &str, last: u8) {
-    for mark in 1..=3 {
+    for mark in 1..=4 {
         let byte = if mark <= last { mark } else { 0 };
         disk_io(host, vm, 0, &format!("read -P {byte} {mark}M 4k"));
     }
