@@ -38,6 +38,8 @@ jobs:
     env:
       XDG_CACHE_HOME: /tmp/cache
       PEERAGE_FULL: "1"
+      # On two cores, an hour for each target would exceed the timeout.
+      PEERAGE_FUZZ_SECONDS: "2400"
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@v4

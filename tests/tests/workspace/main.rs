@@ -1,6 +1,7 @@
 //! Source tree checks for rules that Cargo and the compiler do not enforce.
 
 mod api;
+mod areas;
 mod compat;
 mod compat_a154ff7;
 mod consumers;
