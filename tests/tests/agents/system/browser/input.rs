@@ -5,7 +5,7 @@ use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser};
 use serde_json::json;
 
-use super::page_problems;
+use super::accessibility::page_problems;
 
 fn signed_in() -> (Agent, Browser) {
     let agent = Agent::start("pve-1");

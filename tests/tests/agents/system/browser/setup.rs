@@ -6,7 +6,8 @@ use peerage_tests::wait::{LATER, SOON, until};
 use peerage_tests::{Agent, Browser, Fleet};
 use serde_json::json;
 
-use super::{PASSWORD, page_problems};
+use super::PASSWORD;
+use super::accessibility::page_problems;
 
 fn open_section(browser: &Browser, name: &str) {
     browser.click(&format!("//nav[@class='sections']//a[text()={name:?}]"));
