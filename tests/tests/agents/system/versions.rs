@@ -60,7 +60,7 @@ test_with_latest_release!(
 );
 
 #[test]
-fn nodes_tell_the_latest_release_from_this_version() {
+fn nodes_distinguish_the_latest_release_from_this_version() {
     let old = Agent::new("pve-2").with_binary(&old_binary(LATEST_RELEASE));
     let fleet = Fleet::create_from_agents(vec![Agent::new("pve-1"), old]);
     for agent in fleet.iter() {
