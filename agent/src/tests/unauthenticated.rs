@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -94,6 +95,10 @@ async fn http2_is_negotiated_when_offered() {
 
 /// Opens `count` connections from 127.0.0.1 and sends these bytes on each.
 async fn open_stalled_connections(agent: &Agent, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
+    // Both ends of each connection are in this process, and a login shell allows only 1,024 files.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+
     let mut open = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(agent.web).await.unwrap();
