@@ -307,6 +307,7 @@ fn response_kind<O: Operation>() -> Kind {
 }
 
 #[tokio::test]
+#[ignore = "slow: `tests/run --system` runs it"]
 async fn permissions_hold_over_https_and_when_forwarded() {
     check_permission_matrix(false).await;
 }

@@ -196,6 +196,7 @@ async fn prune_requires_permission_on_each_document() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `tests/run --system` runs it"]
 async fn oversized_apply_can_be_written_in_parts() {
     let agent = Agent::start_with_cluster().await;
     let document =

@@ -163,6 +163,7 @@ async fn user_enrols_totp_on_the_account_page() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `tests/run --system` runs it"]
 async fn totp_key_is_restored_from_an_encrypted_backup() {
     let (old, new) = (Agent::start_with_cluster().await, Agent::start().await);
     let (key, _) = enable_totp(&old).await;

@@ -129,6 +129,7 @@ async fn stalled_connections_do_not_block_other_clients() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `tests/run --system` runs it"]
 async fn password_guessing_is_limited_per_address() {
     let agent = Agent::start_with_cluster().await;
     let add = "user add ada --password-stdin";

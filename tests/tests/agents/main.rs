@@ -24,7 +24,6 @@ mod fleet_of_ten;
 mod for_programs;
 mod full_store;
 mod guests;
-mod guide;
 mod host_files;
 mod hostile;
 mod identity;

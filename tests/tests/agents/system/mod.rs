@@ -8,6 +8,7 @@ mod compromised_node;
 mod dnf;
 mod dns_names;
 mod doctor;
+mod guide;
 mod host_users;
 pub(crate) mod hosts;
 mod hosts_in_namespaces;
