@@ -2,7 +2,6 @@
 //! a new operation is covered automatically.
 
 use std::pin::Pin;
-use std::thread;
 
 use peerage_proto::api::{
     ApiError, ErrorCode, Item, JsonResponse, Large, Listed, Operation, Output, Part, Raw, Shape,
@@ -59,24 +58,35 @@ const NEED_CA_OR_HELPER: &[&str] = &[
 #[test]
 #[ignore = "slow: `tests/run --system` runs it"]
 fn every_operation_responds_on_a_member_or_standalone() {
-    type Check = fn() -> Pin<Box<dyn Future<Output = ()>>>;
+    type Check = fn(&Cluster) -> Pin<Box<dyn Future<Output = ()> + '_>>;
     // Wrap each check in a closure that creates its future. Creating all the futures in one stack
     // frame would overflow the stack.
     macro_rules! each {
-        ($($operation:ty),*) => { [$((|| Box::pin(check_operation::<$operation>())) as Check),*] };
+        ($($operation:ty),*) => { [$((
+            leaves_cluster_unchanged::<$operation>(),
+            (|cluster| Box::pin(check_operation::<$operation>(cluster))) as Check,
+        )),*] };
     }
-    let checks = operations!(each);
-    // The checks are slow because each starts its own cluster, so run them on two threads.
-    thread::scope(|scope| {
-        for half in checks.chunks(checks.len().div_ceil(2)) {
-            scope.spawn(move || {
-                for check in half {
-                    // A new runtime ends the tasks of the previous cluster.
-                    Builder::new_current_thread().enable_all().build().unwrap().block_on(check());
-                }
-            });
+    let run_in_new_cluster = |checks: &[Check]| {
+        // A new runtime ends the tasks of the previous cluster.
+        Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let cluster = Cluster::start().await;
+            for check in checks {
+                check(&cluster).await;
+            }
+        });
+    };
+
+    // Starting a cluster is what takes the time, so the operations share one where they can.
+    let mut sharing = Vec::new();
+    for (can_share, check) in operations!(each) {
+        if can_share {
+            sharing.push(check);
+        } else {
+            run_in_new_cluster(&[check]);
         }
-    });
+    }
+    run_in_new_cluster(&sharing);
 }
 
 #[test]
@@ -101,19 +111,44 @@ fn routes_are_unique_and_path_params_are_fields() {
     assert!(seen.contains(&("GET", "status")));
 }
 
-/// Calls an operation in a fresh cluster of two members.
-async fn check_operation<O: Operation<Answer: CallableShape>>()
+/// Two members, with the objects that the example requests refer to.
+struct Cluster {
+    first: Agent,
+    _second: Agent,
+    examples: Examples,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let first = Agent::start_with_cluster_in_virtual_time().await;
+        let second = first.add_member_with_guest("pve-2").await;
+        let examples = Examples::create_in_cluster(&first, &second).await;
+        Self { first, _second: second, examples }
+    }
+}
+
+fn route_of<O: Operation>() -> String {
+    format!("{} {}", O::METHOD.name(), O::PATH)
+}
+
+/// Returns whether the check of an operation only reads, or is refused.
+fn leaves_cluster_unchanged<O: Operation<Answer: CallableShape>>() -> bool {
+    let route = route_of::<O>();
+    let has_no_effect = route.starts_with("GET ") || NEED_CA_OR_HELPER.contains(&route.as_str());
+    has_no_effect && setup_commands(&route).is_empty() && !O::Answer::CHANGES_A_SETTING
+}
+
+/// Calls an operation on the first member.
+async fn check_operation<O: Operation<Answer: CallableShape>>(cluster: &Cluster)
 where
     api::Agent: api::Serve<O>,
 {
-    let route = format!("{} {}", O::METHOD.name(), O::PATH);
-    let first = Agent::start_with_cluster_in_virtual_time().await;
-    let second = first.add_member_with_guest("pve-2").await;
-    let examples = Examples::create_in_cluster(&first, &second).await;
+    let Cluster { first, examples, .. } = cluster;
+    let route = route_of::<O>();
     for words in setup_commands(&route) {
         first.run_cli_ok(words).await;
     }
-    match call_with_example_request::<O>(&first, &examples).await {
+    match call_with_example_request::<O>(first, examples).await {
         Err(error) if NEED_CA_OR_HELPER.contains(&route.as_str()) => {
             assert!(
                 [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code)
@@ -130,7 +165,7 @@ where
         // agent.
         Err(error) if error.code == ErrorCode::Refused => {
             let alone = Agent::start().await;
-            let answered = call_with_example_request::<O>(&alone, &examples).await;
+            let answered = call_with_example_request::<O>(&alone, examples).await;
             answered.unwrap_or_else(|error| panic!("{route}: {error:?}"));
         }
         answered => drop(answered.unwrap_or_else(|error| panic!("{route}: {error:?}"))),
@@ -179,6 +214,8 @@ async fn call_with_example_request<O: Operation<Answer: CallableShape>>(
 
 /// A kind of API response (JSON, list, download or stream) that these tests know how to request.
 trait CallableShape: Shape + api::ReplyShape {
+    const CHANGES_A_SETTING: bool = false;
+
     async fn call_operation<O: Operation<Answer = Self>>(
         agent: &Agent,
         operation: &O,
@@ -216,6 +253,8 @@ impl CallableShape for Raw {
 }
 
 impl<T: Item> CallableShape for Streamed<T> {
+    const CHANGES_A_SETTING: bool = true;
+
     /// Opens the stream, changes a setting, and returns the first item that arrives.
     async fn call_operation<O: Operation<Answer = Self>>(
         agent: &Agent,
