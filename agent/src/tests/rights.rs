@@ -306,10 +306,13 @@ fn response_kind<O: Operation>() -> Kind {
     <O::Answer as Shape>::KIND
 }
 
-#[tokio::test]
-#[ignore = "slow: `tests/run --system` runs it"]
-async fn permissions_hold_over_https_and_when_forwarded() {
-    check_permission_matrix(false).await;
+mod long {
+    /// The second tier runs the same matrix with a local user added.
+    #[tokio::test]
+    #[ignore = "slow: `tests/run --long` runs it"]
+    async fn permissions_hold_over_https_and_when_forwarded() {
+        super::check_permission_matrix(false).await;
+    }
 }
 
 /// Calls every operation as every kind of caller, and checks that it is allowed or denied as

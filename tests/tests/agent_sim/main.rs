@@ -299,11 +299,6 @@ mod long {
     fn invariants_hold_for_20_more_seeds() {
         run_seeds(SEEDS..SEEDS + RUNS_FOR_ALL_FAULTS, None);
     }
-}
-
-#[cfg(feature = "system")]
-mod system {
-    use super::*;
 
     /// Number of runs within which an injected bug must be caught.
     const SEEDS_PER_INJECTED_BUG: u64 = 12;

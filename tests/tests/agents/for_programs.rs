@@ -91,10 +91,14 @@ mod system {
     /// CPU-bound, and takes several minutes on a busy machine.
     const SCHEMATHESIS_TIMEOUT: &str = "900";
 
-    /// Calls every operation with valid and invalid input. Any undocumented response or server
-    /// error fails the test.
     #[test]
     fn responses_match_the_openapi_document() {
+        run_schemathesis(&["--phases", "fuzzing", "--max-examples", "2"]);
+    }
+
+    /// Calls every operation with valid and invalid input. Any undocumented response or server
+    /// error fails the test.
+    fn run_schemathesis(options: &[&str]) {
         require_programs(&["schemathesis"]);
         let agent = Agent::start("pve-1");
         agent.create_cluster("north");
@@ -115,7 +119,8 @@ mod system {
             .current_dir(folder.path())
             .args([SCHEMATHESIS_TIMEOUT, "schemathesis", "--no-color", "run"])
             .arg(format!("http://127.0.0.1:{port}/api/v1/openapi.json"))
-            .args(["--max-examples", "5", "--generation-deterministic", "--request-timeout", "60"])
+            .args(options)
+            .args(["--generation-deterministic", "--request-timeout", "60"])
             // Disable two checks that do not apply: the agent can refuse schema-valid input, and
             // its Unix socket needs no authentication.
             .args(["--exclude-checks", "positive_data_acceptance,ignored_auth"])
@@ -234,5 +239,14 @@ print(len([ErrorCode(code.value) for code in ErrorCode]))
             }
         });
         port
+    }
+
+    mod long {
+        use super::*;
+
+        #[test]
+        fn responses_to_boundary_values_and_sequences_match_the_openapi_document() {
+            run_schemathesis(&["--max-examples", "5"]);
+        }
     }
 }

@@ -448,51 +448,57 @@ mod system {
         cluster.write_admin_documents(node);
     }
 
-    #[test]
-    fn random_edits_across_partitions_leak_no_secret() {
-        let (mut accepted, mut refused, mut sent) = (0, 0, 0);
-        let is_soak = soak::env_duration("PEERAGE_TESTS_SOAK").is_some();
-        for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
-            let (mut cluster, mut rng) =
-                (Cluster::start_with_secrets(), StdRng::seed_from_u64(seed));
-            let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
-            for _ in 0..STEPS {
-                match (rng.random_range(0..14), alone) {
-                    (0, None) => {
-                        let node = rng.random_range(0..2);
-                        cluster.fleet[1 - node].kill();
-                        alone = Some(node);
+    mod long {
+        use super::*;
+
+        #[test]
+        fn random_edits_across_partitions_leak_no_secret() {
+            let (mut accepted, mut refused, mut sent) = (0, 0, 0);
+            let is_soak = soak::env_duration("PEERAGE_TESTS_SOAK").is_some();
+            for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
+                let (mut cluster, mut rng) =
+                    (Cluster::start_with_secrets(), StdRng::seed_from_u64(seed));
+                let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
+                for _ in 0..STEPS {
+                    match (rng.random_range(0..14), alone) {
+                        (0, None) => {
+                            let node = rng.random_range(0..2);
+                            cluster.fleet[1 - node].kill();
+                            alone = Some(node);
+                        }
+                        (0 | 1, Some(node)) => {
+                            cluster.switch_running_node(1 - node);
+                            alone = Some(1 - node);
+                        }
+                        (2, Some(node)) => {
+                            cluster.restart_and_converge(1 - node);
+                            alone = None;
+                        }
+                        _ => {}
                     }
-                    (0 | 1, Some(node)) => {
-                        cluster.switch_running_node(1 - node);
-                        alone = Some(1 - node);
+                    let node = alone.unwrap_or_else(|| rng.random_range(0..2));
+                    if rng.random_range(0..10) == 0 {
+                        log += &format!("\nnode {node}, alone {alone:?}: the administrator resets");
+                        reset_admin_documents(&cluster, node);
                     }
-                    (2, Some(node)) => {
-                        cluster.restart_and_converge(1 - node);
-                        alone = None;
+                    let (line, body) = random_editor_request(&cluster, node, &mut rng);
+                    let status = cluster.request_as_editor(node, &line, &body);
+                    log += &format!("\nnode {node}, alone {alone:?}: {line} {body}: {status}");
+                    accepted += usize::from(status == 200);
+                    refused += usize::from(status == 403);
+                    if alone.is_none() {
+                        cluster.fleet.wait_converged();
                     }
-                    _ => {}
+                    cluster.send_metrics(node);
+                    cluster.wait_for_template_result(node);
+                    cluster.assert_no_leak(&log);
                 }
-                let node = alone.unwrap_or_else(|| rng.random_range(0..2));
-                if rng.random_range(0..10) == 0 {
-                    log += &format!("\nnode {node}, alone {alone:?}: the administrator resets");
-                    reset_admin_documents(&cluster, node);
-                }
-                let (line, body) = random_editor_request(&cluster, node, &mut rng);
-                let status = cluster.request_as_editor(node, &line, &body);
-                log += &format!("\nnode {node}, alone {alone:?}: {line} {body}: {status}");
-                accepted += usize::from(status == 200);
-                refused += usize::from(status == 403);
-                if alone.is_none() {
-                    cluster.fleet.wait_converged();
-                }
-                cluster.send_metrics(node);
-                cluster.wait_for_template_result(node);
-                cluster.assert_no_leak(&log);
+                sent += cluster.trusted.count_occurrences(SECRET);
             }
-            sent += cluster.trusted.count_occurrences(SECRET);
+            println!(
+                "{accepted} requests accepted, {refused} refused, {sent} with the secret sent"
+            );
+            assert!(accepted > 50 && refused > 20 && sent > 20, "the test exercises too little");
         }
-        println!("{accepted} requests accepted, {refused} refused, {sent} with the secret sent");
-        assert!(accepted > 50 && refused > 20 && sent > 20, "the test exercises too little");
     }
 }

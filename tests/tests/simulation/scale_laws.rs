@@ -154,11 +154,6 @@ mod long {
             sim.run_until_all_see_alive(199, Duration::from_secs(15)).expect("it heals");
         }
     }
-}
-
-#[cfg(feature = "system")]
-mod system {
-    use super::*;
 
     /// Some hosts are still overloaded when all members have seen each other, while their monitors are not.
     #[test]

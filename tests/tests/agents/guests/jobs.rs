@@ -241,30 +241,6 @@ mod system {
         assert!(wait_with_timeout(&mut script, LATER).unwrap().success());
     }
 
-    #[test]
-    fn task_page_and_bar_show_progress_and_cancel() {
-        let (fleet, dockerd, id) = blocked_drain();
-        // More newer tasks than the bar has rows.
-        for n in 0..8 {
-            fleet[0].set_fields("app/x", json!({"n": n}));
-        }
-        let browser = Browser::start_signed_in(&fleet[0]);
-        let (row, bar_row) = (format!("#t{id}"), format!("#task-rows [data-key='{id}']"));
-        browser.open_page("/tasks");
-        browser.wait_for_text(&row, "33%");
-        browser.wait_for_text(&format!("{row} button"), "Cancel");
-        browser.click(".act summary");
-        browser.wait_for_text(&bar_row, "33%");
-        browser.save_screenshot("task-progress");
-        browser.click(&format!("{bar_row} button"));
-        browser.wait_for_text("#cancellation", "after the current guest");
-        browser.click_text("Show the task");
-        browser.wait_for_text(&row, "Cancelling");
-        dockerd.set_actions_blocked("b", false);
-        browser.wait_for_text(&row, "Cancelled");
-        browser.assert_no_errors();
-    }
-
     mod long {
         use super::*;
 
@@ -304,6 +280,30 @@ mod system {
             dockerd.set_actions_blocked("web", false);
             assert!(fleet[1].stop().success());
             wait_for_task(&fleet[0], "--action stop", "interrupted");
+        }
+
+        #[test]
+        fn task_page_and_bar_show_progress_and_cancel() {
+            let (fleet, dockerd, id) = blocked_drain();
+            // More newer tasks than the bar has rows.
+            for n in 0..8 {
+                fleet[0].set_fields("app/x", json!({"n": n}));
+            }
+            let browser = Browser::start_signed_in(&fleet[0]);
+            let (row, bar_row) = (format!("#t{id}"), format!("#task-rows [data-key='{id}']"));
+            browser.open_page("/tasks");
+            browser.wait_for_text(&row, "33%");
+            browser.wait_for_text(&format!("{row} button"), "Cancel");
+            browser.click(".act summary");
+            browser.wait_for_text(&bar_row, "33%");
+            browser.save_screenshot("task-progress");
+            browser.click(&format!("{bar_row} button"));
+            browser.wait_for_text("#cancellation", "after the current guest");
+            browser.click_text("Show the task");
+            browser.wait_for_text(&row, "Cancelling");
+            dockerd.set_actions_blocked("b", false);
+            browser.wait_for_text(&row, "Cancelled");
+            browser.assert_no_errors();
         }
     }
 }

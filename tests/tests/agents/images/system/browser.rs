@@ -13,51 +13,6 @@ use super::isolated_site;
 use crate::images::downloads::{LOCAL, response};
 use crate::images::{ImageSite, MIB, raw_disk, sha256};
 
-#[test]
-fn content_page_uploads_downloads_and_removes_behind_nginx() {
-    require_programs(&["nginx"]);
-    let Some(network) = private_host() else { return };
-    let site = isolated_site(&network);
-    let key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let folder = temp_dir_with(&[
-        ("fullchain.pem", &key.cert.pem()),
-        ("privkey.pem", &key.signing_key.serialize_pem()),
-    ]);
-    let snippet = Topic::named("proxies").unwrap().text.split_once("```nginx\nserver {").unwrap().1;
-    let server = snippet.split_once("}\n```").unwrap().0;
-    let _nginx = Nginx::start(
-        &network,
-        443,
-        &server.replace("/etc/ssl/dc", folder.path().to_str().unwrap()),
-    );
-    let link = site.run("ui --json").json();
-    let (_, secret) = link["url"].as_str().unwrap().split_once('#').unwrap();
-    network.run_inside(|| {
-        let mut browser = Browser::start();
-        browser.sign_in_with_link(&json!({"url": format!("https://127.0.0.1/sign-in#{secret}")}));
-        browser.open_page("/storage");
-        browser.click("a[href='/storage/store/content']");
-        browser.wait_for_text("#images", "no images yet");
-        cancel_upload(&browser, &site);
-        upload(&browser, &site);
-        download(&browser, &site);
-        // Chromium logs the status of each refused entry.
-        assert_eq!(browser.console_errors().len(), 2);
-        assert_eq!(browser.accessibility_violations(), [""; 0]);
-        browser.save_screenshot("content");
-        browser.set_display_mode(DisplayMode::Phone);
-        browser.open_page("/storage/store/content");
-        browser.save_screenshot("content-phone");
-
-        browser.set_display_mode(DisplayMode::Plain);
-        open_as_vm_administrator(&browser, &site);
-        browser.click("[data-key='disk.raw'] a[href*='/remove']");
-        browser.click("#remove-image button");
-        browser.wait_for_text("#image-task", "store/disk.raw from the node pve-2");
-        assert!(!site.path("store/import/disk.raw").exists());
-    });
-}
-
 fn cancel_upload(browser: &Browser, site: &ImageSite) {
     fs::write(site.path("slow.raw"), raw_disk(4 * MIB)).unwrap();
     // The file's second half is never read, so the upload cannot end before the click.
@@ -115,4 +70,55 @@ fn open_as_vm_administrator(browser: &Browser, site: &ImageSite) {
     browser.switch_user("ada", password);
     browser.click("nav a[href='/storage/content']");
     browser.click("#image-storages a");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn content_page_uploads_downloads_and_removes_behind_nginx() {
+        require_programs(&["nginx"]);
+        let Some(network) = private_host() else { return };
+        let site = isolated_site(&network);
+        let key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let folder = temp_dir_with(&[
+            ("fullchain.pem", &key.cert.pem()),
+            ("privkey.pem", &key.signing_key.serialize_pem()),
+        ]);
+        let snippet =
+            Topic::named("proxies").unwrap().text.split_once("```nginx\nserver {").unwrap().1;
+        let server = snippet.split_once("}\n```").unwrap().0;
+        let _nginx = Nginx::start(
+            &network,
+            443,
+            &server.replace("/etc/ssl/dc", folder.path().to_str().unwrap()),
+        );
+        let link = site.run("ui --json").json();
+        let (_, secret) = link["url"].as_str().unwrap().split_once('#').unwrap();
+        network.run_inside(|| {
+            let mut browser = Browser::start();
+            browser
+                .sign_in_with_link(&json!({"url": format!("https://127.0.0.1/sign-in#{secret}")}));
+            browser.open_page("/storage");
+            browser.click("a[href='/storage/store/content']");
+            browser.wait_for_text("#images", "no images yet");
+            cancel_upload(&browser, &site);
+            upload(&browser, &site);
+            download(&browser, &site);
+            // Chromium logs the status of each refused entry.
+            assert_eq!(browser.console_errors().len(), 2);
+            assert_eq!(browser.accessibility_violations(), [""; 0]);
+            browser.save_screenshot("content");
+            browser.set_display_mode(DisplayMode::Phone);
+            browser.open_page("/storage/store/content");
+            browser.save_screenshot("content-phone");
+
+            browser.set_display_mode(DisplayMode::Plain);
+            open_as_vm_administrator(&browser, &site);
+            browser.click("[data-key='disk.raw'] a[href*='/remove']");
+            browser.click("#remove-image button");
+            browser.wait_for_text("#image-task", "store/disk.raw from the node pve-2");
+            assert!(!site.path("store/import/disk.raw").exists());
+        });
+    }
 }

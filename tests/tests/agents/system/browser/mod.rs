@@ -16,24 +16,6 @@ const HOSTILE: &str = "<script>document.title='owned'</script>\"'><img src=x one
 
 const PASSWORD: &str = "violet tram under cheese";
 
-#[test]
-fn ui_shows_failed_join_checks_before_joining() {
-    let (first, second) = (Agent::start("pve-1"), Agent::start("pve-1"));
-    first.create_cluster("Harbour Lab");
-    let token = first.create_join_token(json!({}));
-    let browser = Browser::start_signed_in(&second);
-    browser.type_into("#token", &token);
-    browser.click("form[action='/join'] button");
-    let failing = browser.wait_for_text(".checks .failing", "The name is available");
-    assert!(failing.contains("is taken by"), "{failing}");
-    browser.fill_input("#name", "pve-2");
-    browser.click(".foot .btn:not(.primary)");
-    browser.wait_for_text(".checks", "The seed reaches this node");
-    until("all checks pass", SOON, || browser.count_elements(".checks .pass"), |count| *count == 6);
-    assert_eq!(first.members().len(), 1, "nobody has joined");
-    browser.save_screenshot("join-checked-plain");
-}
-
 /// Starts a cluster with content for every page.
 fn populated_cluster() -> Fleet {
     let fleet = Fleet::create(3);
@@ -56,51 +38,6 @@ fn populated_cluster() -> Fleet {
         .assert_exit(0);
     fleet.wait_converged();
     fleet
-}
-
-#[test]
-fn node_page_has_live_values_and_graphs_for_each_range() {
-    let fleet = Fleet::create(2);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/nodes/pve-2");
-    browser.wait_for_text("#usage", "Root disk");
-    let refreshes = "return performance.getEntriesByType('resource').filter((it) => it.initiatorType === 'fetch').length";
-    // Without live values, a page is refreshed every ten seconds.
-    until(
-        "five refreshes",
-        LATER,
-        || browser.run_script(refreshes).as_u64(),
-        |count| *count >= Some(5),
-    );
-    until(
-        "a line",
-        LATER,
-        || browser.count_elements(".chart path.first[d^='M']"),
-        |count| *count >= 2,
-    );
-    browser.click_text("Week");
-    browser.wait_for_text("#history .ranges [aria-current]", "Week");
-    browser.run_script("document.querySelector('.chart > svg').dispatchEvent(new PointerEvent('pointermove', {bubbles: true, clientX: 0}))");
-    browser.wait_for_text(".chart [data-values]", "–");
-    browser.click_text("Disks");
-    browser.wait_for_text("#file-systems", "Mount point");
-    browser.assert_no_errors();
-}
-
-#[test]
-fn task_bar_leads_to_the_output_of_another_nodes_task() {
-    let fleet = Fleet::create(2);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    fleet[1].set_fields("app/shop", json!({"port": 80}));
-    browser.open_page("/cluster");
-    browser.wait_for_text("#task-summary", "app/shop");
-    browser.click(".act summary");
-    browser.click("#task-rows a");
-    browser.wait_for_text(".task-output", "port");
-    browser.click("select[name=status] option[value=failed]");
-    browser.click(".task-filters button");
-    browser.wait_for_text("#tasks", "No tasks match");
-    browser.assert_no_errors();
 }
 
 #[test]
@@ -188,95 +125,6 @@ fn ui_previews_and_undoes_a_change() {
 }
 
 #[test]
-fn ui_reports_lost_node_and_reconnects() {
-    let mut fleet = Fleet::create(2);
-    // Restart the agent once up front. A test agent keeps its ports only from its second start on,
-    // and the browser needs a stable URL.
-    fleet[0].stop();
-    fleet[0].restart();
-    // Sign in with a password, because such a session survives an agent restart. A session from a
-    // sign-in link does not.
-    let mut browser = Browser::start();
-    fleet[0]
-        .run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD)
-        .assert_exit(0);
-    fleet[0]
-        .run_cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
-        .assert_exit(0);
-    browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
-    browser.wait_for_text("#live", "live");
-    fleet[0].pause();
-    browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
-    browser.wait_for_text(".banner", "Continue on pve-2");
-    browser.save_screenshot("lost-plain");
-    fleet[0].resume();
-    browser.wait_for_text_within(LATER, "#live", "live");
-    fleet[0].kill();
-    browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
-    fleet[0].restart();
-    fleet[1].set_fields("dns", json!({"servers": 3}));
-    browser.wait_for_text_within(LATER, "#live", "live");
-    // Discard the expected console errors about broken connections.
-    drop(browser.console_errors());
-    browser.wait_for_text_within(LATER, ".ev", "dns: servers");
-}
-
-#[test]
-fn read_only_user_has_no_buttons_and_is_signed_out() {
-    let fleet = populated_cluster();
-    fleet[0]
-        .run_cli_with_stdin(&["user", "passwd", "ada", "--password-stdin"], PASSWORD)
-        .assert_exit(0);
-    let mut browser = Browser::start();
-    browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
-    for path in ["/nodes", "/nodes/pve-2", "/settings/storages/nas1", "/conflicts"] {
-        browser.open_page(path);
-        let buttons = "main form[method=post] button";
-        assert_eq!(
-            browser.count_elements(buttons),
-            0,
-            "{path}: {:?}",
-            browser.element_text(buttons)
-        );
-    }
-    let refused = browser.run_script(
-        "return fetch('/api/v1/settings/dns', {method: 'PATCH', body: '{\"set\": {\"x\": 1}}'})
-            .then((answer) => answer.status)",
-    );
-    assert_eq!(refused, 403);
-    drop(browser.console_errors());
-    // Disable the user while the page is open.
-    browser.open_page("/settings");
-    browser.wait_for_text("main", "storages/nas1");
-    fleet[1].run_cli(&["user", "disable", "ada"]).assert_exit(0);
-    browser.wait_for_text_within(LATER, ".banner", "You are no longer signed in");
-    browser.sign_in(&fleet[0]);
-}
-
-#[test]
-fn impersonation_is_read_only() {
-    let fleet = populated_cluster();
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/permissions?user=ada&right=settings.modify&path=/settings/storages");
-    browser.wait_for_text(".notice", "No.");
-    browser.click("form[action='/impersonate'] button");
-    browser.wait_for_text(".banner", "as ada, in read-only mode");
-    browser.open_page("/settings/storages/nas1");
-    assert_eq!(browser.count_elements("main form.panel button"), 0);
-    browser.save_screenshot("as-ada-plain");
-    browser.click(".banner button");
-    // Wait for the form submission to complete, because navigating away earlier would cancel it.
-    until(
-        "the banner is gone",
-        SOON,
-        || browser.count_elements(".banner"),
-        |banners| *banners == 0,
-    );
-    browser.open_page("/settings/storages/nas1");
-    assert!(browser.count_elements("main form.panel button") > 0);
-}
-
-#[test]
 fn ui_is_keyboard_navigable_and_shows_local_times() {
     let fleet = Fleet::create(2);
     let browser = Browser::start_signed_in(&fleet[0]);
@@ -313,123 +161,6 @@ fn ui_is_keyboard_navigable_and_shows_local_times() {
     assert!(time[1].as_str().unwrap().contains(&format!(":{minute:02}:")), "at UTC+5:45: {time}");
 }
 
-#[test]
-fn ui_resolves_conflict() {
-    let mut fleet = Fleet::create(2);
-    fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.90", "share": "media"}));
-    fleet.wait_converged();
-    // Each node writes while the other is stopped.
-    fleet[1].stop();
-    fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.91"}));
-    fleet[0].stop();
-    fleet[1].restart();
-    fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.92"}));
-    fleet[0].restart();
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.wait_for_text_within(LATER, ".sections .n", "1");
-    browser.open_page("/settings/storages/nas1");
-    browser.wait_for_text(".field .conflict", "in conflict");
-    browser.open_page("/conflicts");
-    browser.wait_for_text(".sides", "192.0.2.91");
-    browser.wait_for_text(".sides", "192.0.2.92");
-    browser.save_screenshot("conflict-plain");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text("[role=alert]", "Select one of the values");
-    assert_eq!(browser.count_elements(".sides"), 1, "nothing is chosen for anybody");
-    // Typing into the field for a third value also selects that option.
-    browser.fill_input(".neither .mono", "192.0.2.93");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text("main", "There are no conflicts");
-    let server = || fleet[1].document_fields("storages/nas1")["server"].clone();
-    until("the new value is everywhere", SOON, server, |server| server == "192.0.2.93");
-}
-
-#[test]
-fn restricted_editor_starts_on_the_documents_they_can_edit() {
-    let agent = Agent::start("pve-1");
-    agent.create_cluster("Harbour Lab");
-    agent.set_fields("storages/nas1", json!({"server": "192.0.2.90"}));
-    agent.run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD).assert_exit(0);
-    let grant = "grant add --to user:ada --role SettingsEditor --path /settings/storages";
-    agent.run_cli(&grant.split(' ').collect::<Vec<_>>()).assert_exit(0);
-    let mut browser = Browser::start();
-    browser.sign_in_with_password(&agent, "ada", PASSWORD);
-    browser.wait_for_text(".rows", "storages/nas1");
-    assert_eq!(browser.element_text(".sections ul:last-child").as_deref(), Some("All Settings"));
-    assert_eq!(browser.count_elements(".sections a"), 2, "the other one is Permissions");
-    browser.click(".rows tbody a");
-    browser.fill_input("[id='field-server']", "192.0.2.7");
-    browser.click(".foot .btn.primary");
-    browser.click("button[name='seen']");
-    browser.wait_for_text(".receipt", "is saved");
-    assert_eq!(agent.document_fields("storages/nas1")["server"], "192.0.2.7");
-}
-
-#[test]
-fn ui_creates_uses_and_rotates_ca() {
-    let fleet = Fleet::create(2);
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/ca");
-    browser.type_into("#permit", "lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text(".kv", "lab.example.org");
-    browser.open_page("/edit-cert?type=internal");
-    browser.fill_field("ID", "db");
-    browser.fill_field("Domains", "{node}.lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text(".plan", "2 of 2");
-    fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
-    browser.click("button[value='save']");
-    browser.wait_for_text("#served", "2 of 2 nodes");
-    browser.click("a[href='/edit-cert?name=db']");
-    browser.fill_field("Domains", "db.lab.example.org");
-    browser.click(".foot .btn.primary");
-    browser.click("button[value='save']");
-    browser.wait_for_text(".kv", "db.lab.example.org");
-
-    browser.open_page("/ca");
-    browser.click("button[value='rotate']");
-    browser.wait_for_text(".notice", "not finished");
-    let ca = || fleet[0].run_cli(&["ca", "show", "--json"]).assert_exit(0).json();
-    until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
-    browser.click("a[href='/ca/finish']");
-    browser.click("button.danger");
-    browser.wait_for_text("button[value='rotate']", "");
-}
-
-#[test]
-fn browser_trusts_all_nodes_during_ca_rotation() {
-    let fleet = Fleet::create(3);
-    let newest_root_after = |args: &[&str]| {
-        let ca = fleet[0].run_cli(&[&["ca", "--json"], args].concat()).assert_exit(0).json();
-        let pages = || fleet[0].run_cli(&["cert", "show", "pages", "--json"]).assert_exit(0).json();
-        until("all nodes serve it", LATER, pages, |pages| pages["state"] == "valid");
-        let pem = ca["pem"].as_str().unwrap();
-        pem[pem.rfind("-----BEGIN").unwrap()..].to_owned()
-    };
-    // Each check uses a new browser, without cached connections or certificate decisions.
-    let expect = |roots: &[&str], warning: Option<&str>| {
-        let mut browser = Browser::with_roots(roots);
-        for agent in fleet.iter() {
-            assert_eq!(browser.sign_in_page_error(agent).as_deref(), warning, "{}", agent.name());
-            if warning.is_none() {
-                browser.sign_in(agent);
-            }
-        }
-    };
-    let refusal = Some("net::ERR_CERT_AUTHORITY_INVALID");
-
-    let old = newest_root_after(&["init"]);
-    expect(&[], refusal);
-    expect(&[&old], None);
-    let new = newest_root_after(&["rotate"]);
-    expect(&[&old], None);
-    expect(&[&new], None);
-    newest_root_after(&["rotate", "--finish"]);
-    expect(&[&old], refusal);
-    expect(&[&new], None);
-}
-
 mod long {
     use super::*;
 
@@ -449,5 +180,290 @@ mod long {
         );
         assert!(browser.count_elements("main td") >= 14 * 13, "the map is still there");
         browser.assert_no_errors();
+    }
+
+    #[test]
+    fn browser_trusts_all_nodes_during_ca_rotation() {
+        let fleet = Fleet::create(3);
+        let newest_root_after = |args: &[&str]| {
+            let ca = fleet[0].run_cli(&[&["ca", "--json"], args].concat()).assert_exit(0).json();
+            let pages =
+                || fleet[0].run_cli(&["cert", "show", "pages", "--json"]).assert_exit(0).json();
+            until("all nodes serve it", LATER, pages, |pages| pages["state"] == "valid");
+            let pem = ca["pem"].as_str().unwrap();
+            pem[pem.rfind("-----BEGIN").unwrap()..].to_owned()
+        };
+        // Each check uses a new browser, without cached connections or certificate decisions.
+        let expect = |roots: &[&str], warning: Option<&str>| {
+            let mut browser = Browser::with_roots(roots);
+            for agent in fleet.iter() {
+                assert_eq!(
+                    browser.sign_in_page_error(agent).as_deref(),
+                    warning,
+                    "{}",
+                    agent.name()
+                );
+                if warning.is_none() {
+                    browser.sign_in(agent);
+                }
+            }
+        };
+        let refusal = Some("net::ERR_CERT_AUTHORITY_INVALID");
+
+        let old = newest_root_after(&["init"]);
+        expect(&[], refusal);
+        expect(&[&old], None);
+        let new = newest_root_after(&["rotate"]);
+        expect(&[&old], None);
+        expect(&[&new], None);
+        newest_root_after(&["rotate", "--finish"]);
+        expect(&[&old], refusal);
+        expect(&[&new], None);
+    }
+
+    #[test]
+    fn impersonation_is_read_only() {
+        let fleet = populated_cluster();
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/permissions?user=ada&right=settings.modify&path=/settings/storages");
+        browser.wait_for_text(".notice", "No.");
+        browser.click("form[action='/impersonate'] button");
+        browser.wait_for_text(".banner", "as ada, in read-only mode");
+        browser.open_page("/settings/storages/nas1");
+        assert_eq!(browser.count_elements("main form.panel button"), 0);
+        browser.save_screenshot("as-ada-plain");
+        browser.click(".banner button");
+        // Wait for the form submission to complete, because navigating away earlier would cancel it.
+        until(
+            "the banner is gone",
+            SOON,
+            || browser.count_elements(".banner"),
+            |banners| *banners == 0,
+        );
+        browser.open_page("/settings/storages/nas1");
+        assert!(browser.count_elements("main form.panel button") > 0);
+    }
+
+    #[test]
+    fn node_page_has_live_values_and_graphs_for_each_range() {
+        let fleet = Fleet::create(2);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/nodes/pve-2");
+        browser.wait_for_text("#usage", "Root disk");
+        let refreshes = "return performance.getEntriesByType('resource').filter((it) => it.initiatorType === 'fetch').length";
+        // Without live values, a page is refreshed every ten seconds.
+        until(
+            "five refreshes",
+            LATER,
+            || browser.run_script(refreshes).as_u64(),
+            |count| *count >= Some(5),
+        );
+        until(
+            "a line",
+            LATER,
+            || browser.count_elements(".chart path.first[d^='M']"),
+            |count| *count >= 2,
+        );
+        browser.click_text("Week");
+        browser.wait_for_text("#history .ranges [aria-current]", "Week");
+        browser.run_script("document.querySelector('.chart > svg').dispatchEvent(new PointerEvent('pointermove', {bubbles: true, clientX: 0}))");
+        browser.wait_for_text(".chart [data-values]", "–");
+        browser.click_text("Disks");
+        browser.wait_for_text("#file-systems", "Mount point");
+        browser.assert_no_errors();
+    }
+
+    #[test]
+    fn read_only_user_has_no_buttons_and_is_signed_out() {
+        let fleet = populated_cluster();
+        fleet[0]
+            .run_cli_with_stdin(&["user", "passwd", "ada", "--password-stdin"], PASSWORD)
+            .assert_exit(0);
+        let mut browser = Browser::start();
+        browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
+        for path in ["/nodes", "/nodes/pve-2", "/settings/storages/nas1", "/conflicts"] {
+            browser.open_page(path);
+            let buttons = "main form[method=post] button";
+            assert_eq!(
+                browser.count_elements(buttons),
+                0,
+                "{path}: {:?}",
+                browser.element_text(buttons)
+            );
+        }
+        let refused = browser.run_script(
+            "return fetch('/api/v1/settings/dns', {method: 'PATCH', body: '{\"set\": {\"x\": 1}}'})
+                .then((answer) => answer.status)",
+        );
+        assert_eq!(refused, 403);
+        drop(browser.console_errors());
+        // Disable the user while the page is open.
+        browser.open_page("/settings");
+        browser.wait_for_text("main", "storages/nas1");
+        fleet[1].run_cli(&["user", "disable", "ada"]).assert_exit(0);
+        browser.wait_for_text_within(LATER, ".banner", "You are no longer signed in");
+        browser.sign_in(&fleet[0]);
+    }
+
+    #[test]
+    fn restricted_editor_starts_on_the_documents_they_can_edit() {
+        let agent = Agent::start("pve-1");
+        agent.create_cluster("Harbour Lab");
+        agent.set_fields("storages/nas1", json!({"server": "192.0.2.90"}));
+        agent
+            .run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD)
+            .assert_exit(0);
+        let grant = "grant add --to user:ada --role SettingsEditor --path /settings/storages";
+        agent.run_cli(&grant.split(' ').collect::<Vec<_>>()).assert_exit(0);
+        let mut browser = Browser::start();
+        browser.sign_in_with_password(&agent, "ada", PASSWORD);
+        browser.wait_for_text(".rows", "storages/nas1");
+        assert_eq!(
+            browser.element_text(".sections ul:last-child").as_deref(),
+            Some("All Settings")
+        );
+        assert_eq!(browser.count_elements(".sections a"), 2, "the other one is Permissions");
+        browser.click(".rows tbody a");
+        browser.fill_input("[id='field-server']", "192.0.2.7");
+        browser.click(".foot .btn.primary");
+        browser.click("button[name='seen']");
+        browser.wait_for_text(".receipt", "is saved");
+        assert_eq!(agent.document_fields("storages/nas1")["server"], "192.0.2.7");
+    }
+
+    #[test]
+    fn task_bar_leads_to_the_output_of_another_nodes_task() {
+        let fleet = Fleet::create(2);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        fleet[1].set_fields("app/shop", json!({"port": 80}));
+        browser.open_page("/cluster");
+        browser.wait_for_text("#task-summary", "app/shop");
+        browser.click(".act summary");
+        browser.click("#task-rows a");
+        browser.wait_for_text(".task-output", "port");
+        browser.click("select[name=status] option[value=failed]");
+        browser.click(".task-filters button");
+        browser.wait_for_text("#tasks", "No tasks match");
+        browser.assert_no_errors();
+    }
+
+    #[test]
+    fn ui_creates_uses_and_rotates_ca() {
+        let fleet = Fleet::create(2);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/ca");
+        browser.type_into("#permit", "lab.example.org");
+        browser.click(".foot .btn.primary");
+        browser.wait_for_text(".kv", "lab.example.org");
+        browser.open_page("/edit-cert?type=internal");
+        browser.fill_field("ID", "db");
+        browser.fill_field("Domains", "{node}.lab.example.org");
+        browser.click(".foot .btn.primary");
+        browser.wait_for_text(".plan", "2 of 2");
+        fleet[0].run_cli(&["cert", "show", "db"]).assert_exit(3);
+        browser.click("button[value='save']");
+        browser.wait_for_text("#served", "2 of 2 nodes");
+        browser.click("a[href='/edit-cert?name=db']");
+        browser.fill_field("Domains", "db.lab.example.org");
+        browser.click(".foot .btn.primary");
+        browser.click("button[value='save']");
+        browser.wait_for_text(".kv", "db.lab.example.org");
+
+        browser.open_page("/ca");
+        browser.click("button[value='rotate']");
+        browser.wait_for_text(".notice", "not finished");
+        let ca = || fleet[0].run_cli(&["ca", "show", "--json"]).assert_exit(0).json();
+        until("no node is behind", LATER, ca, |ca| ca["behind"] == json!([]));
+        browser.click("a[href='/ca/finish']");
+        browser.click("button.danger");
+        browser.wait_for_text("button[value='rotate']", "");
+    }
+
+    #[test]
+    fn ui_reports_lost_node_and_reconnects() {
+        let mut fleet = Fleet::create(2);
+        // Restart the agent once up front. A test agent keeps its ports only from its second start on,
+        // and the browser needs a stable URL.
+        fleet[0].stop();
+        fleet[0].restart();
+        // Sign in with a password, because such a session survives an agent restart. A session from a
+        // sign-in link does not.
+        let mut browser = Browser::start();
+        fleet[0]
+            .run_cli_with_stdin(&["user", "add", "ada", "--password-stdin"], PASSWORD)
+            .assert_exit(0);
+        fleet[0]
+            .run_cli(&["grant", "add", "--to", "user:ada", "--role", "Auditor", "--path", "/"])
+            .assert_exit(0);
+        browser.sign_in_with_password(&fleet[0], "ada", PASSWORD);
+        browser.wait_for_text("#live", "live");
+        fleet[0].pause();
+        browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
+        browser.wait_for_text(".banner", "Continue on pve-2");
+        browser.save_screenshot("lost-plain");
+        fleet[0].resume();
+        browser.wait_for_text_within(LATER, "#live", "live");
+        fleet[0].kill();
+        browser.wait_for_text_within(LATER, ".banner", "pve-1 is not responding");
+        fleet[0].restart();
+        fleet[1].set_fields("dns", json!({"servers": 3}));
+        browser.wait_for_text_within(LATER, "#live", "live");
+        // Discard the expected console errors about broken connections.
+        drop(browser.console_errors());
+        browser.wait_for_text_within(LATER, ".ev", "dns: servers");
+    }
+
+    #[test]
+    fn ui_resolves_conflict() {
+        let mut fleet = Fleet::create(2);
+        fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.90", "share": "media"}));
+        fleet.wait_converged();
+        // Each node writes while the other is stopped.
+        fleet[1].stop();
+        fleet[0].set_fields("storages/nas1", json!({"server": "192.0.2.91"}));
+        fleet[0].stop();
+        fleet[1].restart();
+        fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.92"}));
+        fleet[0].restart();
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.wait_for_text_within(LATER, ".sections .n", "1");
+        browser.open_page("/settings/storages/nas1");
+        browser.wait_for_text(".field .conflict", "in conflict");
+        browser.open_page("/conflicts");
+        browser.wait_for_text(".sides", "192.0.2.91");
+        browser.wait_for_text(".sides", "192.0.2.92");
+        browser.save_screenshot("conflict-plain");
+        browser.click(".foot .btn.primary");
+        browser.wait_for_text("[role=alert]", "Select one of the values");
+        assert_eq!(browser.count_elements(".sides"), 1, "nothing is chosen for anybody");
+        // Typing into the field for a third value also selects that option.
+        browser.fill_input(".neither .mono", "192.0.2.93");
+        browser.click(".foot .btn.primary");
+        browser.wait_for_text("main", "There are no conflicts");
+        let server = || fleet[1].document_fields("storages/nas1")["server"].clone();
+        until("the new value is everywhere", SOON, server, |server| server == "192.0.2.93");
+    }
+
+    #[test]
+    fn ui_shows_failed_join_checks_before_joining() {
+        let (first, second) = (Agent::start("pve-1"), Agent::start("pve-1"));
+        first.create_cluster("Harbour Lab");
+        let token = first.create_join_token(json!({}));
+        let browser = Browser::start_signed_in(&second);
+        browser.type_into("#token", &token);
+        browser.click("form[action='/join'] button");
+        let failing = browser.wait_for_text(".checks .failing", "The name is available");
+        assert!(failing.contains("is taken by"), "{failing}");
+        browser.fill_input("#name", "pve-2");
+        browser.click(".foot .btn:not(.primary)");
+        browser.wait_for_text(".checks", "The seed reaches this node");
+        until(
+            "all checks pass",
+            SOON,
+            || browser.count_elements(".checks .pass"),
+            |count| *count == 6,
+        );
+        assert_eq!(first.members().len(), 1, "nobody has joined");
+        browser.save_screenshot("join-checked-plain");
     }
 }

@@ -12,46 +12,6 @@ use serde_json::json;
 
 use super::cert_dns_name;
 
-#[test]
-fn account_key_rollover_survives_crash_and_reaches_offline_node() {
-    let Some(mut site) = AcmeSite::with_nodes(4) else { return };
-    site.fleet[3].stop();
-    for mishap in [AcmeFault::HoldRequest, AcmeFault::HoldReply] {
-        let trap = site.front.fail_once(AcmeResource::KeyChange, "", mishap);
-        roll_over_with_crash(&mut site, |site| {
-            let node = site.node_with_address(trap.wait_triggered());
-            site.fleet[node].kill();
-            node
-        });
-    }
-    // Hold an ACME order open. The account key rollover waits for open orders, so the node can be
-    // killed before it has contacted the CA.
-    let order = site.front.fail_once(
-        AcmeResource::Challenge,
-        &cert_dns_name("open"),
-        AcmeFault::HoldRequest,
-    );
-    site.add_cert("open", json!({"nodes": ["pve-1"], "retry": 600}));
-    order.wait_triggered();
-    roll_over_with_crash(&mut site, |site| {
-        wait_for_account(&site.fleet[0], |it| it.state == AccountState::RollingOver);
-        site.fleet[1].kill();
-        assert_eq!(site.front.accepted_count(AcmeResource::KeyChange, ""), 2);
-        order.release();
-        1
-    });
-    site.fleet[0].wait_for_valid_cert("open");
-
-    site.fleet[3].restart();
-    site.add_cert(
-        "own",
-        json!({"shape": "node", "names": [cert_dns_name("{node}")], "retry": 600}),
-    );
-
-    assert_eq!(site.fleet[0].wait_for_valid_cert("own").deployed, 4);
-    assert_eq!(site.front.accepted_count(AcmeResource::KeyChange, ""), 3);
-}
-
 /// Requests a key rollover on the second node, calls `kill` to kill a node, and waits for the new
 /// key.
 fn roll_over_with_crash(site: &mut AcmeSite, kill: impl FnOnce(&mut AcmeSite) -> usize) {
@@ -137,4 +97,48 @@ fn wait_for_account(agent: &Agent, predicate: impl Fn(&AcmeAccount) -> bool) -> 
             serde_json::from_value(agent.client().get("acme/accounts/ca").unwrap()).unwrap();
         if predicate(&account) { Ok(account) } else { Err(format!("{account:?}")) }
     })
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn account_key_rollover_survives_crash_and_reaches_offline_node() {
+        let Some(mut site) = AcmeSite::with_nodes(4) else { return };
+        site.fleet[3].stop();
+        for mishap in [AcmeFault::HoldRequest, AcmeFault::HoldReply] {
+            let trap = site.front.fail_once(AcmeResource::KeyChange, "", mishap);
+            roll_over_with_crash(&mut site, |site| {
+                let node = site.node_with_address(trap.wait_triggered());
+                site.fleet[node].kill();
+                node
+            });
+        }
+        // Hold an ACME order open. The account key rollover waits for open orders, so the node can be
+        // killed before it has contacted the CA.
+        let order = site.front.fail_once(
+            AcmeResource::Challenge,
+            &cert_dns_name("open"),
+            AcmeFault::HoldRequest,
+        );
+        site.add_cert("open", json!({"nodes": ["pve-1"], "retry": 600}));
+        order.wait_triggered();
+        roll_over_with_crash(&mut site, |site| {
+            wait_for_account(&site.fleet[0], |it| it.state == AccountState::RollingOver);
+            site.fleet[1].kill();
+            assert_eq!(site.front.accepted_count(AcmeResource::KeyChange, ""), 2);
+            order.release();
+            1
+        });
+        site.fleet[0].wait_for_valid_cert("open");
+
+        site.fleet[3].restart();
+        site.add_cert(
+            "own",
+            json!({"shape": "node", "names": [cert_dns_name("{node}")], "retry": 600}),
+        );
+
+        assert_eq!(site.fleet[0].wait_for_valid_cert("own").deployed, 4);
+        assert_eq!(site.front.accepted_count(AcmeResource::KeyChange, ""), 3);
+    }
 }

@@ -26,13 +26,6 @@ const CALLS: [AcmeResource; 5] = [
 const NAMED: [&str; 2] = ["pve-2", "pve-3"];
 
 #[test]
-fn crash_needs_no_new_order_if_ca_reuses_orders() {
-    let Some(mut site) = AcmeSite::with_nodes(3) else { return };
-    kill_ordering_nodes_around_each_acme_request(&mut site, 1);
-    kill_node_with_queued_order(&mut site);
-}
-
-#[test]
 fn crash_needs_at_most_one_new_order_if_ca_does_not_reuse_orders() {
     let ca_features = CaFeatures { has_ari: false, reuses_orders: false, ..CaFeatures::default() };
     let Some(mut site) = AcmeSite::with_options(
@@ -158,4 +151,15 @@ fn assert_issued_once(site: &AcmeSite, name: &str, names: &str, orders_max: usiz
     let orders = site.front.accepted_count(AcmeResource::NewOrder, names);
     assert!(orders <= orders_max, "{name} took {orders} orders");
     cert
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn crash_needs_no_new_order_if_ca_reuses_orders() {
+        let Some(mut site) = AcmeSite::with_nodes(3) else { return };
+        kill_ordering_nodes_around_each_acme_request(&mut site, 1);
+        kill_node_with_queued_order(&mut site);
+    }
 }

@@ -22,76 +22,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 /// are spread evenly.
 const PARTS: u64 = 10;
 
-/// Nodes on the minority side of a partition leave a due renewal to the majority. They also must
-/// not order just after the partition heals, when they see the majority but do not have its new
-/// certificate yet.
-#[test]
-fn minority_leaves_renewal_to_majority_unless_forced() {
-    // Use a short certificate lifetime, so that nodes notice a new renewal window quickly. They
-    // poll it at most a hundred times per lifetime.
-    let policy = PebbleConfig { validity_seconds: 240, ..PebbleConfig::default() };
-    let ca_features = CaFeatures { window_retry_seconds: 1, ..CaFeatures::default() };
-    let Some(mut site) = AcmeSite::with_options(
-        5,
-        SiteOptions { policy, proxy_options: ca_features, has_knot: true },
-    ) else {
-        return;
-    };
-    let [timed, forced] = ["timed", "forced"].map(|name| {
-        site.add_cert(name, json!({"folder": site.mounted_path(name)}));
-        site.fleet[0].wait_for_valid_cert(name)
-    });
-    site.fleet.wait_converged();
-    site.lab.partition(&[&[0, 1], &[2, 3, 4]]);
-    poll_slowly("the sides miss each other", LATER, || {
-        let down = site.fleet.iter().map(|agent| agent.status()["members"]["down"].clone());
-        let down = Vec::from_iter(down);
-        if down == [3, 3, 2, 2, 2] { Ok(()) } else { Err(down) }
-    });
-
-    let [one, other] = [0, 2].map(|node| {
-        site.fleet[node].renew_cert("forced");
-        until(
-            "it is renewed",
-            LATER,
-            || site.deployed_cert(node, "forced"),
-            |it| it.serial != cert_serial(&forced),
-        )
-    });
-    assert_eq!(one.key, other.key, "the key was committed before the partition");
-    assert_ne!(one.serial, other.serial);
-    for issued in [&one, &other] {
-        assert_eq!(site.pebble.certificate_status(&issued.serial)["Status"], "Valid");
-    }
-    let orders = site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("forced"));
-    let outcomes = orders.iter().map(|order| (order.payload["replaces"].is_string(), order.status));
-    assert_eq!(Vec::from_iter(outcomes), [(false, 201), (true, 201), (true, 409), (false, 201)]);
-
-    let window = set_renewal_window(&site, 3000, 500);
-    let new = site.fleet[2]
-        .wait_for_cert("timed", "is issued", |it| cert_serial(it) != cert_serial(&timed));
-    let order =
-        site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed")).remove(1);
-    assert!(order.at_ms >= window.start, "{order:?}");
-    let waiting = site.fleet[0].cert_status("timed").instances.remove(0);
-    assert_eq!(waiting.leaf, timed.instances[0].leaf);
-    assert_eq!(waiting.next_ms, waiting.leaf.map(|leaf| leaf.at_ms(750)));
-
-    site.lab.heal();
-    site.fleet.wait_all_alive();
-    site.fleet.wait_converged();
-    for name in ["timed", "forced"] {
-        let cert = site.fleet[0].wait_for_valid_cert(name);
-        (0..5)
-            .for_each(|node| assert_eq!(site.deployed_cert(node, name).serial, cert_serial(&cert)));
-    }
-    assert_eq!(site.deployed_cert(0, "timed").serial, cert_serial(&new));
-    assert_eq!(
-        site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed")).len(),
-        2
-    );
-}
-
 /// Has [`MANY`] certificates renewed in a window of `length_ms`, and returns the part of the window
 /// in which each order came. Returns `None` after reporting a skip.
 fn renew_in_bulk(length_ms: u64) -> Option<Vec<u64>> {
@@ -164,5 +94,83 @@ mod long {
         let Some(parts) = renew_in_bulk(20_000) else { return };
         let early = parts.iter().filter(|part| **part < PARTS / 2).count();
         assert!(early <= MANY * 3 / 4, "{parts:?}");
+    }
+
+    /// Nodes on the minority side of a partition leave a due renewal to the majority. They also must
+    /// not order just after the partition heals, when they see the majority but do not have its new
+    /// certificate yet.
+    #[test]
+    fn minority_leaves_renewal_to_majority_unless_forced() {
+        // Use a short certificate lifetime, so that nodes notice a new renewal window quickly. They
+        // poll it at most a hundred times per lifetime.
+        let policy = PebbleConfig { validity_seconds: 240, ..PebbleConfig::default() };
+        let ca_features = CaFeatures { window_retry_seconds: 1, ..CaFeatures::default() };
+        let Some(mut site) = AcmeSite::with_options(
+            5,
+            SiteOptions { policy, proxy_options: ca_features, has_knot: true },
+        ) else {
+            return;
+        };
+        let [timed, forced] = ["timed", "forced"].map(|name| {
+            site.add_cert(name, json!({"folder": site.mounted_path(name)}));
+            site.fleet[0].wait_for_valid_cert(name)
+        });
+        site.fleet.wait_converged();
+        site.lab.partition(&[&[0, 1], &[2, 3, 4]]);
+        poll_slowly("the sides miss each other", LATER, || {
+            let down = site.fleet.iter().map(|agent| agent.status()["members"]["down"].clone());
+            let down = Vec::from_iter(down);
+            if down == [3, 3, 2, 2, 2] { Ok(()) } else { Err(down) }
+        });
+
+        let [one, other] = [0, 2].map(|node| {
+            site.fleet[node].renew_cert("forced");
+            until(
+                "it is renewed",
+                LATER,
+                || site.deployed_cert(node, "forced"),
+                |it| it.serial != cert_serial(&forced),
+            )
+        });
+        assert_eq!(one.key, other.key, "the key was committed before the partition");
+        assert_ne!(one.serial, other.serial);
+        for issued in [&one, &other] {
+            assert_eq!(site.pebble.certificate_status(&issued.serial)["Status"], "Valid");
+        }
+        let orders =
+            site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("forced"));
+        let outcomes =
+            orders.iter().map(|order| (order.payload["replaces"].is_string(), order.status));
+        assert_eq!(
+            Vec::from_iter(outcomes),
+            [(false, 201), (true, 201), (true, 409), (false, 201)]
+        );
+
+        let window = set_renewal_window(&site, 3000, 500);
+        let new = site.fleet[2]
+            .wait_for_cert("timed", "is issued", |it| cert_serial(it) != cert_serial(&timed));
+        let order = site
+            .front
+            .requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed"))
+            .remove(1);
+        assert!(order.at_ms >= window.start, "{order:?}");
+        let waiting = site.fleet[0].cert_status("timed").instances.remove(0);
+        assert_eq!(waiting.leaf, timed.instances[0].leaf);
+        assert_eq!(waiting.next_ms, waiting.leaf.map(|leaf| leaf.at_ms(750)));
+
+        site.lab.heal();
+        site.fleet.wait_all_alive();
+        site.fleet.wait_converged();
+        for name in ["timed", "forced"] {
+            let cert = site.fleet[0].wait_for_valid_cert(name);
+            (0..5).for_each(|node| {
+                assert_eq!(site.deployed_cert(node, name).serial, cert_serial(&cert))
+            });
+        }
+        assert_eq!(site.deployed_cert(0, "timed").serial, cert_serial(&new));
+        assert_eq!(
+            site.front.requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed")).len(),
+            2
+        );
     }
 }

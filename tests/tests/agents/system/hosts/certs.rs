@@ -80,29 +80,6 @@ fn deploy_respects_allowlist_and_keeps_key_private() {
 }
 
 #[test]
-fn port_80_needs_allowlist_and_is_held_only_briefly() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::with_cluster(&kit, 1);
-    let host = &site[0];
-    host.shell("peerage acme plugin add own standalone self-check-timeout=2");
-    let test = "peerage acme plugin test own 127.0.0.1 --json";
-    let refused = shell_output(host, test);
-    assert!(refused.contains("[http-01]"), "{refused}");
-
-    write_allowlist(host, "[http-01]\n");
-    host.shell(test);
-    // Look for a socket on port 80 (hex 0050) in the state LISTEN (0A). See proc_net(5).
-    let listeners =
-        || shell_output(host, "grep -hs ':0050 0*:0000 0A' /proc/net/tcp /proc/net/tcp6");
-    until("the port is free again", LATER, listeners, String::is_empty);
-
-    host.shell("systemd-run --unit=web systemd-socket-activate --listen=80 --accept /bin/true");
-    until("a web server has the port", LATER, listeners, |it| !it.is_empty());
-    let refused = shell_output(host, test);
-    assert!(refused.contains("port 80 is in use"), "{refused}");
-}
-
-#[test]
 fn a_dns_hook_reaches_the_network_from_the_sandbox() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::with_cluster(&kit, 1);
@@ -131,4 +108,31 @@ fn write_allowlist(host: &Host, list: &str) {
 /// Runs a shell command and returns its stdout and stderr, regardless of exit status.
 fn shell_output(host: &Host, line: &str) -> String {
     host.run(&["sh", "-c", &format!("exec 2>&1; {line}")]).stdout
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn port_80_needs_allowlist_and_is_held_only_briefly() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 1);
+        let host = &site[0];
+        host.shell("peerage acme plugin add own standalone self-check-timeout=2");
+        let test = "peerage acme plugin test own 127.0.0.1 --json";
+        let refused = shell_output(host, test);
+        assert!(refused.contains("[http-01]"), "{refused}");
+
+        write_allowlist(host, "[http-01]\n");
+        host.shell(test);
+        // Look for a socket on port 80 (hex 0050) in the state LISTEN (0A). See proc_net(5).
+        let listeners =
+            || shell_output(host, "grep -hs ':0050 0*:0000 0A' /proc/net/tcp /proc/net/tcp6");
+        until("the port is free again", LATER, listeners, String::is_empty);
+
+        host.shell("systemd-run --unit=web systemd-socket-activate --listen=80 --accept /bin/true");
+        until("a web server has the port", LATER, listeners, |it| !it.is_empty());
+        let refused = shell_output(host, test);
+        assert!(refused.contains("port 80 is in use"), "{refused}");
+    }
 }

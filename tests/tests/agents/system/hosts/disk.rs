@@ -77,49 +77,6 @@ fn full_disk_refuses_writes_until_space_is_freed() {
     wait_for_documents(full, &acknowledged);
 }
 
-#[test]
-fn wrong_file_owner_error_includes_fix_command() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 1);
-    let host = &site[0];
-    host.install();
-    host.wait_ready();
-    host.shell("systemctl stop peerage && chown root /var/lib/peerage/journal");
-    host.run(&["systemctl", "start", "peerage"]);
-
-    let logged = || host.journal(&["--priority=err"]);
-    let logged = until("the journal says why", SOON, logged, |logged| logged.contains("chown"));
-    let fix_command = logged.split('`').nth(1).expect("the command stands in back quotes");
-    host.shell(fix_command);
-    until(
-        "it starts by itself",
-        LATER,
-        || host.unit_property("ActiveState"),
-        |state| state == "active",
-    );
-    host.wait_ready();
-}
-
-#[test]
-fn unwritable_custom_data_dir_error_names_the_systemd_setting() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 1);
-    let host = &site[0];
-    host.install();
-    host.shell("install --directory --owner=peerage --group=peerage --mode=700 /srv/peerage");
-    host.shell("echo 'data_dir = \"/srv/peerage\"' >>/etc/peerage/peerage.toml");
-    host.run(&["systemctl", "restart", "peerage"]);
-    let logged = || host.journal(&["--priority=err"]);
-    until("the journal says why", SOON, logged, |logged| logged.contains("ReadWritePaths="));
-
-    host.shell("mkdir -p /etc/systemd/system/peerage.service.d");
-    let line = "[Service]\\nReadWritePaths=/srv/peerage\\n";
-    host.shell(&format!("printf '{line}' >/etc/systemd/system/peerage.service.d/data.conf"));
-    host.shell("systemctl daemon-reload && systemctl restart peerage");
-    host.wait_ready();
-    host.shell("test -s /srv/peerage/journal");
-}
-
 /// Writes to `path` until the file system is full.
 fn fill_disk(path: &Path) {
     let mut file = File::create(path).unwrap();
@@ -141,4 +98,51 @@ fn write_until_refused(host: &Host) -> (Vec<String>, RequestFailure) {
         }
     }
     panic!("{WRITES_MAX} documents fit on a disk that is full");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn unwritable_custom_data_dir_error_names_the_systemd_setting() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        host.install();
+        host.shell("install --directory --owner=peerage --group=peerage --mode=700 /srv/peerage");
+        host.shell("echo 'data_dir = \"/srv/peerage\"' >>/etc/peerage/peerage.toml");
+        host.run(&["systemctl", "restart", "peerage"]);
+        let logged = || host.journal(&["--priority=err"]);
+        until("the journal says why", SOON, logged, |logged| logged.contains("ReadWritePaths="));
+
+        host.shell("mkdir -p /etc/systemd/system/peerage.service.d");
+        let line = "[Service]\\nReadWritePaths=/srv/peerage\\n";
+        host.shell(&format!("printf '{line}' >/etc/systemd/system/peerage.service.d/data.conf"));
+        host.shell("systemctl daemon-reload && systemctl restart peerage");
+        host.wait_ready();
+        host.shell("test -s /srv/peerage/journal");
+    }
+
+    #[test]
+    fn wrong_file_owner_error_includes_fix_command() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        host.install();
+        host.wait_ready();
+        host.shell("systemctl stop peerage && chown root /var/lib/peerage/journal");
+        host.run(&["systemctl", "start", "peerage"]);
+
+        let logged = || host.journal(&["--priority=err"]);
+        let logged = until("the journal says why", SOON, logged, |logged| logged.contains("chown"));
+        let fix_command = logged.split('`').nth(1).expect("the command stands in back quotes");
+        host.shell(fix_command);
+        until(
+            "it starts by itself",
+            LATER,
+            || host.unit_property("ActiveState"),
+            |state| state == "active",
+        );
+        host.wait_ready();
+    }
 }

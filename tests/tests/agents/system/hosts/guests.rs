@@ -159,23 +159,6 @@ fn member_vm_is_nested_under_its_host(host: &Host, other: &Host) {
         .assert_stderr_contains(&["only display it"]);
 }
 
-#[test]
-fn engine_failures_are_reported_and_recover() {
-    let Some(kit) = HostKit::with_engines() else { return };
-    let site = Site::with_cluster(&kit, 1);
-    let host = &site[0];
-    [DOCKER, PODMAN, LIBVIRT]
-        .iter()
-        .for_each(|engine| drop(host.run_engine_command(engine.create)));
-    unprivileged_agent_lists_libvirt_but_not_docker(host);
-    host.allow_guest_control();
-    host.wait_for_guest("docker", "one", is_running);
-    hung_daemons_do_not_delay_other_engines(host);
-    stopped_dockerd_is_not_reactivated(host);
-    a_vm_that_ignores_the_stop_is_not_killed(host);
-    unit_managed_container_is_stopped_via_unit(host);
-}
-
 fn unprivileged_agent_lists_libvirt_but_not_docker(host: &Host) {
     host.wait_for_guest("libvirt", "one", is_running);
     let docker = until(
@@ -273,34 +256,55 @@ fn unit_managed_container_is_stopped_via_unit(host: &Host) {
     assert_eq!(states(), "active\nactive\n");
 }
 
-/// Monitoring guests must not keep socket-activated engine daemons running, or start them again.
-/// With `PEERAGE_TESTS_SOAK=600`, the test observes this for ten minutes.
-#[test]
-fn idle_engines_exit_and_are_not_reactivated() {
-    let Some(kit) = HostKit::with_engines() else { return };
-    let site = Site::with_cluster(&kit, 1);
-    let host = &site[0];
-    host.shell(
-        "echo 'LIBVIRTD_ARGS=\"--timeout 3\"' >/etc/default/libvirtd; systemctl restart libvirtd",
-    );
-    host.allow_guest_control();
-    host.run_engine_command(PODMAN.create);
-    host.wait_for_guest("podman", "one", is_running);
-    let daemons = "libvirtd.service podman.service lxd.service";
-    let states = || host.run(&["sh", "-c", &format!("systemctl is-active {daemons}")]).stdout;
-    until("all have ended", LATER, states, |states| states == "inactive\n".repeat(3).as_str());
-    let starts =
-        || host.shell(&format!("systemctl show -p InactiveExitTimestampMonotonic {daemons}"));
-    let before = starts();
+mod long {
+    use super::*;
 
-    // Sleep, because the test asserts that nothing happens.
-    thread::sleep(soak_duration(Duration::from_secs(12), Duration::from_secs(600)));
+    #[test]
+    fn engine_failures_are_reported_and_recover() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        let site = Site::with_cluster(&kit, 1);
+        let host = &site[0];
+        [DOCKER, PODMAN, LIBVIRT]
+            .iter()
+            .for_each(|engine| drop(host.run_engine_command(engine.create)));
+        unprivileged_agent_lists_libvirt_but_not_docker(host);
+        host.allow_guest_control();
+        host.wait_for_guest("docker", "one", is_running);
+        hung_daemons_do_not_delay_other_engines(host);
+        stopped_dockerd_is_not_reactivated(host);
+        a_vm_that_ignores_the_stop_is_not_killed(host);
+        unit_managed_container_is_stopped_via_unit(host);
+    }
 
-    assert!(
-        is_running(&host.find_guest("podman", "one"))
-            && engine_status(host, "libvirt")["health"] == "ok"
-    );
-    assert_eq!(starts(), before);
-    host.run_engine_command(LIBVIRT.create);
-    host.wait_for_guest("libvirt", "one", is_running);
+    /// Monitoring guests must not keep socket-activated engine daemons running, or start them again.
+    /// With `PEERAGE_TESTS_SOAK=600`, the test observes this for ten minutes.
+    #[test]
+    fn idle_engines_exit_and_are_not_reactivated() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        let site = Site::with_cluster(&kit, 1);
+        let host = &site[0];
+        host.shell(
+            "echo 'LIBVIRTD_ARGS=\"--timeout 3\"' >/etc/default/libvirtd; systemctl restart libvirtd",
+        );
+        host.allow_guest_control();
+        host.run_engine_command(PODMAN.create);
+        host.wait_for_guest("podman", "one", is_running);
+        let daemons = "libvirtd.service podman.service lxd.service";
+        let states = || host.run(&["sh", "-c", &format!("systemctl is-active {daemons}")]).stdout;
+        until("all have ended", LATER, states, |states| states == "inactive\n".repeat(3).as_str());
+        let starts =
+            || host.shell(&format!("systemctl show -p InactiveExitTimestampMonotonic {daemons}"));
+        let before = starts();
+
+        // Sleep, because the test asserts that nothing happens.
+        thread::sleep(soak_duration(Duration::from_secs(12), Duration::from_secs(600)));
+
+        assert!(
+            is_running(&host.find_guest("podman", "one"))
+                && engine_status(host, "libvirt")["health"] == "ok"
+        );
+        assert_eq!(starts(), before);
+        host.run_engine_command(LIBVIRT.create);
+        host.wait_for_guest("libvirt", "one", is_running);
+    }
 }

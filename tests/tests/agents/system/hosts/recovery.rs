@@ -17,41 +17,6 @@ const PAUSE: Duration = Duration::from_secs(30);
 const VOLUME_MEGABYTES: u64 = 64;
 
 #[test]
-fn reboot_preserves_identity() {
-    let Some(kit) = HostKit::detect() else { return };
-    let mut site = Site::with_cluster(&kit, 3);
-    site[1].set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
-    site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
-    let before = member_identities(&site[0]);
-
-    site[2].reboot();
-    site[2].wait_booted();
-    site.wait_all_alive();
-    let reported = || site[0].event_messages("stopped", "pve-3");
-    until("a rebooting host sends a leave message", SOON, reported, |reported| {
-        !reported.is_empty()
-    });
-
-    // The first host to boot reports that it is alone, until the others follow.
-    let alone = "this node cannot reach any other member";
-    let status = |host: &Host| host.cli(&["status", "--json"]).stdout;
-    site.iter_mut().for_each(Host::begin_reboot);
-    site[0].power_on();
-    site[0].wait_booted();
-    until("the first host is alone", LATER, || status(&site[0]), |it| it.contains(alone));
-    site.iter_mut().skip(1).for_each(Host::power_on);
-    site.iter_mut().for_each(Host::wait_booted);
-    site.wait_all_alive();
-    for host in site.iter() {
-        assert_eq!(member_identities(host), before, "as {} sees it", host.name());
-        assert_eq!(host.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
-        until("the notice ends", SOON, || status(host), |it| !it.contains(alone));
-        let warnings = host.journal(&["--boot", "--priority=warning"]);
-        assert!(warnings.lines().all(|it| it.starts_with(alone)), "{}: {warnings}", host.name());
-    }
-}
-
-#[test]
 fn acknowledged_writes_survive_power_cuts() {
     let Some(kit) = HostKit::detect() else { return };
     let mut site = Site::powered_off(&kit, 3);
@@ -196,5 +161,44 @@ mod long {
         site.network().restore_link(2, 0);
         site.wait_all_alive();
         site.wait_for_fields("while/alone", &json!({ "written": true }));
+    }
+
+    #[test]
+    fn reboot_preserves_identity() {
+        let Some(kit) = HostKit::detect() else { return };
+        let mut site = Site::with_cluster(&kit, 3);
+        site[1].set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+        site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
+        let before = member_identities(&site[0]);
+
+        site[2].reboot();
+        site[2].wait_booted();
+        site.wait_all_alive();
+        let reported = || site[0].event_messages("stopped", "pve-3");
+        until("a rebooting host sends a leave message", SOON, reported, |reported| {
+            !reported.is_empty()
+        });
+
+        // The first host to boot reports that it is alone, until the others follow.
+        let alone = "this node cannot reach any other member";
+        let status = |host: &Host| host.cli(&["status", "--json"]).stdout;
+        site.iter_mut().for_each(Host::begin_reboot);
+        site[0].power_on();
+        site[0].wait_booted();
+        until("the first host is alone", LATER, || status(&site[0]), |it| it.contains(alone));
+        site.iter_mut().skip(1).for_each(Host::power_on);
+        site.iter_mut().for_each(Host::wait_booted);
+        site.wait_all_alive();
+        for host in site.iter() {
+            assert_eq!(member_identities(host), before, "as {} sees it", host.name());
+            assert_eq!(host.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
+            until("the notice ends", SOON, || status(host), |it| !it.contains(alone));
+            let warnings = host.journal(&["--boot", "--priority=warning"]);
+            assert!(
+                warnings.lines().all(|it| it.starts_with(alone)),
+                "{}: {warnings}",
+                host.name()
+            );
+        }
     }
 }

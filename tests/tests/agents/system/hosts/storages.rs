@@ -60,41 +60,6 @@ fn unreachable_or_hung_share_blocks_nothing() {
 }
 
 #[test]
-fn killed_helper_resumes_mount_and_unmount() {
-    let Some(site) = site_with_mock_mounts() else { return };
-    let host = &site[0];
-    let set = "peerage settings set storage/win type=cifs server=nas 'share=R&D (old) 5%m $data$' path=/mnt/win username=u password=-";
-    host.shell(&format!("printf wrong | {set}"));
-    wait_for_storage_status(
-        host,
-        "win",
-        "mount error(13): no Refer to it; the server refuses the user or the password",
-    );
-    host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
-    wait_for_command_success(host, "grep -F '//nas/R&D (old) 5%m $data$ /mnt/win' /srv/asked");
-    host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
-    wait_for_storage_status(host, "win", APPLIED);
-    assert_eq!(host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"), "root 600");
-
-    // Keep a file open on the mount, so that unmounting it fails.
-    host.shell(
-        "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
-    );
-    wait_for_command_success(host, "test -e /srv/export/file");
-    host.shell("peerage settings unset storage/win");
-    wait_for_storage_status(host, "win", "it cannot be unmounted");
-
-    let slow = "#!/bin/sh\ntouch /srv/ending\nwhile test -e /srv/slow; do sleep 0.1; done\nexec umount -i $1\n";
-    fs::write(host.path("/sbin/umount.fuse"), slow).unwrap();
-    host.shell("touch /srv/slow && chmod +x /sbin/umount.fuse && systemctl stop user");
-    wait_for_command_success(host, "test -e /srv/ending");
-    host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
-    let left = || host.shell("find /mnt /etc/systemd /etc/peerage -name '*win*'");
-    until("nothing of it is left", LATER, left, String::is_empty);
-    host.shell("test -e /srv/export/file");
-}
-
-#[test]
 fn storage_cannot_hide_files_or_escape_allowlist() {
     let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
@@ -114,39 +79,6 @@ fn storage_cannot_hide_files_or_escape_allowlist() {
         wait_for_storage_status(host, name, why);
     }
     assert_eq!(host.shell("find /opt /mnt/disk /mnt/own -mindepth 1"), "");
-}
-
-/// <https://github.com/home-assistant/supervisor/issues/4985>
-#[test]
-fn stale_share_is_mounted_again_and_storages_precede_guests_at_boot() {
-    let Some(mut site) = site_with_mock_mounts() else { return };
-    let host = &mut site[0];
-    fs::write(host.path("/srv/stale"), STALE_MOUNT).unwrap();
-    host.shell(&format!("{NFS} options=defaults,nofail,_netdev"));
-    wait_for_storage_status(host, "nas1", APPLIED);
-    host.shell("test ! -e /srv/stale && test -d /srv/export/template/iso");
-
-    // The programs of LVM and libvirt only log their calls.
-    host.shell(
-        r#"printf '#!/bin/sh\necho ${0##*/} >>/srv/calls; echo 1000 400\n' >/sbin/vgs; chmod +x /sbin/vgs
-        ln /sbin/vgs /sbin/vgchange; ln /sbin/vgs /sbin/libvirtd
-        printf '[Service]\nType=oneshot\nExecStart=/sbin/libvirtd\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/libvirtd.service
-        echo "types = ['lvm', 'nfs']" >>/etc/peerage/helper.toml; peerage settings set storage/vg type=lvm vgname=vg0"#,
-    );
-    wait_for_storage_status(host, "vg", APPLIED);
-    assert!(
-        host.shell("systemctl show -p Before 'mnt-nas\\x2d1.mount'").contains("libvirtd.service")
-    );
-    host.shell("systemctl enable libvirtd; systemctl disable --now peerage; rm /srv/calls; systemctl reboot &");
-    until("it reboots", LATER, || host.boot_if_rebooting(), |has_booted| *has_booted);
-    let calls = || host.shell("cat /srv/calls || true");
-    assert_eq!(
-        until("libvirt starts", LATER, calls, |it| it.contains("libvirtd")),
-        "vgs\nvgchange\nlibvirtd"
-    );
-
-    host.shell("systemctl start peerage && peerage settings unset storage/vg");
-    wait_for_command_success(host, "test ! -e /etc/systemd/system/peerage-storage.service");
 }
 
 /// Starts a one-node cluster whose allowlist permits storages in `/mnt`.
@@ -177,4 +109,80 @@ fn wait_for_storage_status(host: &Host, storage: &str, expected: &str) {
 #[track_caller]
 fn wait_for_command_success(host: &Host, line: &str) {
     until(line, LATER, || host.run(&["sh", "-c", line]).code, |code| *code == 0);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn killed_helper_resumes_mount_and_unmount() {
+        let Some(site) = site_with_mock_mounts() else { return };
+        let host = &site[0];
+        let set = "peerage settings set storage/win type=cifs server=nas 'share=R&D (old) 5%m $data$' path=/mnt/win username=u password=-";
+        host.shell(&format!("printf wrong | {set}"));
+        wait_for_storage_status(
+            host,
+            "win",
+            "mount error(13): no Refer to it; the server refuses the user or the password",
+        );
+        host.shell(&format!("rm /srv/asked && touch /srv/slow && printf hunter2 | {set}"));
+        wait_for_command_success(host, "grep -F '//nas/R&D (old) 5%m $data$ /mnt/win' /srv/asked");
+        host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
+        wait_for_storage_status(host, "win", APPLIED);
+        assert_eq!(
+            host.shell("grep -rl hunter2 /etc /srv/asked | xargs stat -c '%U %a'"),
+            "root 600"
+        );
+
+        // Keep a file open on the mount, so that unmounting it fails.
+        host.shell(
+            "systemd-run --unit=user --property=Type=exec sh -c 'exec sleep 600 >/mnt/win/file'",
+        );
+        wait_for_command_success(host, "test -e /srv/export/file");
+        host.shell("peerage settings unset storage/win");
+        wait_for_storage_status(host, "win", "it cannot be unmounted");
+
+        let slow = "#!/bin/sh\ntouch /srv/ending\nwhile test -e /srv/slow; do sleep 0.1; done\nexec umount -i $1\n";
+        fs::write(host.path("/sbin/umount.fuse"), slow).unwrap();
+        host.shell("touch /srv/slow && chmod +x /sbin/umount.fuse && systemctl stop user");
+        wait_for_command_success(host, "test -e /srv/ending");
+        host.shell("systemctl kill --signal=KILL peerage-hands && rm /srv/slow");
+        let left = || host.shell("find /mnt /etc/systemd /etc/peerage -name '*win*'");
+        until("nothing of it is left", LATER, left, String::is_empty);
+        host.shell("test -e /srv/export/file");
+    }
+
+    /// <https://github.com/home-assistant/supervisor/issues/4985>
+    #[test]
+    fn stale_share_is_mounted_again_and_storages_precede_guests_at_boot() {
+        let Some(mut site) = site_with_mock_mounts() else { return };
+        let host = &mut site[0];
+        fs::write(host.path("/srv/stale"), STALE_MOUNT).unwrap();
+        host.shell(&format!("{NFS} options=defaults,nofail,_netdev"));
+        wait_for_storage_status(host, "nas1", APPLIED);
+        host.shell("test ! -e /srv/stale && test -d /srv/export/template/iso");
+
+        // The programs of LVM and libvirt only log their calls.
+        host.shell(
+            r#"printf '#!/bin/sh\necho ${0##*/} >>/srv/calls; echo 1000 400\n' >/sbin/vgs; chmod +x /sbin/vgs
+            ln /sbin/vgs /sbin/vgchange; ln /sbin/vgs /sbin/libvirtd
+            printf '[Service]\nType=oneshot\nExecStart=/sbin/libvirtd\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/libvirtd.service
+            echo "types = ['lvm', 'nfs']" >>/etc/peerage/helper.toml; peerage settings set storage/vg type=lvm vgname=vg0"#,
+        );
+        wait_for_storage_status(host, "vg", APPLIED);
+        assert!(
+            host.shell("systemctl show -p Before 'mnt-nas\\x2d1.mount'")
+                .contains("libvirtd.service")
+        );
+        host.shell("systemctl enable libvirtd; systemctl disable --now peerage; rm /srv/calls; systemctl reboot &");
+        until("it reboots", LATER, || host.boot_if_rebooting(), |has_booted| *has_booted);
+        let calls = || host.shell("cat /srv/calls || true");
+        assert_eq!(
+            until("libvirt starts", LATER, calls, |it| it.contains("libvirtd")),
+            "vgs\nvgchange\nlibvirtd"
+        );
+
+        host.shell("systemctl start peerage && peerage settings unset storage/vg");
+        wait_for_command_success(host, "test ! -e /etc/systemd/system/peerage-storage.service");
+    }
 }

@@ -49,43 +49,53 @@ fn hung_or_crashed_agent_restarts_with_its_data() {
     }
 }
 
-#[test]
-fn reload_changes_log_level_without_restart() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 1);
-    let host = &site[0];
-    host.install();
-    let before = host.unit_property("MainPID");
-    host.shell("echo 'log = \"debug\"' >>/etc/peerage/peerage.toml && systemctl reload peerage");
-    let logged = || host.journal(&[]);
-    until("the journal says so", SOON, logged, |logged| {
-        logged.contains("the log level is now \"debug\"")
-    });
-    assert_eq!(host.unit_property("MainPID"), before);
-    host.wait_ready();
-}
-
-#[test]
-fn invalid_config_is_logged_and_not_retried() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 1);
-    let host = &site[0];
-    host.install();
-    host.shell("echo 'lisen = \"[::]:4747\"' >>/etc/peerage/peerage.toml");
-    assert_ne!(host.run(&["systemctl", "restart", "peerage"]).code, 0, "whoever restarts it hears");
-
-    until("it failed", SOON, || host.unit_property("ActiveState"), |state| state == "failed");
-    assert_eq!(host.unit_property("NRestarts"), "0");
-    let words = ["lisen", "/etc/peerage/peerage.toml", "peerage config show"];
-    let logged = || host.journal(&["--priority=err"]);
-    until("the journal says why", SOON, logged, |logged| {
-        words.iter().all(|word| logged.contains(word))
-    });
-
-    host.shell("sed -i /lisen/d /etc/peerage/peerage.toml && systemctl restart peerage");
-    host.wait_ready();
-}
-
 fn journal_of_systemd(host: &Host) -> String {
     host.shell("journalctl --no-pager --quiet --output=cat UNIT=peerage.service _PID=1")
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn invalid_config_is_logged_and_not_retried() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        host.install();
+        host.shell("echo 'lisen = \"[::]:4747\"' >>/etc/peerage/peerage.toml");
+        assert_ne!(
+            host.run(&["systemctl", "restart", "peerage"]).code,
+            0,
+            "whoever restarts it hears"
+        );
+
+        until("it failed", SOON, || host.unit_property("ActiveState"), |state| state == "failed");
+        assert_eq!(host.unit_property("NRestarts"), "0");
+        let words = ["lisen", "/etc/peerage/peerage.toml", "peerage config show"];
+        let logged = || host.journal(&["--priority=err"]);
+        until("the journal says why", SOON, logged, |logged| {
+            words.iter().all(|word| logged.contains(word))
+        });
+
+        host.shell("sed -i /lisen/d /etc/peerage/peerage.toml && systemctl restart peerage");
+        host.wait_ready();
+    }
+
+    #[test]
+    fn reload_changes_log_level_without_restart() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 1);
+        let host = &site[0];
+        host.install();
+        let before = host.unit_property("MainPID");
+        host.shell(
+            "echo 'log = \"debug\"' >>/etc/peerage/peerage.toml && systemctl reload peerage",
+        );
+        let logged = || host.journal(&[]);
+        until("the journal says so", SOON, logged, |logged| {
+            logged.contains("the log level is now \"debug\"")
+        });
+        assert_eq!(host.unit_property("MainPID"), before);
+        host.wait_ready();
+    }
 }

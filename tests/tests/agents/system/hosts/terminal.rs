@@ -10,37 +10,6 @@ use peerage_tests::fleet::DATA_CENTER;
 use peerage_tests::hosts::{Host, HostKit, Site};
 use peerage_tests::wait::{LATER, SOON, until};
 
-#[test]
-fn password_prompt_does_not_echo() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::booted(&kit, 2);
-    site.for_each_parallel(Host::install);
-    site[0].cli(&["create", DATA_CENTER]).assert_exit(0);
-    let invite = site[0].cli(&["invite", "--no-secret", "--json"]).assert_exit(0).json();
-    let (token, password) =
-        (invite["token"].as_str().unwrap(), invite["password"].as_str().unwrap());
-
-    let mut dialog = Dialog::spawn(&site[1], &format!("peerage join {token}"));
-    let shown = dialog.expect_prompt("[y/N]");
-    assert!(shown.contains(DATA_CENTER), "it shows what is joined: {shown}");
-    dialog.send_line("y");
-    dialog.expect_prompt("Password");
-    dialog.send_line(password);
-    let shown = dialog.expect_exit(0);
-    assert!(!shown.contains(password), "{shown}");
-    site.wait_all_alive();
-
-    let mut dialog = Dialog::spawn(&site[1], "peerage settings set credentials/db value=-");
-    dialog.expect_prompt("value: ");
-    dialog.send_line("hunter2");
-    assert!(!dialog.expect_exit(0).contains("hunter2"));
-    let kept = site[1]
-        .cli(&["settings", "get", "credentials/db", "--reveal", "--json"])
-        .assert_exit(0)
-        .json();
-    assert_eq!(kept["fields"]["value"], "hunter2");
-}
-
 /// A command running on a host's pseudo-terminal.
 struct Dialog {
     command: Child,
@@ -85,5 +54,40 @@ impl Dialog {
         let shown = self.transcript.lock().unwrap().clone();
         assert_eq!(ended.and_then(|status| status.code()), Some(code), "{shown}");
         shown
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn password_prompt_does_not_echo() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::booted(&kit, 2);
+        site.for_each_parallel(Host::install);
+        site[0].cli(&["create", DATA_CENTER]).assert_exit(0);
+        let invite = site[0].cli(&["invite", "--no-secret", "--json"]).assert_exit(0).json();
+        let (token, password) =
+            (invite["token"].as_str().unwrap(), invite["password"].as_str().unwrap());
+
+        let mut dialog = Dialog::spawn(&site[1], &format!("peerage join {token}"));
+        let shown = dialog.expect_prompt("[y/N]");
+        assert!(shown.contains(DATA_CENTER), "it shows what is joined: {shown}");
+        dialog.send_line("y");
+        dialog.expect_prompt("Password");
+        dialog.send_line(password);
+        let shown = dialog.expect_exit(0);
+        assert!(!shown.contains(password), "{shown}");
+        site.wait_all_alive();
+
+        let mut dialog = Dialog::spawn(&site[1], "peerage settings set credentials/db value=-");
+        dialog.expect_prompt("value: ");
+        dialog.send_line("hunter2");
+        assert!(!dialog.expect_exit(0).contains("hunter2"));
+        let kept = site[1]
+            .cli(&["settings", "get", "credentials/db", "--reveal", "--json"])
+            .assert_exit(0)
+            .json();
+        assert_eq!(kept["fields"]["value"], "hunter2");
     }
 }

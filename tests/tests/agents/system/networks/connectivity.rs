@@ -131,18 +131,6 @@ fn what_the_host_begins_to_need_is_given_back() {
 }
 
 #[test]
-fn new_port_waits_while_the_host_has_no_network() {
-    let Some(mut site) = Site::ipv4(2, 2) else { return };
-    site.helpers[1].kill();
-    site.set("br0", json!({"type": "bridge", "bridge_ports": ["eth0"], "nodes": ["pve-2"]}));
-    site.wait_for_reason(1, "br0", "helper");
-    site.shell(1, "ip address flush dev eth0");
-    site.helpers[1].start();
-    site.wait_for_reason(1, "br0", "may be the uplink");
-    assert!(!site.shell(1, "ip link show dev eth0").contains("master"));
-}
-
-#[test]
 fn address_of_the_administrator_survives_a_repair_and_a_removal() {
     let Some(site) = Site::ipv4(2, 2) else { return };
     site.set("br0", json!({"type": "bridge", "nodes": ["pve-2"]}));
@@ -243,27 +231,6 @@ fn repair_that_cuts_a_node_off_is_rolled_back() {
 }
 
 #[test]
-fn change_is_tried_again_if_the_peer_stays_silent() {
-    let Some(site) = Site::ipv4(2, 2) else { return };
-    site.set("local", json!({"type": "simple"}));
-    site.wait_until_active("local");
-    // The peer's packets stop arriving with the first subnet, because its table of NAT replaces this one.
-    site.shell(0, "nft 'table inet peerage_sdn { chain own { type filter hook input priority -9; meta mark set 1; }; }; \
-        table ip own { chain in { type filter hook input priority 0; ip saddr 10.77.0.2 meta mark 0 drop; }; }'");
-    site.set("lan", json!({"type": "vnet", "zone": "local"}));
-    site.add_subnet("lan4", "lan", 5, json!({"snat": true, "nodes": ["pve-1"]}));
-
-    until(
-        "it is rolled back",
-        LATER,
-        || site.fleet[0].log_tail(),
-        |it| it.contains("is rolled back"),
-    );
-    site.wait_for_reason(0, "lan4", "null");
-    assert!(site.shell(0, "ip address show dev lan").contains("10.5.0.1"));
-}
-
-#[test]
 fn guests_are_reattached_after_a_trial() {
     let Some(site) = Site::ipv4(1, 1) else { return };
     site.add_simple_zone();
@@ -279,4 +246,41 @@ fn guests_are_reattached_after_a_trial() {
         until("it is removed, or the trial ends", LATER, state, |it| it.0 || it.1).0
     });
     wait_for_ping(&guest, "10.6.0.1");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn change_is_tried_again_if_the_peer_stays_silent() {
+        let Some(site) = Site::ipv4(2, 2) else { return };
+        site.set("local", json!({"type": "simple"}));
+        site.wait_until_active("local");
+        // The peer's packets stop arriving with the first subnet, because its table of NAT replaces this one.
+        site.shell(0, "nft 'table inet peerage_sdn { chain own { type filter hook input priority -9; meta mark set 1; }; }; \
+            table ip own { chain in { type filter hook input priority 0; ip saddr 10.77.0.2 meta mark 0 drop; }; }'");
+        site.set("lan", json!({"type": "vnet", "zone": "local"}));
+        site.add_subnet("lan4", "lan", 5, json!({"snat": true, "nodes": ["pve-1"]}));
+
+        until(
+            "it is rolled back",
+            LATER,
+            || site.fleet[0].log_tail(),
+            |it| it.contains("is rolled back"),
+        );
+        site.wait_for_reason(0, "lan4", "null");
+        assert!(site.shell(0, "ip address show dev lan").contains("10.5.0.1"));
+    }
+
+    #[test]
+    fn new_port_waits_while_the_host_has_no_network() {
+        let Some(mut site) = Site::ipv4(2, 2) else { return };
+        site.helpers[1].kill();
+        site.set("br0", json!({"type": "bridge", "bridge_ports": ["eth0"], "nodes": ["pve-2"]}));
+        site.wait_for_reason(1, "br0", "helper");
+        site.shell(1, "ip address flush dev eth0");
+        site.helpers[1].start();
+        site.wait_for_reason(1, "br0", "may be the uplink");
+        assert!(!site.shell(1, "ip link show dev eth0").contains("master"));
+    }
 }

@@ -140,31 +140,6 @@ fn tunnel_fails_over_to_another_network() {
     site.wait_until_active("lan");
 }
 
-/// projectcalico/calico#6752: a filter drops the tunnel's port.
-#[test]
-fn closed_port_and_narrow_path_are_reported_for_the_pair() {
-    let Some(site) = Site::ipv4(3, 3) else { return };
-    site.add_overlay();
-    site.wait_until_active("lan");
-
-    site.shell(2, "nft 'table ip own { chain in { type filter hook input priority 0; udp dport 4789 ip saddr 10.77.0.1 drop; }; }'");
-    site.wait_for_reason(0, "lan", "no answer from pve-3 (10.77.0.3): check that the vnet is applied there, and that UDP port 4789");
-    site.wait_for_reason(2, "lan", "no answer from pve-1 (10.77.0.1):");
-    site.wait_for_reason(1, "lan", "null");
-    site.shell(2, "nft delete table ip own");
-
-    site.lab.set_path_mtu(2, 0, 1400);
-    site.wait_for_reason(
-        0,
-        "lan",
-        "packets of 1450 bytes do not reach pve-3 (10.77.0.3), but small ones do",
-    );
-    site.lab.set_interface_mtu(2, 0, 1400);
-    site.wait_for_reason(2, "lan", "set mtu=1350 in network/overlay");
-    site.set("overlay", json!({"mtu": 1350}));
-    assert_carries(&site, 1350);
-}
-
 #[test]
 fn mtu_and_family_are_the_same_everywhere_and_survive_a_join() {
     let Some(lab) = build_lab(Layout::with_hosts(3)) else { return };
@@ -225,4 +200,33 @@ fn probes_do_not_reach_the_guests() {
     site.wait_until_active("lan");
     assert!(shell(&guest, "nft list ruleset").contains("packets 0 "));
     assert!(!pings(&guest, "10.77.0.2"));
+}
+
+mod long {
+    use super::*;
+
+    /// projectcalico/calico#6752: a filter drops the tunnel's port.
+    #[test]
+    fn closed_port_and_narrow_path_are_reported_for_the_pair() {
+        let Some(site) = Site::ipv4(3, 3) else { return };
+        site.add_overlay();
+        site.wait_until_active("lan");
+
+        site.shell(2, "nft 'table ip own { chain in { type filter hook input priority 0; udp dport 4789 ip saddr 10.77.0.1 drop; }; }'");
+        site.wait_for_reason(0, "lan", "no answer from pve-3 (10.77.0.3): check that the vnet is applied there, and that UDP port 4789");
+        site.wait_for_reason(2, "lan", "no answer from pve-1 (10.77.0.1):");
+        site.wait_for_reason(1, "lan", "null");
+        site.shell(2, "nft delete table ip own");
+
+        site.lab.set_path_mtu(2, 0, 1400);
+        site.wait_for_reason(
+            0,
+            "lan",
+            "packets of 1450 bytes do not reach pve-3 (10.77.0.3), but small ones do",
+        );
+        site.lab.set_interface_mtu(2, 0, 1400);
+        site.wait_for_reason(2, "lan", "set mtu=1350 in network/overlay");
+        site.set("overlay", json!({"mtu": 1350}));
+        assert_carries(&site, 1350);
+    }
 }

@@ -15,68 +15,6 @@ fn sign_out(browser: &Browser) {
     browser.wait_for_text("h1", "Sign in");
 }
 
-/// lxd#16055: the provider is another site, so the browser applies `SameSite`.
-#[test]
-fn oidc_realm_from_the_form_signs_in_behind_a_load_balancer() {
-    with_site(2, |site| {
-        let (public, folder) = ("https://127.0.0.2", site.folder.path().display());
-        let _provider = Provider::start(
-            site,
-            &json!({"redirect_uris": [format!("{public}/sign-in/sso/callback")]}),
-        );
-        let server = format!(
-            "listen 443 ssl; ssl_certificate {folder}/cert.pem; ssl_certificate_key {folder}/key.pem; \
-            location / {{ proxy_pass {}; }} location /sign-in/sso/callback {{ proxy_pass {}; }}",
-            site.origin(0),
-            site.origin(1)
-        );
-        let (_balancer, browser) =
-            (Nginx::start(&site.network, 443, &server), Browser::start_signed_in(&site.fleet[0]));
-        browser.open_page("/permissions");
-        browser.click_text("Realms");
-        browser.click_text("Add OpenID Connect");
-        for (field, text) in [
-            ("#name", "sso"),
-            ("#issuer", "localhost:9443"),
-            ("#client_id", "urn:peerage"),
-            ("#secret", SECRET),
-            ("#rules", "admins=ops"),
-        ] {
-            browser.fill_input(field, text);
-        }
-        browser.click_text("Create users at their first sign-in");
-        browser.click_text("Save");
-        browser.wait_for_field_error("Issuer URL", "Issuer URL must be");
-        browser.wait_for_text("#redirects", &format!("{}/sign-in/sso/callback", site.origin(1)));
-        browser.inspect_page("realm-form");
-        browser.fill_input("#issuer", "https://localhost:9443/");
-        browser.click_text("Save");
-        browser.click_text("Test");
-        browser.wait_for_text("#findings", "refuses the redirect address");
-        browser.inspect_page("realm-test");
-        browser.click_text("Edit");
-        browser.fill_input("#public_url", public);
-        site.ok("realm set sso --comment meanwhile --map coders=dev");
-        browser.click_text("Save");
-        let options = browser.wait_for_text("#options", public);
-        assert!(options.contains("meanwhile") && options.contains("coders"), "{options}");
-        site.ok("realm test sso");
-
-        sign_out(&browser);
-        browser.open_page("/account");
-        browser.inspect_page("realm-sign-in");
-        browser.click_text("Sign in with sso");
-        browser.type_into("#account", "1\n");
-
-        browser.wait_for_text("h1", "ada@sso");
-        assert_eq!(browser.count_elements("input[type=password]"), 0);
-        assert!(
-            site.ok("--node pve-2 events").stdout.contains("ada@sso signed in with the realm sso")
-        );
-        browser.assert_no_errors();
-    });
-}
-
 mod long {
     use super::*;
 
@@ -139,6 +77,73 @@ mod long {
             browser.click_text("Remove");
             browser.click_text("Remove the realm corp");
             browser.wait_for_text(".notice.bad", "no longer gives you access");
+        });
+    }
+
+    /// lxd#16055: the provider is another site, so the browser applies `SameSite`.
+    #[test]
+    fn oidc_realm_from_the_form_signs_in_behind_a_load_balancer() {
+        with_site(2, |site| {
+            let (public, folder) = ("https://127.0.0.2", site.folder.path().display());
+            let _provider = Provider::start(
+                site,
+                &json!({"redirect_uris": [format!("{public}/sign-in/sso/callback")]}),
+            );
+            let server = format!(
+                "listen 443 ssl; ssl_certificate {folder}/cert.pem; ssl_certificate_key {folder}/key.pem; \
+                location / {{ proxy_pass {}; }} location /sign-in/sso/callback {{ proxy_pass {}; }}",
+                site.origin(0),
+                site.origin(1)
+            );
+            let (_balancer, browser) = (
+                Nginx::start(&site.network, 443, &server),
+                Browser::start_signed_in(&site.fleet[0]),
+            );
+            browser.open_page("/permissions");
+            browser.click_text("Realms");
+            browser.click_text("Add OpenID Connect");
+            for (field, text) in [
+                ("#name", "sso"),
+                ("#issuer", "localhost:9443"),
+                ("#client_id", "urn:peerage"),
+                ("#secret", SECRET),
+                ("#rules", "admins=ops"),
+            ] {
+                browser.fill_input(field, text);
+            }
+            browser.click_text("Create users at their first sign-in");
+            browser.click_text("Save");
+            browser.wait_for_field_error("Issuer URL", "Issuer URL must be");
+            browser
+                .wait_for_text("#redirects", &format!("{}/sign-in/sso/callback", site.origin(1)));
+            browser.inspect_page("realm-form");
+            browser.fill_input("#issuer", "https://localhost:9443/");
+            browser.click_text("Save");
+            browser.click_text("Test");
+            browser.wait_for_text("#findings", "refuses the redirect address");
+            browser.inspect_page("realm-test");
+            browser.click_text("Edit");
+            browser.fill_input("#public_url", public);
+            site.ok("realm set sso --comment meanwhile --map coders=dev");
+            browser.click_text("Save");
+            let options = browser.wait_for_text("#options", public);
+            assert!(options.contains("meanwhile") && options.contains("coders"), "{options}");
+            site.ok("realm test sso");
+
+            sign_out(&browser);
+            browser.open_page("/account");
+            browser.inspect_page("realm-sign-in");
+            browser.click_text("Sign in with sso");
+            browser.type_into("#account", "1\n");
+
+            browser.wait_for_text("h1", "ada@sso");
+            assert_eq!(browser.count_elements("input[type=password]"), 0);
+            assert!(
+                site.ok("--node pve-2 events")
+                    .stdout
+                    .contains("ada@sso signed in with the realm sso")
+            );
+            browser.assert_no_errors();
         });
     }
 }

@@ -83,31 +83,6 @@ fn callback_works_once_and_only_in_its_own_browser() {
     });
 }
 
-/// kellnr#1265: each start of the provider has new keys. outline#12878: UserInfo is signed too.
-#[test]
-fn rotated_keys_each_algorithm_and_each_client_authentication_work() {
-    with_site(1, |site| {
-        site.ok(ADD_REALM);
-        for (algorithm, method) in [
-            ("RS256", "client_secret_basic"),
-            ("ES256", "client_secret_post"),
-            ("RS512", "none"),
-            ("PS256", "none"),
-            ("ES384", "none"),
-        ] {
-            let provider = Provider::start(
-                site,
-                &json!({"id_token_signed_response_alg": algorithm, "userinfo_signed_response_alg": algorithm, "token_endpoint_auth_method": method}),
-            );
-            if method == "none" {
-                site.ok("realm set sso --no-secret");
-            }
-            assert_eq!(site.session_status(&provider.session_of("1")), 200, "{algorithm}");
-        }
-        assert_eq!(site.user_names(), ["ada@sso"]);
-    });
-}
-
 /// Athenaeum#13.
 #[test]
 fn subject_identifies_a_user_and_no_name_takes_one_over() {
@@ -263,4 +238,33 @@ fn requests_to_the_provider_go_through_the_proxy() {
         let _proxy = site.start_daemon("tinyproxy -d -c proxy.conf", 3128);
         provider.session_of("1");
     });
+}
+
+mod long {
+    use super::*;
+
+    /// kellnr#1265: each start of the provider has new keys. outline#12878: UserInfo is signed too.
+    #[test]
+    fn rotated_keys_each_algorithm_and_each_client_authentication_work() {
+        with_site(1, |site| {
+            site.ok(ADD_REALM);
+            for (algorithm, method) in [
+                ("RS256", "client_secret_basic"),
+                ("ES256", "client_secret_post"),
+                ("RS512", "none"),
+                ("PS256", "none"),
+                ("ES384", "none"),
+            ] {
+                let provider = Provider::start(
+                    site,
+                    &json!({"id_token_signed_response_alg": algorithm, "userinfo_signed_response_alg": algorithm, "token_endpoint_auth_method": method}),
+                );
+                if method == "none" {
+                    site.ok("realm set sso --no-secret");
+                }
+                assert_eq!(site.session_status(&provider.session_of("1")), 200, "{algorithm}");
+            }
+            assert_eq!(site.user_names(), ["ada@sso"]);
+        });
+    }
 }

@@ -65,38 +65,6 @@ fn removed_user_can_be_linked_again() {
     });
 }
 
-#[test]
-fn unusual_claims_work_or_are_explained() {
-    with_site(1, |site| {
-        let provider = Provider::start(site, &json!({}));
-        site.ok(provider::ADD_REALM);
-        // lxd#15977: a scope yields no claim.
-        provider.set(&json!({"accounts": {"1": {}}}));
-        provider.sign_in("1").1.assert_refused("preferred_username is missing");
-        provider.set(
-            &json!({"forged": {"claims": {"groups": []}}, "replies": {"/me": {"status": 503}}}),
-        );
-        provider.sign_in("1").1.assert_refused("no claims about this user");
-
-        // authentik#23819: an encrypted ID token has five parts.
-        provider.set(&json!({"replies": {"/token": {"body": {"id_token": "eyJhbGciOiJBMTI4S1cifQ.a.b.c.d"}}}}));
-        provider.sign_in("1").1.assert_refused("without encryption");
-
-        // lxd#14174: the tokens are larger than a cookie.
-        let set_groups =
-            |count| provider.set(&json!({"forged": {"claims": {"groups": vec!["admins"; count]}}}));
-        set_groups(5_000);
-        assert_eq!(site.session_status(&provider.session_of("1")), 200);
-        set_groups(20_000);
-        provider.sign_in("1").1.assert_refused("exceeds the limit of 128 KiB");
-
-        // portainer#7044: AD FS has the name only in the ID token.
-        site.ok("realm set sso --username-claim upn --groups-claim group");
-        provider.set(&json!({"accounts": {"2": {}}, "forged": {"claims": {"upn": "Bob@lab.test", "group": "admins"}}}));
-        assert_eq!(site.session_status(&provider.session_of("2")), 200);
-    });
-}
-
 /// rancher#9314: the directory has no search account. rancher#7528: users sign in by `cn`, and groups
 /// list them by `uid`.
 #[test]
@@ -114,4 +82,41 @@ fn anonymous_search_and_posix_groups_work_with_another_login_attribute() {
             [200, 403]
         );
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn unusual_claims_work_or_are_explained() {
+        with_site(1, |site| {
+            let provider = Provider::start(site, &json!({}));
+            site.ok(provider::ADD_REALM);
+            // lxd#15977: a scope yields no claim.
+            provider.set(&json!({"accounts": {"1": {}}}));
+            provider.sign_in("1").1.assert_refused("preferred_username is missing");
+            provider.set(
+                &json!({"forged": {"claims": {"groups": []}}, "replies": {"/me": {"status": 503}}}),
+            );
+            provider.sign_in("1").1.assert_refused("no claims about this user");
+
+            // authentik#23819: an encrypted ID token has five parts.
+            provider.set(&json!({"replies": {"/token": {"body": {"id_token": "eyJhbGciOiJBMTI4S1cifQ.a.b.c.d"}}}}));
+            provider.sign_in("1").1.assert_refused("without encryption");
+
+            // lxd#14174: the tokens are larger than a cookie.
+            let set_groups = |count| {
+                provider.set(&json!({"forged": {"claims": {"groups": vec!["admins"; count]}}}))
+            };
+            set_groups(5_000);
+            assert_eq!(site.session_status(&provider.session_of("1")), 200);
+            set_groups(20_000);
+            provider.sign_in("1").1.assert_refused("exceeds the limit of 128 KiB");
+
+            // portainer#7044: AD FS has the name only in the ID token.
+            site.ok("realm set sso --username-claim upn --groups-claim group");
+            provider.set(&json!({"accounts": {"2": {}}, "forged": {"claims": {"upn": "Bob@lab.test", "group": "admins"}}}));
+            assert_eq!(site.session_status(&provider.session_of("2")), 200);
+        });
+    }
 }

@@ -11,8 +11,16 @@ use crate::system::hosts::vms::backup_site::{
 };
 use crate::system::hosts::vms::site::{prints, run, try_run, wait_for};
 
-/// The participants take turns, and the worker is killed at every step.
+/// Which processes a test kills.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Victims {
+    Worker,
+    /// The worker at every step, and the agent and libvirtd in turn.
+    All,
+}
+
 fn interrupt_each_step(
+    victims: Victims,
     setup: &str,
     command: &str,
     prepare: impl Fn(&Host, usize),
@@ -37,6 +45,9 @@ fn interrupt_each_step(
         "systemctl kill -s KILL --kill-whom main libvirtd",
     ];
     for round in 2.. {
+        if victims == Victims::Worker && round % 2 == 1 {
+            continue;
+        }
         let step = round / 2;
         let fault =
             if round % 2 == 0 { &format!("pkill -KILL {WORKER}") } else { others[step % 2] };
@@ -78,21 +89,32 @@ fn assert_old_or_new(host: &Host) {
 
 #[test]
 fn backup_is_whole_or_absent_and_the_chain_goes_on() {
+    interrupt_backups(Victims::Worker);
+}
+
+fn interrupt_backups(victims: Victims) {
     let backup = "peerage guest backup pve-1/a";
-    interrupt_each_step(&format!("virsh start a; {backup}"), backup, write_to_both, |host| {
-        let output = run(host, backup);
-        assert!(
-            output.contains("the incremental backup") || output.contains("the chain has reached"),
-            "{output}"
-        );
-        let all = backups(host, "a");
-        assert!(all.iter().all(|it| it["problem"].is_null()));
-        assert_same_disks(host, all.last().unwrap(), "a");
-        assert_eq!(
-            run(host, "ls -d /mnt/san/dump/*/*/*/ | wc -l; virsh domstate a"),
-            format!("{}\nrunning", all.len())
-        );
-    });
+    interrupt_each_step(
+        victims,
+        &format!("virsh start a; {backup}"),
+        backup,
+        write_to_both,
+        |host| {
+            let output = run(host, backup);
+            assert!(
+                output.contains("the incremental backup")
+                    || output.contains("the chain has reached"),
+                "{output}"
+            );
+            let all = backups(host, "a");
+            assert!(all.iter().all(|it| it["problem"].is_null()));
+            assert_same_disks(host, all.last().unwrap(), "a");
+            assert_eq!(
+                run(host, "ls -d /mnt/san/dump/*/*/*/ | wc -l; virsh domstate a"),
+                format!("{}\nrunning", all.len())
+            );
+        },
+    );
 }
 
 #[cfg(feature = "system")]
@@ -100,8 +122,14 @@ mod long {
     use super::*;
 
     #[test]
+    fn backup_is_whole_or_absent_whichever_participant_dies() {
+        interrupt_backups(Victims::All);
+    }
+
+    #[test]
     fn restore_in_place_replaces_all_disks_or_none() {
         interrupt_each_step(
+            Victims::All,
             "peerage guest backup pve-1/a",
             "peerage guest restore san/a --in-place --yes",
             write_to_both,
@@ -113,6 +141,7 @@ mod long {
     fn rollback_takes_all_disks_back_or_none() {
         let setup = "peerage guest backup pve-1/a; peerage guest snapshot add pve-1/a one";
         interrupt_each_step(
+            Victims::All,
             setup,
             "peerage guest snapshot rollback pve-1/a one --yes",
             write_to_both,
@@ -123,6 +152,7 @@ mod long {
     #[test]
     fn snapshot_is_whole_or_absent() {
         interrupt_each_step(
+            Victims::All,
             "virsh start a",
             "peerage guest snapshot add pve-1/a one --memory",
             write_to_both,

@@ -22,20 +22,33 @@ enum Fault {
     Partition,
 }
 
+const KILL_WORKER: Fault = Fault::Kill("pkill -KILL -f '^/usr/bin/peerage @vm-worker'");
+
 #[test]
-fn worker_is_killed() {
-    cut_each_step(Fault::Kill("pkill -KILL -f '^/usr/bin/peerage @vm-worker'"));
+fn worker_is_killed_at_every_third_step() {
+    cut_steps(KILL_WORKER, 3);
 }
 
-/// The VM has a copied and a shared disk. OpenNebula 5444: the cleanup deleted the shared one.
 fn cut_each_step(fault: Fault) {
-    let Some(mut site) = migration_site(2) else { return };
+    let all =
+        ["", "activating", "committed", "deleting", "ready", "receiving", "released", "sending"];
+    if let Some(phases) = cut_steps(fault, 1) {
+        assert_eq!(phases, all.map(String::from).into());
+    }
+}
+
+/// Injects the fault at one of every `stride` steps. Returns the phases that it hit, unless the
+/// test is skipped.
+///
+/// The VM has a copied and a shared disk. OpenNebula 5444: the cleanup deleted the shared one.
+fn cut_steps(fault: Fault, stride: usize) -> Option<BTreeSet<String>> {
+    let mut site = migration_site(2)?;
     drop(start_counter(&site[0], "pve-1/a", "nas1", "--disk san:8M --onboot"));
     trace_workers(&site);
     let (mut owner, mut phases, mut outcomes) = (0, BTreeSet::new(), BTreeSet::new());
     for is_on_source in [true, false] {
         let mut last = (String::new(), 0);
-        for step in 1.. {
+        for step in (1..).step_by(stride) {
             let (source, target) = (owner, 1 - owner);
             let side = if is_on_source { source } else { target };
             let guest = format!("{}/a", site[source].name());
@@ -68,9 +81,8 @@ fn cut_each_step(fault: Fault) {
             outcomes.insert(owner == target);
         }
     }
-    let all =
-        ["", "activating", "committed", "deleting", "ready", "receiving", "released", "sending"];
-    assert_eq!((Vec::from_iter(phases), outcomes.len()), (all.map(String::from).to_vec(), 2));
+    assert_eq!(outcomes.len(), 2, "the VM must both stay and move after some fault");
+    Some(phases)
 }
 
 fn inject(site: &mut Site, side: usize, fault: Fault) {
@@ -126,6 +138,11 @@ fn assert_one_owner(site: &Site, stored: u16, may_lose_memory: bool) -> usize {
 #[cfg(feature = "system")]
 mod long {
     use super::*;
+
+    #[test]
+    fn worker_is_killed() {
+        cut_each_step(KILL_WORKER);
+    }
 
     /// KubeVirt 18763: an agent that restarted right after a migration removed the VM.
     #[test]
