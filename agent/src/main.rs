@@ -257,7 +257,8 @@ fn run_agent(flags: &Flags, environment: &Environment) -> Result<(), ApiError> {
         tracing::warn!("{warning}");
     }
     let mut in_force = config.clone();
-    let (flags, environment) = (flags.clone(), environment.clone());
+    let flags = flags.clone();
+    let environment = environment.clone();
     let reload = move || {
         let new = Config::load(&flags, &environment).map_err(|error| error.to_string())?;
         level.change(&new.log).map_err(|error| format!("invalid log = {:?}: {error}", new.log))?;

@@ -47,7 +47,8 @@ fn usage_error_with_json_flag_is_json() {
 fn the_socket_comes_from_the_flag_or_the_environment() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let (flag, variable) = (path("flag.sock"), path("env.sock"));
+    let flag = path("flag.sock");
+    let variable = path("env.sock");
     let output = run_peerage(&["status"], &[("PEERAGE_SOCKET", &variable)]);
     assert_eq!(output.status.code(), Some(5));
     assert!(stderr_text(&output).contains(&variable), "{}", stderr_text(&output));

@@ -108,7 +108,9 @@ fn encrypt_with_work_factor(
     from: impl Read,
     mut to: impl Write,
 ) -> io::Result<()> {
-    let (file_key, salt, nonce) = (Zeroizing::new(random()?), random()?, random()?);
+    let file_key = Zeroizing::new(random()?);
+    let salt = random()?;
+    let nonce = random()?;
     let mut wrapped = file_key.to_vec();
     seal(&wrapping_key(passphrase, &salt, work_factor), [0; NONCE_LEN], &mut wrapped);
     let [salt, wrapped] = [&salt[..], &wrapped].map(|bytes| BASE64_NOPAD.encode(bytes));
@@ -157,12 +159,14 @@ fn read_header(
         from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
         String::from_utf8(line).map_err(|_| DecryptError::Damaged)
     };
-    let (version, stanza) = (read_line()?, read_line()?);
+    let version = read_line()?;
+    let stanza = read_line()?;
     let recipient = stanza.strip_prefix("-> ").and_then(|rest| rest.split_once(' '));
     if version != VERSION_LINE || recipient.is_some_and(|(kind, _)| kind != "scrypt") {
         return Err(DecryptError::Unsupported);
     }
-    let (body, footer) = (read_line()?, read_line()?);
+    let body = read_line()?;
+    let footer = read_line()?;
     let decode = |text: &str, len: usize| {
         BASE64_NOPAD.decode(text.as_bytes()).ok().filter(|bytes| bytes.len() == len)
     };

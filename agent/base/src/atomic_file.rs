@@ -158,7 +158,9 @@ impl<'a> Replacement<'a> {
     }
 
     fn rename(&self) -> io::Result<()> {
-        let (dir, from, to) = (self.dir, &self.temp_path, &self.path);
+        let dir = self.dir;
+        let from = &self.temp_path;
+        let to = &self.path;
         if self.overwrites {
             return Ok(renameat(dir, from, dir, to)?);
         }

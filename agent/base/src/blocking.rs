@@ -89,7 +89,8 @@ mod tests {
 
     #[tokio::test]
     async fn hung_call_holds_one_thread_and_blocks_only_its_own_key() {
-        let (short, long) = (Duration::from_millis(1), Duration::from_secs(600));
+        let short = Duration::from_millis(1);
+        let long = Duration::from_secs(600);
         let (release, released) = mpsc::channel::<()>();
         assert_eq!(run_isolated("nas", short, move || released.recv()).await, Err(HungError));
         for _ in 0..2 * THREADS_MAX {

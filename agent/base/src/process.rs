@@ -100,7 +100,8 @@ impl<'a> Runner<'a> {
         let Self { mut command, timeout, input, stderr, has_own_group } = self;
         command.stdout(Stdio::piped()).stderr(stderr);
         let mut process = Process::spawn(command, input.is_some(), has_own_group)?;
-        let (stdout, stderr) = (process.child.stdout.take(), process.child.stderr.take());
+        let stdout = process.child.stdout.take();
+        let stderr = process.child.stderr.take();
         let reading = async {
             tokio::try_join!(read_bounded(stdout, bytes_max), read_bounded(stderr, bytes_max))
         };
@@ -235,7 +236,8 @@ async fn read_bounded(
 }
 
 async fn read_lines(pipe: pipe::Receiver, line_bytes_max: u64, mut on_line: impl FnMut(&[u8])) {
-    let (mut lines, mut line) = (BufReader::new(pipe), Vec::new());
+    let mut lines = BufReader::new(pipe);
+    let mut line = Vec::new();
     while let Ok(1..) = (&mut lines).take(line_bytes_max).read_until(b'\n', &mut line).await {
         on_line(&line);
         line.clear();

@@ -297,7 +297,8 @@ mod tests {
     async fn stale_result_is_served_while_refreshing() {
         let zone = Zone::default();
         zone.set("pve-1.lan", &["192.0.2.1"]);
-        let (resolver, host) = (zone.resolver(), parse_host_name("pve-1.lan"));
+        let resolver = zone.resolver();
+        let host = parse_host_name("pve-1.lan");
         assert_eq!(resolver.resolve(&host).await, Ok(parse_ips(&["192.0.2.1"])));
         zone.set("pve-1.lan", &["192.0.2.2"]);
         zone.set_latency(Duration::from_secs(20));
@@ -323,7 +324,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lookup_wait_is_bounded_and_reports_the_cause() {
         let zone = Zone::default();
-        let (resolver, host) = (zone.resolver(), parse_host_name("nowhere.lan"));
+        let resolver = zone.resolver();
+        let host = parse_host_name("nowhere.lan");
         let error = resolver.resolve(&host).await.unwrap_err();
         assert_eq!(error.to_string(), "nowhere.lan does not resolve: Name or service not known");
         // A failed lookup is retried only after a delay.

@@ -338,7 +338,8 @@ async fn newly_effective_documents(
     if status.datacenter.is_none() {
         return Err(ApiError::new(ErrorCode::Refused, "this node is not in a cluster yet"));
     }
-    let (mut paths, node) = (Vec::new(), (status.node.name.as_str(), status.node.id.as_str()));
+    let mut paths = Vec::new();
+    let node = (status.node.name.as_str(), status.node.id.as_str());
     for (old, new) in before.iter().zip(after) {
         let Some(section) = new.section.filter(|_| old != new) else { continue };
         let request = ListDocuments { prefix: section.to_owned(), ..ListDocuments::default() };

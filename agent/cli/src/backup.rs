@@ -87,7 +87,8 @@ pub(super) async fn run_backup(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (file, force) = (args.file.clone(), args.force);
+    let file = args.file.clone();
+    let force = args.force;
     let name = file.to_string_lossy();
     super::habits::hint_if_verb(&name, "the file to write", "backup-schedule show", console);
     let is_stdout = is_standard_stream(&file)

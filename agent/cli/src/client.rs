@@ -328,7 +328,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let _silent = tokio::net::UnixListener::bind(&socket).unwrap();
-        let (client, began) = (Client::new(&socket), Instant::now());
+        let client = Client::new(&socket);
+        let began = Instant::now();
         let error = client.call(&GetStatus {}).await.unwrap_err();
         assert_eq!((error.code, error.code.exit()), (ErrorCode::Unreachable, Exit::Unreachable));
         let process = format!("the agent (pid {}) does not answer", std::process::id());

@@ -155,7 +155,8 @@ impl Console {
         // A terminal that does not know its size reports 0.
         let size = size.map(|size| (usize::from(size.ws_col), usize::from(size.ws_row)));
         let size = size.filter(|(columns, rows)| *columns > 0 && *rows > 0);
-        let (columns, rows) = (qr_code.columns(), qr_code.rows());
+        let columns = qr_code.columns();
+        let rows = qr_code.rows();
         if let Some((wide, high)) = size.filter(|(wide, high)| *wide < columns || *high < rows) {
             self.warn(format_args!(
                 "the QR code needs {columns} columns and {rows} lines, but this terminal has \
@@ -179,7 +180,8 @@ impl Console {
         loss: &ApiError,
         name: &str,
     ) -> Result<bool, CliError> {
-        let (message, name) = (escape_controls(&loss.message), escape_controls(name));
+        let message = escape_controls(&loss.message);
+        let name = escape_controls(name);
         writeln!(self.err, "{message}")?;
         if let Some(hint) = &loss.hint {
             writeln!(self.err, "  {}", escape_controls(hint))?;
@@ -325,7 +327,8 @@ impl Console {
             }
             (false, None) => writeln!(self.err, "peerage: {}", escape_controls(&error.message)),
             (false, Some(hint)) => {
-                let (message, hint) = (escape_controls(&error.message), escape_controls(hint));
+                let message = escape_controls(&error.message);
+                let hint = escape_controls(hint);
                 writeln!(self.err, "peerage: {message}\n  {hint}")
             }
         };

@@ -43,7 +43,8 @@ async fn create_and_print(
     if console.wants_json() {
         return console.print_json(&created);
     }
-    let (datacenter, node) = (&created.datacenter.name, &created.node.name);
+    let datacenter = &created.datacenter.name;
+    let node = &created.node.name;
     console.print_info(format_args!(
         "created the cluster {datacenter}, with {node} as its first node"
     ));

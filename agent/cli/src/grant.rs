@@ -93,10 +93,10 @@ pub(super) async fn run_grant_command(
                 reason,
                 forbid,
             } = args;
-            let (user, group) =
-                (user.map(|it| format!("user:{it}")), group.map(|it| format!("group:{it}")));
-            let (to, path) =
-                (to.or(user).or(group).unwrap_or_default(), path.or(bare_path).unwrap_or_default());
+            let user = user.map(|it| format!("user:{it}"));
+            let group = group.map(|it| format!("group:{it}"));
+            let to = to.or(user).or(group).unwrap_or_default();
+            let path = path.or(bare_path).unwrap_or_default();
             let until = until.map(|it| it.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };

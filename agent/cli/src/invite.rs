@@ -109,7 +109,8 @@ pub(super) async fn create_invitation(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (qr, request) = (args.qr, args.into_request(console));
+    let qr = args.qr;
+    let request = args.into_request(console);
     let invite = console.with_progress("querying the agent", client.call(&request)).await?;
     invite.warnings.iter().for_each(|warning| console.warn(warning));
     let picture = qr.then(|| TerminalQr::encode(&invite.token));

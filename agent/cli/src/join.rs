@@ -67,7 +67,9 @@ pub(super) async fn join_cluster(
     };
     let doing = format!("contacting {}", format_seed_addresses(&inspection));
     if args.check {
-        let (name, replace, addresses) = (args.name, args.replace, Vec::new());
+        let name = args.name;
+        let replace = args.replace;
+        let addresses = Vec::new();
         let request = CheckJoin { token, name, password, replace, addresses };
         let results = console.with_progress(&doing, client.call(&request)).await?;
         return print_checks(&results, console);
@@ -88,7 +90,9 @@ fn print_joined(joined: &Joined, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(joined);
     }
-    let (datacenter, node, seed) = (&joined.datacenter.name, &joined.node.name, &joined.seed);
+    let datacenter = &joined.datacenter.name;
+    let node = &joined.node.name;
+    let seed = &joined.seed;
     if joined.already {
         console.print_info(format_args!(
             "{node} is already a member of {datacenter}, and reconnected to {seed}"

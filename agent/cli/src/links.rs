@@ -102,8 +102,10 @@ fn own_links_table(links: &Links) -> Table {
     let mut table = Table::new(&["LINK", "PRIORITY", "NAME", "INTERFACE", "IN", "SOURCE"]);
     let source = links.layer.as_deref().unwrap_or(&links.source);
     for OwnLink { address, priority, name, interface, peers_in, .. } in &links.links {
-        let (priority, peers_in) = (priority.to_string(), peers_in.to_string());
-        let (name, interface) = (or_unknown(name.as_deref()), or_unknown(interface.as_deref()));
+        let priority = priority.to_string();
+        let peers_in = peers_in.to_string();
+        let name = or_unknown(name.as_deref());
+        let interface = or_unknown(interface.as_deref());
         table.add_row([address.as_str(), &priority, name, interface, &peers_in, source]);
     }
     table

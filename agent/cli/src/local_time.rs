@@ -22,7 +22,8 @@ impl TimeArg {
     /// Returns the time, and prints how it was understood if that depends on the local zone.
     pub(super) fn resolve(self, console: &mut Console) -> Since {
         if let Some(offset) = self.local_offset_s {
-            let (sign, minutes) = (if offset < 0 { '-' } else { '+' }, offset.abs() / 60);
+            let sign = if offset < 0 { '-' } else { '+' };
+            let minutes = offset.abs() / 60;
             console.print_info(format_args!(
                 "the time is read as local time (UTC{sign}{:02}:{:02}): {}",
                 minutes / 60,

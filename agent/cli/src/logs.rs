@@ -81,7 +81,8 @@ async fn print_log<O: Operation<Answer = JsonResponse<LogPage>>>(
     console: &mut Console,
 ) -> CliResult {
     let since = args.since.map(|since| since.resolve(console));
-    let (mut page, mut is_waiting) = (client.call(&request(args.tail, since, None)).await?, false);
+    let mut page = client.call(&request(args.tail, since, None)).await?;
+    let mut is_waiting = false;
     loop {
         page.note.take().into_iter().for_each(|note| console.print_info(note));
         let is_burst = page.lines.len() >= BURST_LINES;

@@ -351,7 +351,8 @@ pub(super) async fn rename_member_or_cluster(
             .print_info(format_args!("{} was renamed to {}", renamed.was, renamed.datacenter.name));
         return Ok(());
     }
-    let (node, name) = (args.node.unwrap_or_default(), args.new.unwrap_or_default());
+    let node = args.node.unwrap_or_default();
+    let name = args.new.unwrap_or_default();
     let request = RenameMember { node, name };
     let renamed = console.with_progress("renaming", client.call(&request)).await?;
     if console.wants_json() {

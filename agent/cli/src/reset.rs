@@ -91,8 +91,8 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
     if console.wants_json() {
         return console.print_json(reset);
     }
-    let (was, is) =
-        (reset.was.as_deref().map_or("unidentified", abbreviate_id), abbreviate_id(&reset.node.id));
+    let was = reset.was.as_deref().map_or("unidentified", abbreviate_id);
+    let is = abbreviate_id(&reset.node.id);
     console.print_info(format_args!(
         "the identity of this host changed from {was} to {is}; it can join as a new node"
     ));

@@ -68,7 +68,8 @@ pub(super) async fn restore_cluster(
     if console.wants_json() {
         return console.print_json(&restored);
     }
-    let (datacenter, node) = (&restored.datacenter, &restored.node.name);
+    let datacenter = &restored.datacenter;
+    let node = &restored.node.name;
     console.print_info(format_args!(
         "created the cluster {} ({}), with {node} as its first node and {}",
         datacenter.name,
@@ -105,7 +106,8 @@ async fn upload_and_restore(
         from.by_ref().take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
         Ok(part)
     };
-    let (mut at, mut part) = (0, next().map_err(read_error)?);
+    let mut at = 0;
+    let mut part = next().map_err(read_error)?;
     loop {
         let after = next().map_err(read_error)?;
         let text = BASE64.encode(&part);

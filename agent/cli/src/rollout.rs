@@ -173,7 +173,8 @@ pub(super) async fn run_rollout_command(
     }
     let (status, follows) = match action {
         None => {
-            let (command, on) = (name.unwrap_or_default(), on.unwrap_or_default());
+            let command = name.unwrap_or_default();
+            let on = on.unwrap_or_default();
             super::habits::hint_if_verb(
                 &command,
                 "a command to run on the nodes",

@@ -136,7 +136,8 @@ impl BackupInput {
         if passphrase_stdin && is_standard_stream(path) {
             return Err(stdin_error().into());
         }
-        let (input, name) = (Self::open(path, console)?, input_name(path));
+        let input = Self::open(path, console)?;
+        let name = input_name(path);
         // Whatever keeps the file from being read is reported by the reader of backups.
         let mut start = [0; 64];
         let is_file = input.path.is_file();

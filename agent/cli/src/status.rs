@@ -53,8 +53,8 @@ fn status_table(status: &Status) -> Table {
         let journal = ByteSize(status.settings.room.journal_bytes);
         table.add_row(["Journal", &format!("{journal} on disk")]);
     }
-    let (version, up) =
-        (&status.version, HumanDuration::from_secs_f64(status.uptime_s as f64).to_compact());
+    let version = &status.version;
+    let up = HumanDuration::from_secs_f64(status.uptime_s as f64).to_compact();
     table.add_row(["Agent", &format!("version {version}, up {up}, start {}", status.boot)]);
     let addresses = match status.addresses.as_slice() {
         [] => UNKNOWN.to_owned(),
@@ -87,7 +87,8 @@ fn format_web_ui(web: &Web) -> String {
 /// Formats the offset of this node's clock from its peers' clocks, and the number of peers
 /// measured.
 fn format_clock_offset(clock: &ClockStatus) -> String {
-    let (off, peers) = (clock.ahead_ms, format_count(clock.peers.into(), "other node"));
+    let off = clock.ahead_ms;
+    let peers = format_count(clock.peers.into(), "other node");
     let way = if off < 0 { "behind" } else { "ahead of" };
     let writes = if clock.refusing { ", no writes" } else { "" };
     format!("{} {way} {peers}{writes}", HumanDuration::ms(off.unsigned_abs()))

@@ -98,10 +98,9 @@ pub(super) async fn list_tasks(
     let [since, until] = [since, until].map(|time| time.map(|time| time.resolve(console)));
     // `--node` also works as a filter here, so that an offline node's copy is shown.
     let node = on.or_else(|| client.forwarded_to().map(str::to_owned));
-    let (client, request) = (
-        client.clone().through(None),
-        ListTasks { node, user, action, status, since, until, before, ..ListTasks::default() },
-    );
+    let client = client.clone().through(None);
+    let request =
+        ListTasks { node, user, action, status, since, until, before, ..ListTasks::default() };
     let page = fetch(&client, request.clone(), limit.get() as usize).await?;
     if follow {
         return follow_tasks(page, request, &client, console).await;
@@ -150,7 +149,8 @@ async fn follow_tasks(
     let status = request.status.take();
     // Tasks that were too old for the first page are not printed later either.
     let oldest = page.next.clone().unwrap_or_default();
-    let (mut printed, mut warned) = (BTreeMap::<String, (u64, TaskStatus)>::new(), BTreeSet::new());
+    let mut printed = BTreeMap::<String, (u64, TaskStatus)>::new();
+    let mut warned = BTreeSet::new();
     loop {
         page.missing
             .iter()
@@ -215,7 +215,8 @@ async fn show_task(id: String, client: &Client, console: &mut Console) -> CliRes
     if console.wants_json() {
         return console.print_json(&details);
     }
-    let (task, job) = (details.task, details.job.unwrap_or_default());
+    let task = details.task;
+    let job = details.job.unwrap_or_default();
     let mut table = Table::new(&[]);
     let duration = task.record.duration_ms.map(|ms| HumanDuration::ms(ms).to_string());
     for (name, value) in

@@ -241,7 +241,8 @@ fn print_password_change(changed: &PasswordChanged, console: &mut Console) -> Cl
     if !changed.tokens.is_empty() {
         console.warn("these tokens still work:");
         for token in &changed.tokens {
-            let (scopes, created) = (token.scopes.join(" "), &token.created);
+            let scopes = token.scopes.join(" ");
+            let created = &token.created;
             console.print_info(format_args!("  {} ({scopes}), created {created}", token.name));
         }
         console.print_info(
@@ -359,7 +360,8 @@ fn user_state_label(UserDetails { user, realm }: &UserDetails) -> String {
 }
 
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
-    let (name, users) = (name.trim(), client.call(&Detailed(ListUsers {})).await?);
+    let name = name.trim();
+    let users = client.call(&Detailed(ListUsers {})).await?;
     let is_it = |it: &&UserDetails| it.user.id.starts_with(name) && name.len() >= 8;
     let by_name = users.iter().find(|it| it.user.name.to_lowercase() == name.to_lowercase());
     let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| users.iter().find(is_it))

@@ -44,8 +44,8 @@ fn signal_all(pids: &[Pid], signal: Signal) {
 /// Returns the children that a program such as lxc-attach has started in a container. They do not
 /// end with it.
 pub(crate) fn children_in_containers(parent: Pid) -> Vec<Pid> {
-    let (own, parent) =
-        (fs::read_link("/proc/self/ns/pid").ok(), parent.as_raw_nonzero().to_string());
+    let own = fs::read_link("/proc/self/ns/pid").ok();
+    let parent = parent.as_raw_nonzero().to_string();
     let child = |entry: fs::DirEntry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let stat = fs::read(entry.path().join("stat")).ok()?;

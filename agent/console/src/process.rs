@@ -97,7 +97,9 @@ impl AttachedProcess {
             command.stdin(slave.try_clone()?).stdout(slave.try_clone()?).stderr(slave);
             (master.try_clone()?, master.try_clone()?, None, Some(master))
         } else {
-            let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+            let stdin = io::pipe()?;
+            let stdout = io::pipe()?;
+            let stderr = io::pipe()?;
             [stdin.0.as_fd(), stdout.1.as_fd(), stderr.1.as_fd()].into_iter().for_each(hand_over);
             command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
             (stdin.1.into(), stdout.0.into(), Some(stderr.0.into()), None)

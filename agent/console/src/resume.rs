@@ -55,10 +55,9 @@ pub fn resumable(
     let window = traffic.window_bytes();
     let (stream, pipe) = tokio::io::duplex(window / 4);
     let (from_user, mut to_user) = tokio::io::split(pipe);
-    let (mut outbox, counts) = (
-        Outbox { from_user, unconfirmed: BytesMut::new(), offset: 0, window, has_ended: false },
-        Counts::default(),
-    );
+    let mut outbox =
+        Outbox { from_user, unconfirmed: BytesMut::new(), offset: 0, window, has_ended: false };
+    let counts = Counts::default();
     tokio::spawn(async move {
         loop {
             let next = tokio::select! {
@@ -103,7 +102,8 @@ async fn transfer(
     to_user: &mut WriteHalf<DuplexStream>,
     counts: &Counts,
 ) -> io::Result<()> {
-    let (mut reader, reported) = (BufReader::new(reader), counts.received.load(Ordering::Relaxed));
+    let mut reader = BufReader::new(reader);
+    let reported = counts.received.load(Ordering::Relaxed);
     writer.write_u64(reported).await?;
     let position = reader.read_u64().await?;
     counts.confirmed.store(position, Ordering::Relaxed);
@@ -162,10 +162,8 @@ impl Outbox {
             self.unconfirmed.advance((confirmed - self.offset) as usize);
             self.offset = confirmed;
 
-            let (unsent, received) = (
-                &self.unconfirmed[(position - self.offset) as usize..],
-                counts.received.load(Ordering::Relaxed),
-            );
+            let unsent = &self.unconfirmed[(position - self.offset) as usize..];
+            let received = counts.received.load(Ordering::Relaxed);
             let data = &unsent[..unsent.len().min(FRAME_BYTES)];
             let frame =
                 |length: u16| [&received.to_be_bytes()[..], &length.to_be_bytes(), data].concat();
@@ -212,8 +210,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn data_arrives_once_and_in_order_wherever_connections_break() {
-        let ((to_a, for_a), (to_b, for_b), [a, b]) =
-            (mpsc::channel(1), mpsc::channel(1), connection_pair(3));
+        let (to_a, for_a) = mpsc::channel(1);
+        let (to_b, for_b) = mpsc::channel(1);
+        let [a, b] = connection_pair(3);
         tokio::spawn(async move {
             for bytes in [0, 8, 17, 40_000, 32_786, 99_991, 300_000].into_iter().cycle() {
                 let [a, b] = connection_pair(bytes);
@@ -221,12 +220,12 @@ mod tests {
             }
             Some(())
         });
-        let (mut a, mut b) =
-            (resumable(a, for_a, Traffic::Interactive), resumable(b, for_b, Traffic::Interactive));
+        let mut a = resumable(a, for_a, Traffic::Interactive);
+        let mut b = resumable(b, for_b, Traffic::Interactive);
         let data = Vec::from_iter((0..1_000_000_u32).map(|n| (n % 251) as u8));
         let exchange = async |stream: &mut DuplexStream| {
-            let ((mut reader, mut writer), mut received) =
-                (tokio::io::split(stream), vec![0; data.len()]);
+            let (mut reader, mut writer) = tokio::io::split(stream);
+            let mut received = vec![0; data.len()];
             tokio::try_join!(writer.write_all(&data), reader.read_exact(&mut received)).unwrap();
             assert!(received == data);
         };
@@ -240,8 +239,8 @@ mod tests {
         for (bytes, count, is_immediate) in
             [(u64::MAX, 1, true), (u64::MAX, u64::MAX, true), (8, 0, false)]
         {
-            let ((_sender, source), [ours, mut theirs]) =
-                (mpsc::channel(1), connection_pair(bytes));
+            let (_sender, source) = mpsc::channel(1);
+            let [ours, mut theirs] = connection_pair(bytes);
             theirs.1.write_u64(count).await.unwrap();
             let mut stream = resumable(ours, source, Traffic::Interactive);
             assert_eq!(timeout(RESUME_TIMEOUT / 2, stream.read_u8()).await.is_ok(), is_immediate);

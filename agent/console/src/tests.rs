@@ -37,7 +37,8 @@ async fn flood_stops_at_the_window() {
 #[tokio::test(start_paused = true)]
 async fn unread_data_delays_no_control_and_is_bounded() {
     let (client, server) = socket_pair().await;
-    let (endpoint, resize) = (Endpoint::new(&server), Control::Resize(TerminalSize::default()));
+    let endpoint = Endpoint::new(&server);
+    let resize = Control::Resize(TerminalSize::default());
     for message in [data(WINDOW_BYTES), resize.clone().into(), data(1)] {
         client.send(message).await;
     }
@@ -47,7 +48,8 @@ async fn unread_data_delays_no_control_and_is_bounded() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_rejects_an_ack_of_output_that_was_not_sent() {
-    let ((client, near), (far, _guest)) = (socket_pair().await, socket_pair().await);
+    let (client, near) = socket_pair().await;
+    let (far, _guest) = socket_pair().await;
     client.send(Control::Ack { bytes: 1 }).await;
     assert_eq!(
         relay(&near, &far, |_| {}, |_| {}).await,
@@ -57,7 +59,8 @@ async fn relay_rejects_an_ack_of_output_that_was_not_sent() {
 
 #[tokio::test(start_paused = true)]
 async fn relay_yields_to_other_tasks_after_each_message() {
-    let ((client, near), (far, guest)) = (socket_pair().await, socket_pair().await);
+    let (client, near) = socket_pair().await;
+    let (far, guest) = socket_pair().await;
     for _ in 0..8 {
         guest.send(data(CHUNK_BYTES)).await;
     }
@@ -69,7 +72,8 @@ async fn relay_yields_to_other_tasks_after_each_message() {
 #[tokio::test(start_paused = true)]
 async fn idle_hop_stays_open_until_its_peer_falls_silent() {
     let (client, server) = socket_pair().await;
-    let (client, server) = (client.with_timeout(), server.with_timeout());
+    let client = client.with_timeout();
+    let server = server.with_timeout();
     tokio::select! {
         _ = timeout(HOUR, server.send_keepalives()) => {}
         end = client.receive() => panic!("{end:?}"),

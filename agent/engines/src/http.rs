@@ -96,7 +96,9 @@ impl EngineHttpClient {
         bytes_max: usize,
     ) -> Result<(Response<Bytes>, u64), EngineError> {
         let (response, _connection) = self.open_stream(Request::get(path)).await?;
-        let ((head, mut body), mut kept, mut dropped) = (response.into_parts(), BytesMut::new(), 0);
+        let (head, mut body) = response.into_parts();
+        let mut kept = BytesMut::new();
+        let mut dropped = 0;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| {
                 EngineError::failed(format!("its response is truncated: {error}"))

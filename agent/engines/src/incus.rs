@@ -227,7 +227,8 @@ impl Driver for Incus {
             .header(SEC_WEBSOCKET_VERSION, "13")
             .header(SEC_WEBSOCKET_KEY, data_encoding::BASE64.encode(&rand::random::<[u8; 16]>()));
         let (response, _connection) = self.client.open_stream(request).await?;
-        let (socket, changed) = (hyper::upgrade::on(response).await, Arc::new(Notify::new()));
+        let socket = hyper::upgrade::on(response).await;
+        let changed = Arc::new(Notify::new());
         let notifier = changed.clone();
         let reading = spawn(async move {
             // If the engine has no event stream, this task ends at once. The watcher then polls,
@@ -248,7 +249,8 @@ impl Driver for Incus {
         let own =
             all.into_iter().filter(|it| self.location.is_none() || it.location == self.location);
         let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(to_guest).collect();
-        let (mut before, begun) = (std::mem::take(&mut self.instance_states), Instant::now());
+        let mut before = std::mem::take(&mut self.instance_states);
+        let begun = Instant::now();
         self.needs_relist = false;
         for guest in
             guests.iter_mut().filter(|it| matches!(it.state, State::Running | State::Paused))
@@ -418,7 +420,8 @@ async fn read_events(
     changed: &Notify,
 ) -> io::Result<()> {
     loop {
-        let (opcode, short) = (socket.read_u8().await? & 0x0f, socket.read_u8().await? & 0x7f);
+        let opcode = socket.read_u8().await? & 0x0f;
+        let short = socket.read_u8().await? & 0x7f;
         let length = match short {
             126 => socket.read_u16().await?.into(),
             127 => socket.read_u64().await?,

@@ -123,8 +123,8 @@ impl Driver for Libvirt {
         let changed = std::mem::take(&mut rpc.changed_domains);
         self.devices.retain(|domain, _| !changed.contains(&domain.name));
         let all = list_domains(rpc, 0).await?;
-        let (transient, autostart) =
-            (list_domains(rpc, TRANSIENT).await?, list_domains(rpc, AUTOSTART).await?);
+        let transient = list_domains(rpc, TRANSIENT).await?;
+        let autostart = list_domains(rpc, AUTOSTART).await?;
         self.devices.retain(|domain, _| all.binary_search(domain).is_ok());
         let mut guests = Vec::new();
         for domain in all {

@@ -30,7 +30,8 @@ const JOURNAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads the output of a domain's QEMU.
 pub(super) async fn read_libvirt_log(query: &GuestLogQuery) -> Result<LogPage, EngineError> {
-    let (path, lines) = (format!("/var/log/libvirt/qemu/{}.log", query.name), query.lines.clone());
+    let path = format!("/var/log/libvirt/qemu/{}.log", query.name);
+    let lines = query.lines.clone();
     read_isolated(query, move || read_file(Path::new(&path), &lines, libvirt_time_ms)).await
 }
 
@@ -39,7 +40,8 @@ pub(super) async fn read_lxc_log(
     folder: &Path,
     query: &GuestLogQuery,
 ) -> Result<LogPage, EngineError> {
-    let (folder, GuestLogQuery { name, lines, .. }) = (folder.to_owned(), query.clone());
+    let folder = folder.to_owned();
+    let GuestLogQuery { name, lines, .. } = query.clone();
     read_isolated(query, move || read_file(&lxc_log_file(&folder, &name)?, &lines, |_| None)).await
 }
 
@@ -129,10 +131,8 @@ fn read_file(
 ) -> Result<LogPage, EngineError> {
     let read = || {
         let (mut file, metadata) = open_regular(path)?;
-        let (offset, mut bytes) = (
-            file.seek(SeekFrom::Start(metadata.len().saturating_sub(FILE_BYTES_MAX)))?,
-            Vec::new(),
-        );
+        let offset = file.seek(SeekFrom::Start(metadata.len().saturating_sub(FILE_BYTES_MAX)))?;
+        let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(LogPage::from_buffer(&bytes, offset, query, time_of))
     };
@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn lxc_log_is_read_from_its_configured_file_but_not_through_a_link() {
         let folder = tempfile::tempdir().unwrap();
-        let (log, link) = (folder.path().join("console.log"), folder.path().join("link"));
+        let log = folder.path().join("console.log");
+        let link = folder.path().join("link");
         fs::create_dir(folder.path().join("web")).unwrap();
         fs::write(
             folder.path().join("web/config"),

@@ -76,7 +76,8 @@ pub fn network_of(pid: u32) -> Network {
         let file = |name: &str| {
             fs::read_to_string(format!("/proc/{process}/net/{name}")).unwrap_or_default()
         };
-        let (routes, ipv6) = (file("fib_trie"), file("if_inet6"));
+        let routes = file("fib_trie");
+        let ipv6 = file("if_inet6");
         let routes: Vec<&str> = routes.lines().map(str::trim).collect();
         let local = routes.windows(2).filter(|pair| pair[1] == "/32 host LOCAL");
         let ipv4 = local.filter_map(|pair| pair[0].strip_prefix("|-- ")?.parse().ok());
@@ -84,7 +85,8 @@ pub fn network_of(pid: u32) -> Network {
         let all = ipv4.chain(ipv6.map(|bits| Ipv6Addr::from(bits).into()));
         all.filter(|address: &IpAddr| !address.is_loopback()).collect::<Vec<IpAddr>>()
     };
-    let (its, hosts) = (read(&pid.to_string()), read("self"));
+    let its = read(&pid.to_string());
+    let hosts = read("self");
     let mut network = Network::default();
     for address in its.into_iter().filter(|address| !hosts.contains(address)) {
         match address {

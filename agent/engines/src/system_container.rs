@@ -38,7 +38,8 @@ pub(super) fn not_running_error() -> GuestError {
 
 /// Checks the isolation of the container whose init process has this PID.
 pub(super) fn check_isolation(pid: u32) -> Result<(), HostAccess> {
-    let (container, host) = (Path::new("/proc").join(pid.to_string()), Path::new("/proc/self"));
+    let container = Path::new("/proc").join(pid.to_string());
+    let host = Path::new("/proc/self");
     let read = |process: &Path, name| match fs::read(process.join(name)) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(_) => Err(HostAccess::Unknown),

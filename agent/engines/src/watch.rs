@@ -68,10 +68,8 @@ impl<'w> EngineWatcher<'w> {
         let mut watch = Self { site, reports, last: None, last_sent: Instant::now(), failures: 0 };
         loop {
             let begun = Instant::now();
-            let (life, mtimes) = (
-                watch.read_blocking(EngineSite::startup_mtimes).await,
-                watch.read_blocking(EngineSite::change_mtimes).await,
-            );
+            let life = watch.read_blocking(EngineSite::startup_mtimes).await;
+            let mtimes = watch.read_blocking(EngineSite::change_mtimes).await;
             let idle_exit = mtimes.as_ref().map(|mtimes| site.mtimes_reveal_all_changes(mtimes));
             let outcome = watch.run_session(&mut driver, idle_exit).await;
             let _ = timeout(POLL_INTERVAL, driver.disconnect()).await;

@@ -147,8 +147,9 @@ impl LibvirtRpc {
             if status == OK {
                 return Ok(Ok(body));
             }
-            let (code, _part, has_message) =
-                (body.read_u32()?, body.read_u32()?, body.read_u32()? != 0);
+            let code = body.read_u32()?;
+            let _part = body.read_u32()?;
+            let has_message = body.read_u32()? != 0;
             let message = if has_message { body.read_string()? } else { format!("error {code}") };
             self.error_code = code;
             let health = if DENIED.contains(&code) { Health::Denied } else { Health::Failed };

@@ -60,7 +60,8 @@ impl Attributes {
     /// Reads the attributes of an open file.
     pub(super) fn of(file: &File) -> io::Result<Self> {
         let metadata = file.metadata()?;
-        let (mut names, mut buffer) = (vec![0; XATTR_BYTES_MAX], vec![0; XATTR_BYTES_MAX]);
+        let mut names = vec![0; XATTR_BYTES_MAX];
+        let mut buffer = vec![0; XATTR_BYTES_MAX];
         let length = match flistxattr(file, &mut names[..]) {
             Err(Errno::NOTSUP) => 0,
             listed => listed?,

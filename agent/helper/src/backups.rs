@@ -28,8 +28,8 @@ pub(super) async fn store(
     if cluster_of_file(&upload.name).is_none() || !(1..=BYTES_MAX).contains(&upload.bytes) {
         return Err(format!("{:.80} is not a valid name for a backup file", upload.name));
     }
-    let (Layout { path, mount_point, .. }, below) =
-        (layout, upload.storage.backup_directory()?.to_owned());
+    let Layout { path, mount_point, .. } = layout;
+    let below = upload.storage.backup_directory()?.to_owned();
     let type_name = upload.storage.type_name().to_owned();
     // The probe fails if the storage is not mounted or hangs.
     let folders = vec![below.clone()];
@@ -62,7 +62,8 @@ async fn write_and_prune(
 ) -> io::Result<()> {
     // Two nodes can write the same backup at once.
     let partial = format!(".{name}.{:x}.partial", RandomState::new().hash_one(&name));
-    let (parent, names) = (directory.try_clone()?, (name.clone(), partial.clone()));
+    let parent = directory.try_clone()?;
+    let names = (name.clone(), partial.clone());
     let create = move || replacement(&parent, &names.0, &names.1).create_temp_file();
     let mut file = tokio::fs::File::from_std(spawn_blocking(create).await??);
     let written = async {

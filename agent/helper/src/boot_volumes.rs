@@ -38,7 +38,8 @@ pub(super) fn is_supported(config: &Path) -> bool {
 pub(super) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), String> {
     let local =
         volume.filter(|it| matches!(it.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
-    let (text, _lock) = (local.and_then(|it| serde_json::to_string(it).ok()), LOCK.lock().await);
+    let text = local.and_then(|it| serde_json::to_string(it).ok());
+    let _lock = LOCK.lock().await;
     if write_or_remove(record_path(id), text, 0o600).await? || local.is_some() {
         reconcile_unit().await?;
     }

@@ -24,7 +24,8 @@ const END: &str = "-----END CERTIFICATE-----";
 /// quotes the key.
 pub(super) fn build_files(cert: &CertFiles) -> Result<Vec<NewFile>, String> {
     cert.check()?;
-    let (key, full) = (format!("{}\n", cert.key.trim()), format!("{}\n", cert.chain.trim()));
+    let key = format!("{}\n", cert.key.trim());
+    let full = format!("{}\n", cert.chain.trim());
     let (leaf, issuers) = full.split_once(END).ok_or("the chain has no certificate")?;
     check_key_matches_chain(&key, &full)?;
     let contents = [

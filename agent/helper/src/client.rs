@@ -47,7 +47,8 @@ impl EngineReports {
     }
 
     async fn read_line<T: DeserializeOwned>(&mut self) -> Option<T> {
-        let (mut line, mut bounded) = (Vec::new(), (&mut self.0).take(REPORT_BYTES_MAX));
+        let mut line = Vec::new();
+        let mut bounded = (&mut self.0).take(REPORT_BYTES_MAX);
         timeout(REPORT_TIMEOUT, bounded.read_until(b'\n', &mut line)).await.ok()?.ok()?;
         serde_json::from_slice(&line).ok()
     }
@@ -94,7 +95,8 @@ impl HelperClient {
         request: &FilesRequest,
     ) -> Result<Result<FilesOutcome, String>, String> {
         let exchange = async {
-            let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());
+            let stream = self.connect_and_send(request).await?;
+            let mut line = Vec::new();
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
             Ok(match serde_json::from_slice(&line) {
                 Ok(HelperResponse::Failed(why)) => Err(why),
@@ -151,7 +153,8 @@ impl HelperClient {
         let exchange = async {
             let stream =
                 self.connect_and_send(&HostRequest::StoreBackupKeeping(upload, age_min_s)).await?;
-            let (mut stream, mut file) = (BufReader::new(stream), tokio::fs::File::from_std(file));
+            let mut stream = BufReader::new(stream);
+            let mut file = tokio::fs::File::from_std(file);
             loop {
                 let mut line = Vec::new();
                 (&mut stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
@@ -213,7 +216,8 @@ impl HelperClient {
 
     async fn exchange_host(&self, request: &HostRequest) -> Result<Option<HostResponse>, String> {
         let exchange = async {
-            let (stream, mut line) = (self.connect_and_send(request).await?, Vec::new());
+            let stream = self.connect_and_send(request).await?;
+            let mut line = Vec::new();
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
             Ok(serde_json::from_slice(&line)?)
         };

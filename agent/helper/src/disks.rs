@@ -66,7 +66,8 @@ pub(super) fn check() -> Result<DiskCheck, String> {
     let ((disks, disks_error), (pools, pools_error), hidden) = runtime
         .map_err(|error| error.to_string())?
         .block_on(async { tokio::join!(check_disks(), check_pools(), measure_hidden()) });
-    let (has_all_disks, has_all_pools) = (disks_error.is_none(), pools_error.is_none());
+    let has_all_disks = disks_error.is_none();
+    let has_all_pools = pools_error.is_none();
     let mut check = DiskCheck { has_all_disks, has_all_pools, ..DiskCheck::default() };
     for (disk, counters) in disks {
         check.counters.insert(disk.device.clone(), counters);
@@ -97,7 +98,8 @@ async fn check_disks() -> (Vec<(Disk, Counters)>, Option<String>) {
 
 /// The exit status of smartctl is a bit mask of findings, so only its output is used.
 async fn check_disk(name: &str) -> (Disk, Counters) {
-    let (device, mut command) = (format!("/dev/{name}"), clean_command("smartctl"));
+    let device = format!("/dev/{name}");
+    let mut command = clean_command("smartctl");
     // Some SSDs are always in standby, and waking one costs nothing.
     let rotational = fs::read_to_string(format!("/sys/block/{name}/queue/rotational"));
     if !rotational.is_ok_and(|it| it.trim() == "0") {
@@ -111,7 +113,8 @@ async fn check_disk(name: &str) -> (Disk, Counters) {
 
 /// Returns the pools, and why the list may be incomplete.
 async fn check_pools() -> (Vec<(Pool, Counters)>, Option<String>) {
-    let (mut states, mut error) = (pool_states(), None);
+    let mut states = pool_states();
+    let mut error = None;
     // Without the device, zpool would load the kernel module.
     if states.is_empty() && Path::new("/dev/zfs").exists() && is_installed("zpool") {
         let list = ["zpool", "list", "-H", "-p", "-o", "name,allocated,size,health"];
@@ -124,7 +127,8 @@ async fn check_pools() -> (Vec<(Pool, Counters)>, Option<String>) {
 }
 
 async fn check_pool(name: &str, state: &str) -> (Pool, Counters) {
-    let (mut pool, mut counters) = (zfs::pool_in_state(name, state), Counters::new());
+    let mut pool = zfs::pool_in_state(name, state);
+    let mut counters = Counters::new();
     // A command would hang, and could not be killed.
     if state == SUSPENDED {
         return (pool, counters);

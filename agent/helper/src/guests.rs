@@ -74,7 +74,8 @@ impl AllowedEngines {
         configured_path: Option<&Path>,
         file: &Path,
     ) -> Result<EngineSite, String> {
-        let (engine, file) = (source.engine, file.display());
+        let engine = source.engine;
+        let file = file.display();
         let (is_listed, name, key) = match access {
             EngineAccess::List => {
                 (self.list.contains(&engine) || self.power.contains(&engine), "guests", "list")
@@ -115,7 +116,8 @@ pub(super) async fn stream_reports<F: Future<Output = bool>>(
     is_allowed: impl Fn() -> F,
 ) {
     info!("lists the guests of {} for the agent", site.source);
-    let ((sender, mut reports), (mut from, mut to)) = (mpsc::channel(1), stream.split());
+    let (sender, mut reports) = mpsc::channel(1);
+    let (mut from, mut to) = stream.split();
     let watching = async move {
         if let Some(error) = engines::watch(site, &sender).await {
             let _ = sender.send(Report::Trouble { health: Health::Denied, why: error.why }).await;

@@ -28,7 +28,9 @@ pub(super) async fn install_files(
     is_dry_run: bool,
 ) -> FilesOutcome {
     let has_secrets = files.iter().any(|it| it.file.has_secrets || it.hides_output);
-    let (mut results, mut changed, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut results = Vec::new();
+    let mut changed = Vec::new();
+    let mut paths = BTreeSet::new();
     for file in files {
         let prepared = match paths.insert(file.file.path.clone()) {
             true => prepare(allowlist, file, is_dry_run).await,
@@ -103,7 +105,8 @@ async fn replace_and_check(files: &[ChangedFile<'_>], has_secrets: bool) -> Resu
     for file in files {
         run_draft_step(&file.draft, FileDraft::write_temp_file).await?;
     }
-    let (mut later_checks, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut later_checks = Vec::new();
+    let mut seen = BTreeSet::new();
     for ChangedFile { draft, check } in files {
         match check {
             Some((name, command)) if checks_before_install(command) => {

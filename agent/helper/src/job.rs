@@ -189,7 +189,8 @@ async fn run_program(
 ) -> Result<(), RunFailure> {
     let mut environment = vec![("DEBIAN_FRONTEND", "noninteractive")];
     environment.extend(apt_config.map(|file| ("APT_CONFIG", file)));
-    let (lines, mut seen) = (status.clone(), 0);
+    let lines = status.clone();
+    let mut seen = 0;
     status.borrow().output_after(&mut seen);
     let limit = Duration::from_secs(spec.timeout_s).saturating_sub(started.elapsed());
     let runner = command_runner(argv, &environment, limit).input(b"");

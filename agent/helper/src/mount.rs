@@ -100,8 +100,8 @@ impl AllowedStorage {
 
 /// Returns the path of a storage without root's symlinks in its allowed folder.
 async fn real_path(path: &str) -> Result<String, String> {
-    let (owned, parent) =
-        (PathBuf::from(path), path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0);
+    let owned = PathBuf::from(path);
+    let parent = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
     let resolved = run_isolated(parent, RESOLVE_TIMEOUT, move || resolve_parent(&owned)).await;
     let resolved = resolved.map_err(|error| format!("{parent}: {error}"))?;
     Ok(resolved.map_err(|error| error.to_string())?.to_string_lossy().into_owned())
@@ -114,7 +114,8 @@ pub(super) async fn set_up_storage(
     storage: &Storage,
 ) -> Result<HostResponse, String> {
     let Layout { path, unit, mount_point, folders } = layout;
-    let (create_missing, type_name) = (storage.create_base_path, storage.type_name().to_owned());
+    let create_missing = storage.create_base_path;
+    let type_name = storage.type_name().to_owned();
     let mut is_up_to_date = match &unit {
         Some(unit) => install_and_start_mount_unit(id, &path, unit, create_missing).await?,
         None => true,
@@ -182,7 +183,8 @@ async fn install_and_start_mount_unit(
     unit: &MountUnit,
     create_missing: bool,
 ) -> Result<bool, String> {
-    let (file, name) = (Path::new(UNIT_DIR).join(&unit.name), unit.name.as_str());
+    let file = Path::new(UNIT_DIR).join(&unit.name);
+    let name = unit.name.as_str();
     let before = tokio::fs::read_to_string(&file).await.ok();
     let is_up = is_mounted(path).map_err(|error| error.to_string())?;
     match before.as_deref().map(MountUnit::storage_of) {
@@ -201,8 +203,8 @@ async fn install_and_start_mount_unit(
     if is_up {
         // Record the options of the active mount under its systemd invocation id. The id changes
         // with each mount, so a remount invalidates the record.
-        let (mounting, record) =
-            (unit_property(name, "InvocationID").await? + "\n", state_file_path(path, "mounted"));
+        let mounting = unit_property(name, "InvocationID").await? + "\n";
+        let record = state_file_path(path, "mounted");
         let known = tokio::fs::read_to_string(&record).await.unwrap_or_default();
         let in_use = known.strip_prefix(&mounting).or(before.as_deref()).unwrap_or_default();
         is_up_to_date = mount_section(in_use) == mount_section(&unit.text);
@@ -282,7 +284,8 @@ impl ManagedMount {
     /// Unmounts the storage unless it is in use, then removes its unit, credentials and empty mount
     /// point. The caller must then [reload systemd](reload_systemd).
     pub(super) async fn unmount_and_clean_up(&self) -> Result<(), String> {
-        let (Self { id, path, unit }, begun) = (self, SystemTime::now());
+        let Self { id, path, unit } = self;
+        let begun = SystemTime::now();
         run_systemctl(&["disable", "--quiet", "--no-reload", unit]).await?;
         // Ignore requirements, or systemd would stop the services that depend on the mount at every
         // unmount attempt.
@@ -401,7 +404,8 @@ async fn run_blocking<T: Send + 'static>(
 /// `umount` after `since`.
 async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTime) -> String {
     let since = since.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-    let (since, of_unit) = (format!("--since=@{since:.3}"), format!("_SYSTEMD_UNIT={unit}"));
+    let since = format!("--since=@{since:.3}");
+    let of_unit = format!("_SYSTEMD_UNIT={unit}");
     let _ = system("journalctl", &["--sync"]).await;
     let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
     let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|it| it == "timeout");

@@ -32,7 +32,8 @@ const REMEDIES: [(&[&str], &str); 6] = [
 
 /// Removes what `systemctl` prints when mount.nfs starts `rpc-statd`: `Created symlink A → B.`
 pub(super) fn without_systemctl_output(output: &str) -> String {
-    let (mut words, mut kept) = (output.split_whitespace().peekable(), Vec::new());
+    let mut words = output.split_whitespace().peekable();
+    let mut kept = Vec::new();
     while let Some(word) = words.next() {
         match word == "Created" && words.peek() == Some(&"symlink") {
             true => drop(words.nth(3)),

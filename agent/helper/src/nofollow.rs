@@ -43,7 +43,8 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
             is_trusted(it.uid()) && (it.mode() & 0o022 == 0 || it.mode() & 0o1000 != 0)
         })
     };
-    let (mut resolved, mut links) = (PathBuf::from("/"), 0);
+    let mut resolved = PathBuf::from("/");
+    let mut links = 0;
     let mut pending = Vec::from_iter(path.iter().rev().map(OsString::from));
     while let Some(name) = pending.pop() {
         if name == ".." {

@@ -17,7 +17,10 @@ struct Statement<'t> {
 /// Splits a valid TOML document into statements. A statement ends at the first line break at which
 /// it parses, so the parser decides what is inside a multi-line string or array.
 fn split_statements(text: &str) -> Vec<Statement<'_>> {
-    let (mut statements, mut header, mut start, mut end) = (Vec::new(), Vec::new(), 0, 0);
+    let mut statements = Vec::new();
+    let mut header = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
     for line in text.split_inclusive('\n') {
         end += line.len();
         let text = &text[start..end];

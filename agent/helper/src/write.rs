@@ -54,7 +54,8 @@ impl FileDraft {
             .path
             .file_name()
             .ok_or_else(|| io::Error::other("the path must be absolute, without . or .."))?;
-        let (name, attributes) = (name.to_owned(), Attributes::requested_for(&file)?);
+        let name = name.to_owned();
+        let attributes = Attributes::requested_for(&file)?;
         let NewFile { path, text, has_secrets, .. } = file;
         Ok(Self {
             path,
@@ -94,7 +95,8 @@ impl FileDraft {
         let Some(existing) = self.open_existing()?.filter(|_| !is_public_dir) else {
             return Ok(());
         };
-        let (old, new) = (Attributes::of(&existing)?, &mut self.attributes);
+        let old = Attributes::of(&existing)?;
+        let new = &mut self.attributes;
         new.uid = if inherited.owner { old.uid } else { new.uid };
         new.gid = if inherited.group { old.gid } else { new.gid };
         new.mode = if inherited.mode { old.mode & 0o777 } else { new.mode };

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn fingerprint_is_stable_and_per_cluster() {
-        let (here, there) = (DataCenterId([1; 16]), DataCenterId([2; 16]));
+        let here = DataCenterId([1; 16]);
+        let there = DataCenterId([2; 16]);
         let id = "0123456789abcdef0123456789abcdef";
         assert!(fingerprint(id, here).is_some());
         assert_eq!(fingerprint(id, here), fingerprint(id, here));

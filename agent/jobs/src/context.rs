@@ -39,7 +39,8 @@ pub enum CancelError {
 
 impl JobContext {
     pub(crate) fn new(task: RunningTask, rules: CancelRules) -> Self {
-        let (id, cancellation) = (task.entry().id.clone(), CancellationToken::new());
+        let id = task.entry().id.clone();
+        let cancellation = CancellationToken::new();
         // A resumed job may have been cancelled before the restart.
         if task.entry().job.as_ref().is_some_and(|job| job.cancelled_by.is_some()) {
             cancellation.cancel();
@@ -113,7 +114,8 @@ impl JobContext {
     /// # Errors
     /// The job has ended, or does not support cancellation.
     pub fn cancel(&self, user: &str) -> Result<&'static str, CancelError> {
-        let (rules, mut task) = (&self.0.rules, lock(&self.0.task));
+        let rules = &self.0.rules;
+        let mut task = lock(&self.0.task);
         let task = task.as_mut().ok_or(CancelError::Ended)?;
         if !rules.is_cancellable {
             return Err(CancelError::Unsupported { remedy: rules.explanation });

@@ -83,7 +83,8 @@ impl Job {
                 Ok(value)
             }
             Err(error) => {
-                let (message, hint) = (redact(&error.message), error.hint.as_deref().map(redact));
+                let message = redact(&error.message);
+                let hint = error.hint.as_deref().map(redact);
                 let stored = to_bounded_json(&ApiError { code: error.code, message, hint });
                 self.update(|task| task.job.get_or_insert_default().error = stored);
                 self.end(failure, &error.message);

@@ -45,8 +45,10 @@ impl Jobs {
         T: Send + Sync + 'static,
         F: Future<Output = Result<Completion<T>, ApiError>> + Send + 'static,
     {
-        let (job, (sender, outcome)) = (self.begin(spec), watch::channel(None));
-        let (id, work) = (job.id().to_owned(), work(job.clone()));
+        let job = self.begin(spec);
+        let (sender, outcome) = watch::channel(None);
+        let id = job.id().to_owned();
+        let work = work(job.clone());
         tokio::spawn(async move {
             let outcome = work.await;
             sender.send_replace(Some(job.complete(outcome)));
@@ -67,7 +69,8 @@ impl Jobs {
         lines: u64,
         limit: Duration,
     ) -> Option<TaskEntry> {
-        let (deadline, mut changes) = (Instant::now() + limit, self.log.changes());
+        let deadline = Instant::now() + limit;
+        let mut changes = self.log.changes();
         loop {
             let task = self.log.find(id).await?;
             if task.status != TaskStatus::Running {

@@ -96,7 +96,8 @@ impl Mesh {
         let relays = socket.relays.clone();
         let refusals = underlay.refusals.subscribe();
         let underlay = Underlay { socket, ..underlay };
-        let (names, mtu_discovery) = (underlay.names.clone(), underlay.mtu_discovery);
+        let names = underlay.names.clone();
+        let mtu_discovery = underlay.mtu_discovery;
         let (endpoint, transport, accepting) =
             endpoint::create_endpoint(underlay, keypair, &identity)?;
         let relay_transport = Arc::new(endpoint::transport_config(false));

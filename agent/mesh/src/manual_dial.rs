@@ -30,7 +30,8 @@ impl Mesh {
         if self.is_responsive(peer, LIVENESS_CHECK_TIMEOUT).await {
             return Ok(());
         }
-        let (pool, addresses) = (self.pool.clone(), addresses.to_vec());
+        let pool = self.pool.clone();
+        let addresses = addresses.to_vec();
         // Spawned because the hello exchange is not cancel-safe.
         let dial_task = spawn(async move { pool.connect_at(peer, &addresses).await });
         dial_task.await.unwrap_or(Err(DialError::Stopped))

@@ -27,7 +27,8 @@ pub(crate) async fn mask_secrets<T>(
 }
 
 fn decrypt_all(replica: &Replica) -> Vec<String> {
-    let (mut values, mut secrets) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut secrets = Vec::new();
     for (path, document) in replica.documents("") {
         let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
         values.extend(sealed.filter_map(|(field, value, _)| replica.open(path, field, value).ok()));

@@ -165,8 +165,10 @@ fn apply(section: &str, path: &str, fields: &Fields) -> Result<(), String> {
 }
 
 fn message() -> NotificationMessage {
-    let (kind, node, path, message) =
-        ("down".into(), "a".into(), String::new(), "a is down".into());
+    let kind = "down".into();
+    let node = "a".into();
+    let path = String::new();
+    let message = "a is down".into();
     let notification = Notification {
         id: EventId::NONE,
         at_ms: 0,
@@ -228,7 +230,8 @@ fn check_type(section: &Section, of_type: Option<&'static Type>, values: &[Value
 #[test]
 #[ignore = "slow: `tests/run --system` runs it"]
 fn every_accepted_value_can_be_applied() {
-    let (values, mut failures) = (candidate_values(), Vec::new());
+    let values = candidate_values();
+    let mut failures = Vec::new();
     for section in SECTIONS {
         let types = section.types.iter().map(Some).chain(section.types.is_empty().then_some(None));
         failures.extend(types.flat_map(|of_type| check_type(section, of_type, &values)));

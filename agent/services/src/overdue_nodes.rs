@@ -79,7 +79,9 @@ pub async fn run(node: Arc<Node>) {
         sleep(COALESCE_DELAY).await;
         let _ = timeout(CHECK_INTERVAL, events.changed()).await;
         let Some(membership) = node.membership() else { continue };
-        let (roster, marks, now_ms) = (membership.roster(), membership.marks(), node.now().wall_ms);
+        let roster = membership.roster();
+        let marks = membership.marks();
+        let now_ms = node.now().wall_ms;
         absences.0.retain(|id, _| roster.is_current(id));
         let is_watched =
             |id: &NodeId| marks.maintenance(id).is_some() || absences.0.contains_key(id);
@@ -107,8 +109,9 @@ mod tests {
     #[test]
     fn absent_node_is_reported_once_when_it_is_overdue_or_its_mark_is_cleared() {
         let mark = |reason| Maintenance::in_phase(None, Phase::Marked, ("root", reason), 0);
-        let (repair, shut_down, mut absences) =
-            (mark("repair"), mark(Maintenance::SHUT_DOWN), Absences::default());
+        let repair = mark("repair");
+        let shut_down = mark(Maintenance::SHUT_DOWN);
+        let mut absences = Absences::default();
         for (minute, is_alive, mark, is_reported) in [
             (0, false, None, false),
             (10, false, Some(&repair), false),

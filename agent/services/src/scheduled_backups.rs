@@ -109,7 +109,8 @@ impl Scheduler<'_> {
 
     /// Makes a backup if one is due. Returns when to look again, if there is a schedule.
     async fn poll(&mut self) -> Option<u64> {
-        let (roster, now_ms) = (self.membership.roster(), self.node.now().wall_ms);
+        let roster = self.membership.roster();
+        let now_ms = self.node.now().wall_ms;
         let read = move |replica: &Replica| {
             let schedule = BackupSchedule::of(replica)?;
             Some(Snapshot {
@@ -124,7 +125,8 @@ impl Scheduler<'_> {
             self.node.notices().set_part(NoticeKind::Backups, "cluster", None);
             return None;
         };
-        let (due_ms, next_ms) = (schedule.due_ms(now_ms), schedule.next_ms(now_ms));
+        let due_ms = schedule.due_ms(now_ms);
+        let next_ms = schedule.next_ms(now_ms);
         let rank =
             self.rank(storage.as_ref().ok()).filter(|_| schedule.is_due(last.as_ref(), now_ms));
         let Some(rank) = rank else {
@@ -183,7 +185,8 @@ impl Scheduler<'_> {
     /// Returns this node's rank among the living members that have the storage. If none has it,
     /// the first member gets a rank, so that the failure is reported once.
     fn rank(&self, storage: Option<&BackupStorage>) -> Option<u64> {
-        let (mut nodes, metadata) = (self.membership.members.alive(), self.membership.vitals.all());
+        let mut nodes = self.membership.members.alive();
+        let metadata = self.membership.vitals.all();
         nodes.retain(|node| {
             !metadata
                 .borrow()

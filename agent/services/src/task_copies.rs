@@ -81,7 +81,8 @@ impl TaskCopies {
 
     /// Returns the tasks in the newest copy of a node, or `None` if no online node has one.
     pub async fn recall(&self, owner: NodeId) -> Option<Vec<TaskEntry>> {
-        let (membership, request) = (self.node.membership()?, CopyRequest::Recall(owner).encode());
+        let membership = self.node.membership()?;
+        let request = CopyRequest::Recall(owner).encode();
         let keepers =
             Vec::from_iter(keepers_of(owner, &candidates(&membership)).take(ASKED_KEEPERS));
         let asked =
@@ -99,8 +100,8 @@ impl TaskCopies {
     pub async fn send(&self) -> bool {
         let Some(membership) = self.node.membership() else { return false };
         let version = (self.node.boot(), *self.node.tasks().changes().borrow());
-        let (tasks, mut keepers) =
-            (self.node.tasks().recent(ACTIONS_MAX).await, keepers(&membership));
+        let tasks = self.node.tasks().recent(ACTIONS_MAX).await;
+        let mut keepers = keepers(&membership);
         let digest: [u8; 32] =
             Sha256::digest(serde_json::to_vec(&tasks).unwrap_or_default()).into();
         {
@@ -131,10 +132,11 @@ impl TaskCopies {
     }
 
     async fn send_on_changes(self) {
-        let (mut memberships, mut changes) =
-            (self.node.watch_membership(), self.node.tasks().changes());
+        let mut memberships = self.node.watch_membership();
+        let mut changes = self.node.tasks().changes();
         let mut bucket = TokenBucket::full(SEND_RATE_LIMIT, self.node.now().mono);
-        let (mut sent, changes_at_start) = (None, *changes.borrow());
+        let mut sent = None;
+        let changes_at_start = *changes.borrow();
         let _ = timeout(START_DELAY, changes.changed()).await;
         let mut debounce = JoinDebounce::default();
         loop {
@@ -224,8 +226,8 @@ impl TaskCopies {
 
 /// Returns the other online members, except those known to run version 0.1.
 fn candidates(membership: &Membership) -> BTreeSet<NodeId> {
-    let (mut alive, metadata) =
-        (membership.members.alive(), membership.vitals.all().borrow().clone());
+    let mut alive = membership.members.alive();
+    let metadata = membership.vitals.all().borrow().clone();
     let is_old = |node: &NodeId| {
         metadata.get(node).is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
     };

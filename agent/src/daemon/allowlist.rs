@@ -29,7 +29,8 @@ impl AllowlistFile for LocalAllowlist {
         let entry = |capability: Capability| {
             let CapabilityStatus { name, allowed, limited, details, types, .. } =
                 self.0.status(capability);
-            let (section, manual_step) = (capability.section(), self.0.manual_step(capability));
+            let section = capability.section();
+            let manual_step = self.0.manual_step(capability);
             AllowlistEntry { name, allowed, limited, details, types, section, manual_step }
         };
         Capability::all().map(entry).collect()

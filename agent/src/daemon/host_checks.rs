@@ -55,7 +55,8 @@ pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
 }
 
 fn check_data_dir(folder: &Path) -> Option<Finding> {
-    let (existing, name) = (folder.ancestors().find(|it| it.exists())?, folder.display());
+    let existing = folder.ancestors().find(|it| it.exists())?;
+    let name = folder.display();
     if !existing.is_dir() {
         return Some(Finding::failed(
             "data",

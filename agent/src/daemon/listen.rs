@@ -79,8 +79,8 @@ fn bind_error_message(address: SocketAddr, error: &io::Error) -> String {
             "is another agent running? (--listen ADDR:PORT selects another address)".to_owned()
         }
         io::ErrorKind::AddrNotAvailable if !address.ip().is_unspecified() => {
-            let (ip, all) =
-                (address.ip(), SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port())));
+            let ip = address.ip();
+            let all = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
             format!(
                 "this host does not have the address {ip} (yet); `ip addr` lists its addresses, \
                  and --listen {all} listens on all of them, including future ones"

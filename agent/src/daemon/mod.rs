@@ -242,7 +242,8 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     let pages =
         web::pages(agent.clone()).merge(monitoring::routes(agent.clone(), config.web.metrics_open));
     let router = http::router(agent, pages, shutdown.clone());
-    let (notices, names) = (node.notices().clone(), node.mesh().names().clone());
+    let notices = node.notices().clone();
+    let names = node.mesh().names().clone();
 
     // Spawn the daemon's background tasks and HTTP servers.
     spawn(label::keep_label_updated(node.clone(), store, about.map(|about| about.label)));
@@ -336,7 +337,8 @@ fn log_started(node: &Node, configured_name: Option<NodeName>) {
             "{is} is this node's name in its cluster; `peerage node rename {is} {name}` changes it"
         );
     }
-    let (id, boot) = (node.id().short(), node.boot());
+    let id = node.id().short();
+    let boot = node.boot();
     info!(node = node.name(), %id, boot, at = addresses.join(" "), "started");
 }
 

@@ -63,7 +63,8 @@ fn status_line(node: &Node) -> String {
     let roster = membership.roster();
     let standings = membership.members.statuses();
     let others = roster.current().filter(|member| member.id != membership.me);
-    let (mut alive, mut not) = (1, 0);
+    let mut alive = 1;
+    let mut not = 0;
     for member in others {
         match standings.get(&member.id).map(|standing| standing.state) {
             Some(State::Alive | State::Suspect) => alive += 1,

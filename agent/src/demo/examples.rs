@@ -35,11 +35,14 @@ pub(super) async fn add_examples(node: &Node) -> anyhow::Result<String> {
     }
     let password = format!("{:020x}", rand::random::<u128>() >> 48);
     client.call(&AddGroup { name: GROUP.to_owned(), ..AddGroup::default() }).await?;
-    let (name, groups) = (USER.to_owned(), vec![GROUP.to_owned()]);
+    let name = USER.to_owned();
+    let groups = vec![GROUP.to_owned()];
     client
         .call(&AddUser { name, groups, password: Some(password.clone()), ..AddUser::default() })
         .await?;
-    let (to, role, path) = (format!("group:{GROUP}"), "Auditor".to_owned(), "/".to_owned());
+    let to = format!("group:{GROUP}");
+    let role = "Auditor".to_owned();
+    let path = "/".to_owned();
     client
         .call(&AddGrant {
             to,

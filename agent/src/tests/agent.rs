@@ -263,8 +263,8 @@ impl Agent {
         let mut apart = Replica::new(membership.datacenter, key, Limits::default());
         let set = [(Field::named(field).unwrap(), value)].into();
         let edit = Edit { set, ..Edit::default() };
-        let (path, actor) =
-            (Path::setting(path).unwrap(), Actor { who: "root".into(), via: "socket".into() });
+        let path = Path::setting(path).unwrap();
+        let actor = Actor { who: "root".into(), via: "socket".into() };
         let (_, outputs) =
             apart.write(&path, edit, actor, rand::random(), other.node.now()).unwrap();
         assert!(membership.replica.merge(outputs.send, true).await.unwrap());
@@ -332,7 +332,8 @@ impl Agent {
 
     /// Sends raw bytes and reads the whole response.
     pub(super) async fn send_raw_request(&self, request: impl Into<Vec<u8>>) -> Reply {
-        let (socket, request) = (self.socket.clone(), request.into());
+        let socket = self.socket.clone();
+        let request = request.into();
         let exchange = move || send_and_read_reply(UnixStream::connect(socket).unwrap(), &request);
         tokio::task::spawn_blocking(exchange).await.unwrap()
     }
@@ -358,12 +359,14 @@ impl Agent {
 
     /// Opens a stream and reads up to its first event id. The stream stays open.
     pub(super) async fn open_stream(&self, line: &str) -> UnixStream {
-        let (socket, request) = (self.socket.clone(), build_http_request(line, &[], ""));
+        let socket = self.socket.clone();
+        let request = build_http_request(line, &[], "");
         let open = move || {
             let mut stream = UnixStream::connect(socket).unwrap();
             stream.set_read_timeout(Some(DEADLINE)).unwrap();
             stream.write_all(&request).unwrap();
-            let (mut text, mut piece) = (Vec::new(), [0; 256]);
+            let mut text = Vec::new();
+            let mut piece = [0; 256];
             while !text.windows(4).any(|bytes| bytes == b"id: ") {
                 let length = stream.read(&mut piece).unwrap();
                 assert!(length > 0, "{:?}", String::from_utf8_lossy(&text));

@@ -50,7 +50,8 @@ async fn allow_needs_neither_a_cluster_nor_an_agent() {
 
 #[tokio::test]
 async fn create_and_join_check_the_allowlist_first_and_edit_it_last() {
-    let (first, second) = (Agent::start().await, Agent::start().await);
+    let first = Agent::start().await;
+    let second = Agent::start().await;
     let file = first.folder().join("allowed.toml");
     let option = format!("--helper-config {}", file.display());
     let remote = first.run_cli(&format!("--node pve-2 create lab --allow hosts {option}")).await;

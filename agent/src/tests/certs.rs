@@ -206,10 +206,8 @@ async fn permission_on_one_cert_excludes_others_and_the_ca() {
     ] {
         agent.run_cli_ok(command_line).await;
     }
-    let (ada, reader) = (
-        agent.create_bearer_header("all", "ada", "all").await,
-        agent.create_bearer_header("read", "ada", "read").await,
-    );
+    let ada = agent.create_bearer_header("all", "ada", "all").await;
+    let reader = agent.create_bearer_header("read", "ada", "read").await;
     assert_eq!(
         cert_names(&agent.request_with_auth("GET /api/v1/certs", &ada, "").await.json()),
         ["db"]

@@ -61,7 +61,8 @@ impl Examples {
             first.request_with_auth("GET /api/v1/access/sessions", &session, "").await.json();
         first.inject_conflict(second, "storages/nas1", "size", json!(7)).await;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (grant, session) = (text(&grant.json()["id"]), text(&sessions[0]["id"]));
+        let grant = text(&grant.json()["id"]);
+        let session = text(&sessions[0]["id"]);
         let mut backup = Vec::new();
         let keep = |piece: &[u8]| {
             backup.extend_from_slice(piece);
@@ -91,7 +92,8 @@ impl Examples {
 
     /// Returns an example value for a field of an operation, or `None` if its default will do.
     fn value_for_field(&self, operation: &str, name: &str) -> Option<Value> {
-        let (is_access, is_new) = (operation.starts_with("access/"), !operation.contains('{'));
+        let is_access = operation.starts_with("access/");
+        let is_new = !operation.contains('{');
         Some(match name {
             "user" if operation == "access/sessions/{id}" || operation == "access/sessions" => {
                 return None;

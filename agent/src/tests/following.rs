@@ -22,7 +22,8 @@ const LARGE_BYTES: usize = 900_000;
 #[tokio::test]
 async fn watch_resumes_when_the_agent_comes_back() {
     let mut agent = Agent::start_with_cluster().await;
-    let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
+    let out = SharedBuffer::default();
+    let err = SharedBuffer::default();
     let mut console = Console::new(
         true,
         Box::new(out.clone()),
@@ -132,12 +133,14 @@ struct WatchCommand {
 
 impl WatchCommand {
     fn new(command_line: &'static str, terminal: Terminal, continues: bool) -> Self {
-        let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
+        let out = SharedBuffer::default();
+        let err = SharedBuffer::default();
         Self { command_line, terminal, continues, out, err, exit_code: Cell::default() }
     }
 
     async fn run(&self, socket: &Path) {
-        let (out, err) = (Box::new(self.out.clone()), Box::new(self.err.clone()));
+        let out = Box::new(self.out.clone());
+        let err = Box::new(self.err.clone());
         let json = self.command_line.contains("--json");
         let mut console = Console::new(json, out, err, Box::new(std::io::empty()), self.terminal);
         let command = CommandLine::read(to_argv(self.command_line)).unwrap().command.unwrap();

@@ -144,7 +144,8 @@ fn settings_fixture() -> PveDir {
 
 #[tokio::test]
 async fn import_maps_settings_with_their_secrets() {
-    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    let agent = Agent::start_with_cluster().await;
+    let pve = settings_fixture();
     let report = pve.import(&agent, "").await;
     for (path, field, expected) in [
         ("storage/scans", "disable", json!(true)),
@@ -222,7 +223,8 @@ async fn import_maps_settings_with_their_secrets() {
 
 #[tokio::test]
 async fn dry_run_predicts_the_import_and_writes_nothing() {
-    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    let agent = Agent::start_with_cluster().await;
+    let pve = settings_fixture();
     pve.write(
         "user.cfg",
         "user:ida@pve:1:0::::::\ngroup:ops:ida@pve::\nacl:1:/storage:@ops:PVEAuditor:\n",
@@ -245,7 +247,8 @@ async fn dry_run_predicts_the_import_and_writes_nothing() {
 
 #[tokio::test]
 async fn second_import_changes_nothing_and_keeps_edits() {
-    let (agent, pve) = (Agent::start_with_cluster().await, settings_fixture());
+    let agent = Agent::start_with_cluster().await;
+    let pve = settings_fixture();
     pve.import(&agent, "").await;
     agent.run_cli_ok("settings set storage/local disable=false").await;
     let report = pve.import(&agent, "").await;
@@ -380,7 +383,8 @@ async fn later_import_does_not_widen_an_edited_group() {
 
 #[tokio::test]
 async fn unreadable_input_is_an_error() {
-    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
     let output = agent.run_cli(&pve.command("")).await;
     assert!(output.exit == Exit::NotFound && output.err.contains("no configuration"), "{output:?}");
     let output = agent.run_cli(&format!("import proxmox {}/none", pve.dir.path().display())).await;
@@ -397,7 +401,8 @@ async fn unreadable_input_is_an_error() {
 
 #[tokio::test]
 async fn what_proxmox_accepts_is_imported_and_the_rest_is_listed() {
-    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
     pve.write("datacenter.cfg", "migration: network=192.0.2.11/24,type=insecure\nbwlimit: clone=fast,move=7\n")
         .write("status.cfg", "influxdb:\n\tserver 127.0.0.1\n\tport PORT\n\tdisable\n")
         .write("sdn/zones.cfg", "simple: out\n")
@@ -440,7 +445,8 @@ async fn what_proxmox_accepts_is_imported_and_the_rest_is_listed() {
 
 #[tokio::test]
 async fn backup_jobs_are_imported_disabled_with_names_for_vmids() {
-    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
     pve.write("storage.cfg", "dir: vault\n\tpath /mnt/vault\n\tcontent backup\n\tprune-backups keep-last=2\n")
         .write("nodes/a/qemu-server/100.conf", "cores: 1\nname: web\n")
         .write("nodes/a/lxc/101.conf", "hostname: box\n")
@@ -495,7 +501,8 @@ async fn backup_jobs_are_imported_disabled_with_names_for_vmids() {
 
 #[tokio::test]
 async fn realms_are_imported_disabled_with_rules_for_imported_groups_only() {
-    let (agent, pve) = (Agent::start_with_cluster().await, PveDir::new());
+    let agent = Agent::start_with_cluster().await;
+    let pve = PveDir::new();
     agent.run_cli_ok("group add own-Corp").await;
     pve.write("user.cfg", "group:admins-Corp:::\ngroup:own-Corp:::\n").write("priv/realm/Corp.pw", "hush\n").write(
         "domains.cfg",
@@ -516,7 +523,8 @@ async fn realms_are_imported_disabled_with_rules_for_imported_groups_only() {
     }
     assert_eq!(pve.import(&agent, "").await["changed"], 0);
     let realms = agent.run_cli_ok("realm list --json").await.json();
-    let (corp, port) = (&realms[0]["options"], pve.server.local_addr().unwrap().port());
+    let corp = &realms[0]["options"];
+    let port = pve.server.local_addr().unwrap().port();
     assert_eq!(
         json!([corp["fallback_server"], corp["base_dn"], corp["user_filter"]]),
         json!([

@@ -9,7 +9,8 @@ use crate::cli::Terminal;
 
 #[tokio::test]
 async fn interactive_join_shows_the_token_and_asks() {
-    let (seed, agent) = (Agent::start_with_cluster().await, Agent::start().await);
+    let seed = Agent::start_with_cluster().await;
+    let agent = Agent::start().await;
     agent.run_cli_ok("status").await;
     let command_line = format!("join {} --name pve-2", create_join_token(&seed, "invite").await);
     let output = agent.run_cli_with_input(&command_line, "n\n", TERMINAL).await;
@@ -28,7 +29,8 @@ async fn interactive_join_shows_the_token_and_asks() {
 
 #[tokio::test]
 async fn token_is_read_from_argument_stdin_or_file() {
-    let (seed, agent) = (Agent::start_with_cluster().await, Agent::start().await);
+    let seed = Agent::start_with_cluster().await;
+    let agent = Agent::start().await;
     let token = create_join_token(&seed, "invite --uses any").await;
     let file = agent.folder().join("token");
     // Split the token over two lines, as a terminal would wrap it.
@@ -56,7 +58,8 @@ async fn token_is_read_from_argument_stdin_or_file() {
 
 #[tokio::test]
 async fn revoked_token_is_rejected_with_the_reason() {
-    let (seed, agent) = (Agent::start_with_cluster().await, Agent::start().await);
+    let seed = Agent::start_with_cluster().await;
+    let agent = Agent::start().await;
     let invitation = seed.run_cli("invite --json").await.json();
     seed.run_cli_ok(&format!("invite revoke {}", invitation["id"].as_str().unwrap())).await;
     let command_line = format!("join {} --name pve-2", invitation["token"].as_str().unwrap());

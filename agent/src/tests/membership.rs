@@ -67,7 +67,8 @@ async fn interactive_leave_requires_typing_the_cluster_name_to_lose_data() {
 async fn removing_a_member_asks_only_on_a_terminal() {
     let (agent, second) = Agent::start_pair().await;
     let id = second.node.id().to_string();
-    let (start, at) = (&id[..8], second.node.addresses()[0].to_string());
+    let start = &id[..8];
+    let at = second.node.addresses()[0].to_string();
     for (command_line, input, exit) in [
         ("remove pve-2".to_owned(), "n\n", Exit::Refused),
         (format!("remove {start}"), "\n", Exit::Refused),

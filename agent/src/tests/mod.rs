@@ -73,7 +73,8 @@ async fn run_cli_on_socket(
 ) -> CliOutput {
     let line = std::iter::once("peerage").chain(arguments.iter().copied()).map(Into::into);
     let line = CommandLine::read(line).unwrap_or_else(|exit| panic!("{arguments:?}: {exit:?}"));
-    let (out, err) = (SharedBuffer::default(), SharedBuffer::default());
+    let out = SharedBuffer::default();
+    let err = SharedBuffer::default();
     let input = Box::new(io::Cursor::new(input.to_owned()));
     let mut console =
         Console::new(line.json, Box::new(out.clone()), Box::new(err.clone()), input, terminal);

@@ -69,7 +69,8 @@ async fn released_routes_and_their_aliases_respond_alike() {
         ("GET /api/v1/deeds/pve-9", "GET /api/v1/audit/pve-9"),
         ("GET /api/v1/effects/hooks/none", "GET /api/v1/apply-status/hooks/none"),
     ] {
-        let (old, new) = (agent.request(released, "").await, agent.request(alias, "").await);
+        let old = agent.request(released, "").await;
+        let new = agent.request(alias, "").await;
         assert!(!old.body.contains("has no endpoint"), "{released}: {old:?}");
         assert_eq!((old.status, old.body), (new.status, new.body), "{alias}");
     }
@@ -251,7 +252,8 @@ async fn stream_resumes_after_the_last_event_id() {
     let events = parse_events(&all.body);
     let with_data: Vec<_> = events.iter().filter(|(_, data)| *data).map(|(id, _)| id).collect();
     assert!(with_data.len() >= 2, "{all:?}");
-    let (last, before) = (with_data[with_data.len() - 1], with_data[with_data.len() - 2]);
+    let last = with_data[with_data.len() - 1];
+    let before = with_data[with_data.len() - 2];
     let line = "GET /api/v1/events?follow=false";
     let rest = agent
         .send_raw_request(build_http_request(line, &[&format!("last-event-id: {before}")], ""))

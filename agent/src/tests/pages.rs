@@ -24,8 +24,10 @@ fn text_between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
 
 #[tokio::test]
 async fn two_fresh_nodes_form_a_cluster_in_the_web_ui() {
-    let (first, second) = (Agent::start().await, Agent::start().await);
-    let (here, there) = (first.sign_in_as_root().await, second.sign_in_as_root().await);
+    let first = Agent::start().await;
+    let second = Agent::start().await;
+    let here = first.sign_in_as_root().await;
+    let there = second.sign_in_as_root().await;
     assert!(first.get_page("/", &here).await.body.contains("is standalone"));
     let nameless = first.post_form("/create", &here, "name=+").await;
     assert!(nameless.status == 400 && nameless.body.contains("role=\"alert\""), "{nameless:?}");

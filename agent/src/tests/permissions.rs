@@ -60,10 +60,8 @@ async fn password_change_lists_the_tokens_and_revokes_them_on_request() {
     let agent = Agent::start_with_cluster().await;
     add_test_user(&agent, "Auditor").await;
     agent.run_cli_ok("user add bob").await;
-    let (own, other) = (
-        agent.create_bearer_header("ci", "ada", "read").await,
-        agent.create_bearer_header("b", "bob", "all").await,
-    );
+    let own = agent.create_bearer_header("ci", "ada", "read").await;
+    let other = agent.create_bearer_header("b", "bob", "all").await;
     let passwd = async |flags: &str| {
         let command_line = format!("user passwd ada --password-stdin {flags}");
         agent.run_cli_with_input(&command_line, NEW_PASSWORD, Default::default()).await
@@ -86,10 +84,8 @@ async fn password_change_lists_the_tokens_and_revokes_them_on_request() {
 async fn password_forms_offer_to_revoke_the_tokens() {
     let agent = Agent::start_with_cluster().await;
     add_test_user(&agent, "Auditor").await;
-    let (token, ada) = (
-        agent.create_bearer_header("ci", "ada", "read").await,
-        sign_in_test_user(&agent, PASSWORD).await,
-    );
+    let token = agent.create_bearer_header("ci", "ada", "read").await;
+    let ada = sign_in_test_user(&agent, PASSWORD).await;
     let offer = "name=\"revoke_tokens\"";
     assert!(agent.request_https("GET /account", &[&ada], "").await.body.contains(offer));
     let form = |current: &str| {
@@ -105,8 +101,8 @@ async fn password_forms_offer_to_revoke_the_tokens() {
     agent.request_https("POST /account", &[&ada, FORM], &form(PASSWORD)).await;
     assert_eq!(http_status_with_auth(&agent, &token).await, 401);
 
-    let (token, root) =
-        (agent.create_bearer_header("ci2", "ada", "read").await, agent.sign_in_as_root().await);
+    let token = agent.create_bearer_header("ci2", "ada", "read").await;
+    let root = agent.sign_in_as_root().await;
     assert!(agent.request_https("GET /users/ada", &[&root], "").await.body.contains(offer));
     let id =
         agent.run_cli_ok("user show ada --json").await.json()["id"].as_str().unwrap().to_owned();
@@ -299,7 +295,8 @@ async fn create_warns_of_open_access_unless_private() {
         "{output:?}"
     );
 
-    let (by_command, by_form) = (Agent::start().await, Agent::start().await);
+    let by_command = Agent::start().await;
+    let by_form = Agent::start().await;
     by_command.run_cli_ok("create lab --private").await;
     let root = by_form.sign_in_as_root().await;
     assert!(by_form.request_https("GET /", &[&root], "").await.body.contains("name=\"private\""));

@@ -258,7 +258,8 @@ fn each_operation_requires_its_documented_privilege() {
     let mut rows = REQUIRED_PRIVILEGES.to_vec();
     macro_rules! each {
         ($($operation:ty),*) => { $(
-            let (method, path) = (<$operation>::METHOD.name(), <$operation>::PATH);
+            let method = <$operation>::METHOD.name();
+            let path = <$operation>::PATH;
             let row = rows.iter().position(|row| (row.0, row.1) == (method, path));
             let row = row.unwrap_or_else(|| panic!("{method} {path} has no row in REQUIRED_PRIVILEGES"));
             let (_, _, verb, on) = rows.remove(row);
@@ -477,7 +478,8 @@ fn fill_route_params(path: &str) -> String {
 
 /// Sends a request as an unprivileged local user.
 async fn request_as_nobody(socket: &Path, line: &str, body: &str) -> Reply {
-    let (stream, request) = (connect_as_nobody(socket).await, build_http_request(line, &[], body));
+    let stream = connect_as_nobody(socket).await;
+    let request = build_http_request(line, &[], body);
     tokio::task::spawn_blocking(move || send_and_read_reply(stream, &request)).await.unwrap()
 }
 
@@ -489,7 +491,8 @@ async fn connect_as_nobody(socket: &Path) -> UnixStream {
         // Connect from a separate thread, because the uid and gid are changed per thread and cannot
         // be changed back.
         let thread = std::thread::spawn(move || {
-            let (uid, gid) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
+            let uid = Uid::from_raw(NOBODY);
+            let gid = Gid::from_raw(NOBODY);
             set_thread_groups(&[]).unwrap();
             set_thread_res_gid(gid, gid, gid).unwrap();
             set_thread_res_uid(uid, uid, uid).unwrap();
@@ -627,7 +630,8 @@ mod system {
             build_http_request("GET /api/v1/watch", &[&format!("last-event-id: {from}")], "");
         let received = tokio::task::spawn_blocking(move || {
             stream.write_all(&watch).unwrap();
-            let (mut text, mut piece) = (String::new(), [0; 4096]);
+            let mut text = String::new();
+            let mut piece = [0; 4096];
             while !text.contains("storages/nas2") {
                 let length = stream.read(&mut piece).unwrap();
                 assert!(length > 0, "{text}");
@@ -658,7 +662,8 @@ mod system {
         let length = body.len();
         let text = format!("{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
         stream.write_all(text.as_bytes()).unwrap();
-        let (mut answer, mut byte) = (String::new(), [0]);
+        let mut answer = String::new();
+        let mut byte = [0];
         while !answer.ends_with("\r\n\r\n") {
             stream.read_exact(&mut byte).unwrap();
             answer.push(byte[0].into());

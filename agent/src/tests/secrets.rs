@@ -202,8 +202,8 @@ async fn write_field_bypassing_approval(agent: &Agent, path: &str, field: &str, 
 #[tokio::test]
 async fn changing_an_imported_keys_owner_requires_the_key() {
     let agent = Agent::start_with_cluster().await;
-    let (eve, (chain, key)) =
-        (add_user_with_token(&agent, "Operator").await, generate_self_signed_cert());
+    let eve = add_user_with_token(&agent, "Operator").await;
+    let (chain, key) = generate_self_signed_cert();
     let import = async |fields: Value| {
         let body = json!({"chain": chain, "key": key, "fields": fields}).to_string();
         agent.request_with_auth("POST /api/v1/certs/shop/import", &eve, &body).await
@@ -261,13 +261,13 @@ async fn document_page_approves_only_the_shown_destination() {
     let agent = Agent::start_with_cluster().await;
     agent.run_cli_ok("settings set credentials/db value=hunter2 units=db.service").await;
     write_field_bypassing_approval(&agent, "credentials/db", "units", json!(["<b>.service"])).await;
-    let (root, eve) =
-        (agent.sign_in_as_root().await, add_user_with_token(&agent, "SettingsEditor").await);
+    let root = agent.sign_in_as_root().await;
+    let eve = add_user_with_token(&agent, "SettingsEditor").await;
     let page = async |who: &str| {
         agent.request_https("GET /settings/credentials/db", &[who], "").await.body
     };
-    let (form, kind) =
-        ("/approve/credentials/db", "content-type: application/x-www-form-urlencoded");
+    let form = "/approve/credentials/db";
+    let kind = "content-type: application/x-www-form-urlencoded";
     let etag = async || {
         let pending = agent.run_cli_ok("settings approve --json").await.json();
         format!("etag={}", pending[0]["etag"].as_str().unwrap())
@@ -320,10 +320,8 @@ async fn restore_keeps_approvals_and_private_permissions() {
 async fn applying_an_export_does_not_approve_an_editors_owner_change() {
     let agent = Agent::start_with_cluster().await;
     agent.run_cli_ok("settings set templates/db text=x file=/db.conf secrets=app/db").await;
-    let (export, eve) = (
-        agent.run_cli_ok("settings export").await.out,
-        add_user_with_token(&agent, "SettingsEditor").await,
-    );
+    let export = agent.run_cli_ok("settings export").await.out;
+    let eve = add_user_with_token(&agent, "SettingsEditor").await;
     let plant = r#"{"unset": ["secrets"], "set": {"owner": "nobody"}}"#;
     assert_eq!(
         agent.request_with_auth("PATCH /api/v1/settings/templates/db", &eve, plant).await.status,

@@ -461,7 +461,8 @@ async fn headers_of_other_programs_do_not_hide_a_session() {
 #[tokio::test]
 async fn two_nodes_under_one_host_name_keep_their_sessions() {
     let (first, second) = Agent::start_pair().await;
-    let (form, mut jar) = ("content-type: application/x-www-form-urlencoded", BTreeMap::new());
+    let form = "content-type: application/x-www-form-urlencoded";
+    let mut jar = BTreeMap::new();
     let mut visit = async |agent: &Agent, line: &str, body: &str| {
         let cookies = Vec::from_iter(jar.iter().map(|(name, value)| format!("{name}={value}")));
         let reply = agent

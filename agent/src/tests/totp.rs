@@ -165,7 +165,8 @@ async fn user_enrols_totp_on_the_account_page() {
 #[tokio::test]
 #[ignore = "slow: `tests/run --system` runs it"]
 async fn totp_key_is_restored_from_an_encrypted_backup() {
-    let (old, new) = (Agent::start_with_cluster().await, Agent::start().await);
+    let old = Agent::start_with_cluster().await;
+    let new = Agent::start().await;
     let (key, _) = enable_totp(&old).await;
     let file = old.folder().join("lab.age");
     for (agent, command) in [(&old, "backup"), (&new, "restore")] {

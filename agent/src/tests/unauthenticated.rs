@@ -115,10 +115,8 @@ async fn stalled_connections_do_not_block_other_clients() {
     use_virtual_time();
     // Some connections send nothing, others only the start of a TLS handshake.
     let handshake = [0x16, 3, 1, 2, 0, 1];
-    let (_silent, _half) = (
-        open_stalled_connections(&agent, 300, &[]).await,
-        open_stalled_connections(&agent, 300, &handshake).await,
-    );
+    let _silent = open_stalled_connections(&agent, 300, &[]).await;
+    let _half = open_stalled_connections(&agent, 300, &handshake).await;
     let begun = Instant::now();
     let mut stream = agent.connect_https_from(ELSEWHERE, &[]).await;
     stream.write_all(&build_http_request("GET /sign-in", &[], "")).await.unwrap();
@@ -142,7 +140,9 @@ async fn password_guessing_is_limited_per_address() {
     );
     let mut stream = agent.connect_https().await;
     let begun = Instant::now();
-    let (mut statuses, mut text, mut piece) = (Vec::new(), String::new(), [0; 16 * 1024]);
+    let mut statuses = Vec::new();
+    let mut text = String::new();
+    let mut piece = [0; 16 * 1024];
     for _ in 0..5_000 {
         stream.write_all(one.as_bytes()).await.unwrap();
         while !text.ends_with("</html>") {

@@ -136,7 +136,10 @@ impl Backup {
         let has_header = metadata.is_file() && file.read_exact_at(&mut begin, 0).is_ok();
         let may_be_format_0 = metadata.is_file() && Header::parse(&begin) == Header::Damaged;
         if may_be_format_0 && (legacy_node.is_some() || format_0::is_journal(&file)) {
-            let (bytes, node, key, made) = (metadata.len(), legacy_node, None, None);
+            let bytes = metadata.len();
+            let node = legacy_node;
+            let key = None;
+            let made = None;
             let (image, damage) = format_0::read_journal(&file, bytes).map_err(failed)?;
             return Ok(Self { image, node, key, made, damage, bytes, file, format: 0, commit: 0 });
         }
@@ -154,8 +157,8 @@ impl Backup {
         }
         let bytes = metadata.len();
         let replay = scan_journal(&file, bytes, |value, _| value.into()).map_err(failed)?.replay;
-        let (is_closed, owner) =
-            (replay.contents.has_marker && replay.end == bytes, replay.contents.owner);
+        let is_closed = replay.contents.has_marker && replay.end == bytes;
+        let owner = replay.contents.owner;
         let commit = replay.commit;
         let mut image = journal::into_recovered_state(replay.contents);
         image.damage.header = header == Header::Damaged;
@@ -167,7 +170,8 @@ impl Backup {
         let key = image.meta.remove(IDENTITY).and_then(|text| key::parse_key(&text));
         let created_at =
             image.meta.remove(CREATED_AT).and_then(|created_at| String::from_utf8(created_at).ok());
-        let (node, made) = (owner, created_at);
+        let node = owner;
+        let made = created_at;
         Ok(Self { image, node, key, made, damage, bytes, file, format: FORMAT, commit })
     }
 
@@ -354,7 +358,8 @@ impl Upload {
     /// [`StoreError`].
     pub fn append(&self, at: u64, part: &[u8]) -> Result<u64, StoreError> {
         let attempt = || -> io::Result<u64> {
-            let (size, end) = (self.0.metadata()?.len(), at.saturating_add(part.len() as u64));
+            let size = self.0.metadata()?.len();
+            let end = at.saturating_add(part.len() as u64);
             if size != at || end > RECEIVED_BYTES_MAX {
                 return Ok(size);
             }

@@ -322,7 +322,8 @@ fn path_exists(path: &Path) -> Result<bool, StoreError> {
 /// Warns about an incomplete commit at the end of the journal, unless the journal is known to have
 /// lost acknowledged commits.
 fn warn_about_incomplete_commit(journal: &Journal, image: &RecoveredState, is_behind: bool) {
-    let (torn, changes) = (journal.torn_bytes(), image.changes.len());
+    let torn = journal.torn_bytes();
+    let changes = image.changes.len();
     if torn > 0 && !is_behind {
         warn!(
             "the last {torn} bytes of the journal are an incomplete commit, and are kept as \

@@ -246,7 +246,8 @@ fn migration_hint(folder: &Path) -> String {
         true => text,
         false => format!("'{}'", text.replace('\'', r"'\''")),
     };
-    let (moved, folder) = (quote(format!("{folder}.format0")), quote(folder));
+    let moved = quote(format!("{folder}.format0"));
+    let folder = quote(folder);
     format!(
         "To keep its settings, run as root on every host `mv -T {folder} {moved}`, `install -d -o \
          peerage -g peerage -m 700 {folder}` and `systemctl restart peerage`. Then run `peerage restore {moved}` on one host, and join the others to it"

@@ -27,7 +27,8 @@ pub(super) fn is_journal(file: &File) -> bool {
 
 /// Returns the path of the key file or journal in `folder` that has format 0, if one does.
 pub(super) fn find_file(folder: &Path) -> Option<PathBuf> {
-    let (key, journal) = (folder.join(key::NAME), folder.join(journal::NAME));
+    let key = folder.join(key::NAME);
+    let journal = folder.join(journal::NAME);
     if let Ok(KeyFile::Legacy) = KeyFile::read(&key) {
         return Some(key);
     }

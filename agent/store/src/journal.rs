@@ -83,7 +83,8 @@ pub struct Journal {
 impl Journal {
     /// Durably creates the journal in a data directory that has none.
     pub(super) fn create(folder: &Folder, owner: &NodeId) -> Result<(), StoreError> {
-        let (path, temp_path) = (folder.path().join(NAME), folder.path().join(TEMP_NAME));
+        let path = folder.path().join(NAME);
+        let temp_path = folder.path().join(TEMP_NAME);
         files::remove_if_exists(&temp_path)
             .map_err(|e| StoreError::from_io("remove", &temp_path, &e))?;
         write_journal_file(&temp_path, owner, 0, &JournalContents::default(), |value: &Value| {
@@ -493,7 +494,8 @@ pub(super) fn write_journal_file<V>(
             files::open_regular_file(path, options.write(true).create_new(true).mode(0o600))?;
         let mut out = BufWriter::new(&file);
         out.write_all(&Header::encode(owner))?;
-        let (mut at, mut commit) = (HEADER_LEN as u64, last_commit);
+        let mut at = HEADER_LEN as u64;
+        let mut commit = last_commit;
         let mut put = |subject: RecordSubject, value: &[u8]| {
             let mut bytes = Vec::new();
             commit += 1;

@@ -125,7 +125,8 @@ pub(super) fn write_pending_key(folder: &Path, key: &Keypair) -> Result<(), Stor
 
 /// Renames the new key to its final name. The previous key is kept permanently under another name.
 pub(super) fn activate_pending_key(folder: &Path) -> Result<Option<PathBuf>, StoreError> {
-    let (path, pending_path) = (folder.join(NAME), folder.join(PENDING_NAME));
+    let path = folder.join(NAME);
+    let pending_path = folder.join(PENDING_NAME);
     let old_key_path = archive_current_key(folder)?;
     rename_durably(&pending_path, &path).map_err(|e| StoreError::from_io("create", &path, &e))?;
     Ok(old_key_path)

@@ -32,7 +32,8 @@ impl RecoveredCluster {
         }
         let trace = |(datacenter, changes)| {
             let seen = VersionVector::from(image.seen.clone());
-            let (key, limits) = (key.clone(), Limits::default());
+            let key = key.clone();
+            let limits = Limits::default();
             let replica =
                 Replica::load(datacenter, key, limits, changes, seen, image.floor.clone(), now);
             Self { roster: Roster::of(&replica), replica }

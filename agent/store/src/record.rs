@@ -118,7 +118,8 @@ impl RecordHeader {
 
     fn parse_with_salt(bytes: &[u8], at: u64, format: &[u8]) -> Option<Self> {
         let fixed = bytes.get(..HEAD_LEN)?;
-        let (kind, last) = (Kind::parse(fixed[4])?, fixed[5]);
+        let kind = Kind::parse(fixed[4])?;
+        let last = fixed[5];
         let key_len = usize::from(u16::from_be_bytes([fixed[6], fixed[7]]));
         let value_len = u32::from_be_bytes(to_byte_array(&fixed[..4])) as usize;
         // The cheap checks come before the checksum, because a scan calls this at every byte offset

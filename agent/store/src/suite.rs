@@ -173,7 +173,8 @@ fn last_commit_with_a_missing_page_is_dropped() {
     drop(disk);
     let bytes = fs::read(&path).unwrap();
     for page in (0..bytes.len()).step_by(4096) {
-        let (from, to) = (page.max(whole), (page + 4096).min(bytes.len()));
+        let from = page.max(whole);
+        let to = (page + 4096).min(bytes.len());
         let mut torn = bytes.clone();
         torn[from..to].fill(0);
         fs::write(&path, &torn).unwrap();
@@ -251,7 +252,8 @@ fn unidentified_damage_empties_the_version_vector() {
     let path = dir.path().join("journal");
     let mut disk = open_or_create_journal(dir.path());
     disk.commit(&[put_change_op(1, 1), set_version_op(1, 9)]).unwrap();
-    let (from, seq) = (fs::metadata(&path).unwrap().len(), 2);
+    let from = fs::metadata(&path).unwrap().len();
+    let seq = 2;
     disk.commit(&[put_change_op(1, seq)]).unwrap();
     disk.commit(&[put_change_op(1, 3)]).unwrap();
     drop(disk);
@@ -344,7 +346,8 @@ fn sample_signed_head() -> SignedHead {
         s: ByteBuf,
     }
     let signature = [&[1, 0][..], &[8; 64]].concat();
-    let (h, s) = (ByteArray::new([7; 32]), ByteBuf::from(signature));
+    let h = ByteArray::new([7; 32]);
+    let s = ByteBuf::from(signature);
     SignedHead::decode(&codec::encode(&Parts { d: test_change_id(1, 5), h, s })).unwrap()
 }
 
@@ -530,7 +533,8 @@ struct Script {
 
 impl ScriptedDisk {
     fn new() -> (Self, Script) {
-        let ((enter, entered), (go, gone)) = (mpsc::channel(), mpsc::channel());
+        let (enter, entered) = mpsc::channel();
+        let (go, gone) = mpsc::channel();
         let disk = Self {
             memory: MemoryDisk::default(),
             groups: Arc::default(),

@@ -14,7 +14,8 @@ pub struct RecordLayout {
 
 /// Lists the records of an undamaged journal.
 pub fn record_layouts(bytes: &[u8]) -> Vec<RecordLayout> {
-    let (mut at, mut records) = (HEADER_LEN, Vec::new());
+    let mut at = HEADER_LEN;
+    let mut records = Vec::new();
     while at < bytes.len() {
         let head = RecordHeader::parse(&bytes[at..], at as u64).expect("the journal is intact");
         let value = at + head.len;

@@ -79,7 +79,8 @@ impl<'a> Export<'a> {
 
     /// Fixes the point in time, from which `bitmap` records the writes.
     pub(crate) fn begin(&self, bitmap: Option<&str>, freezes: bool) -> Result<Consistency> {
-        let (Self { worker, journal, since, .. }, id) = (self, &self.spec.id);
+        let Self { worker, journal, since, .. } = self;
+        let id = &self.spec.id;
         let open = Vec::from_iter(
             self.spec.disks.iter().filter_map(|it| Some((it, self.editor.find_open(it)?))),
         );
@@ -156,13 +157,12 @@ impl<'a> Export<'a> {
             let sockets = Sockets::in_dir(&self.journal.qemu_sockets, &self.spec.name);
             return read_from(sockets, DataChannel::Mirror, self.since.map(|_| PullBackup::BITMAP));
         }
-        let (sockets, channel, since) =
-            (Sockets::in_dir(&self.journal.own_sockets, "vm"), &self.worker.channel, self.since);
-        let (server, layers, socket) = (
-            QemuImg::new(channel, &disk.path())?,
-            open_verified(&disk.chain)?,
-            sockets.path(DataChannel::Copy),
-        );
+        let sockets = Sockets::in_dir(&self.journal.own_sockets, "vm");
+        let channel = &self.worker.channel;
+        let since = self.since;
+        let server = QemuImg::new(channel, &disk.path())?;
+        let layers = open_verified(&disk.chain)?;
+        let socket = sockets.path(DataChannel::Copy);
         thread::scope(|scope| {
             let server = scope.spawn(move || {
                 server.export(&layers, &socket, &disk.name(), since, disk.is_direct)
@@ -206,7 +206,8 @@ fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
 }
 
 fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    let (libvirt, deadline) = (&worker.libvirt, Instant::now() + JOB_TIMEOUT);
+    let libvirt = &worker.libvirt;
+    let deadline = Instant::now() + JOB_TIMEOUT;
     // Another program may have a job of its own.
     while libvirt
         .call(async |it| it.backup_xml(id).await)?

@@ -44,7 +44,8 @@ impl Channel {
             is_cancelled: false.into(),
             next_progress: Instant::now().into(),
         });
-        let (reader, (sender, frames)) = (channel.clone(), sync_channel(FRAMES_MAX));
+        let reader = channel.clone();
+        let (sender, frames) = sync_channel(FRAMES_MAX);
         thread::spawn(move || {
             while reader.forward_frame(&sender).is_some() {}
             reader.cancel();

@@ -164,7 +164,8 @@ impl<'a> DiskEditor<'a> {
     }
 
     fn run_qmp(&self, command: &str, arguments: Value) -> Result<Value> {
-        let (libvirt, id) = (&self.worker.libvirt, self.id);
+        let libvirt = &self.worker.libvirt;
+        let id = self.id;
         match command.starts_with("query") {
             true => libvirt.call(async |it| it.run_qmp(id, command, arguments).await),
             false => libvirt

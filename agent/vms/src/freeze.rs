@@ -68,7 +68,8 @@ pub(crate) fn while_frozen(
     worker.state.write_json(id, FREEZE, &FreezeMark::new(name))?;
     // A freeze that has timed out can still take effect.
     let frozen = ask(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
-    let (result, has_lasted) = (work(), thaw(worker, id, name)?);
+    let result = work();
+    let has_lasted = thaw(worker, id, name)?;
     match frozen {
         Ok(count) if count.as_u64() > Some(0) && has_lasted => {
             return result.map(|()| Consistency::Frozen);

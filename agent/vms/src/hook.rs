@@ -31,8 +31,8 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
         fail!(Invalid, "only libvirt runs this command")
     };
     let id: VmId = id.parse().map_err(|why| VmErrorKind::Invalid.error(why))?;
-    let (state, domain) =
-        (StateDir(state.into()), Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?);
+    let state = StateDir(state.into());
+    let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
     let is_preparing = operation == "prepare";
     let _lock =
         is_preparing.then(|| state.lock(&id, LockMode::Exclusive, Duration::ZERO)).transpose()?;

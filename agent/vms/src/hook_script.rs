@@ -22,7 +22,8 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
     let script = include_str!("hook.sh")
         .replace("@BINARY@", &quote(&installed_binary().at("peerage")?))
         .replace("@STATE@", &quote(&state.0));
-    let (path, loaded) = (format!("{DIR}/peerage"), state.path("hook", "loaded"));
+    let path = format!("{DIR}/peerage");
+    let loaded = state.path("hook", "loaded");
     if [&path, &loaded].iter().all(|it| fs::read_to_string(it).is_ok_and(|text| text == script)) {
         return Ok(());
     }

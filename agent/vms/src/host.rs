@@ -84,7 +84,8 @@ impl PlanHost for Host<'_> {
     }
 
     fn limits(&self) -> Limits {
-        let (allowed, cores) = (&self.worker.policy.vms, std::thread::available_parallelism());
+        let allowed = &self.worker.policy.vms;
+        let cores = std::thread::available_parallelism();
         Limits {
             memory: allowed.max_memory.unwrap_or_else(|| memory("MemTotal:")),
             cores: allowed

@@ -84,7 +84,9 @@ impl Sockets {
     /// Listens on the source, for libvirt and the VM's own QEMU, until the process ends.
     pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: (u32, u32)) -> Result<()> {
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
-            let (path, channel, qemu) = (self.path(kind), channel.clone(), qemu_pid(&self.vm_name));
+            let path = self.path(kind);
+            let channel = channel.clone();
+            let qemu = qemu_pid(&self.vm_name);
             let listener = UnixListener::bind(&path).at(&path)?;
             chown(&path, Some(qemu_user.0), Some(qemu_user.1)).at(&path)?;
             thread::spawn(move || {

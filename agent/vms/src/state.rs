@@ -170,7 +170,8 @@ impl StateDir {
 
     /// Takes a lock, which ends with the returned file or with the process.
     pub(crate) fn lock(&self, name: impl Display, mode: LockMode, wait: Duration) -> Result<File> {
-        let (path, deadline) = (self.path(name, LOCK), Instant::now() + wait);
+        let path = self.path(name, LOCK);
+        let deadline = Instant::now() + wait;
         let open = || File::options().create(true).append(true).mode(0o600).open(&path).at(&path);
         let mut file = open()?;
         loop {

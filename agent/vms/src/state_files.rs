@@ -58,7 +58,8 @@ impl SentFiles {
         let mut changes = StateFiles::default();
         for (kind, file) in locations(state, spec) {
             let Some(opened) = open_existing(&file)? else { continue };
-            let (mut bytes, path) = (Vec::new(), file.path());
+            let mut bytes = Vec::new();
+            let path = file.path();
             if opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)? as u64
                 > FILE_BYTES_MAX
             {
@@ -203,7 +204,8 @@ fn locations(state: &StateDir, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
     let below = |root: &str, file: &str| {
         StorageDir { storage: None, root: root.to_owned(), mount_point: None }.file(file)
     };
-    let (id, platform) = (&spec.id, &spec.platform);
+    let id = &spec.id;
+    let platform = &spec.platform;
     let seed = spec
         .cloud_init
         .as_ref()

@@ -53,10 +53,12 @@ impl<'w> Transaction<'w> {
         mut self,
         last_step: impl FnOnce(&mut VmSpec) -> Result<()>,
     ) -> Result<VmSpec> {
-        let (worker, id) = (self.worker, self.plan.spec.id.clone());
+        let worker = self.worker;
+        let id = self.plan.spec.id.clone();
         let committed =
             self.prepare().and_then(|()| last_step(&mut self.plan.spec)).and_then(|()| {
-                let (spec, mut other) = (Some(self.plan.spec.clone()), self.record.spec.clone());
+                let spec = Some(self.plan.spec.clone());
+                let mut other = self.record.spec.clone();
                 if let Some(other) = &mut other {
                     other.disks.retain(|it| !self.kept_volumes.contains(&it.path()));
                 }
@@ -76,7 +78,8 @@ impl<'w> Transaction<'w> {
     }
 
     fn prepare(&mut self) -> Result<()> {
-        let (worker, Plan { spec, fills, .. }) = (self.worker, &mut self.plan);
+        let worker = self.worker;
+        let Plan { spec, fills, .. } = &mut self.plan;
         dependents::claim(&Vec::from_iter(self.record.specs()), &worker.context.node)?;
         worker.libvirt.disconnect();
         for disk in &mut spec.disks {

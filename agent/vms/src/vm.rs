@@ -24,7 +24,8 @@ pub(crate) struct Vm {
 
 impl Vm {
     pub(crate) fn load(worker: &Worker, id: &VmId) -> Result<Self> {
-        let (record, state) = (worker.state.read(id)?, worker.libvirt.state(id)?);
+        let record = worker.state.read(id)?;
+        let state = worker.libvirt.state(id)?;
         let defined = state.as_ref().map(|it| Domain::parse(&it.xml)).transpose()?;
         let (mut spec, is_unsettled) = match (
             record.map(|it| (it.spec, it.other.is_some())),

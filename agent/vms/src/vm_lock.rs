@@ -19,7 +19,8 @@ pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm,
         settle(worker, id)?;
         snapshots::finish(worker, id)?;
     }
-    let (lock, vm) = (worker.state.lock(id, mode, LOCK_TIMEOUT)?, Vm::load(worker, id)?);
+    let lock = worker.state.lock(id, mode, LOCK_TIMEOUT)?;
+    let vm = Vm::load(worker, id)?;
     Vm::check_not_migrating(worker, id)?;
     if is_unfinished(&vm) && !worker.context.is_dry_run {
         fail!(

@@ -44,7 +44,8 @@ pub(super) async fn handle_account_form(
                 Ok(caller) => caller.to_string(),
                 Err(_) => String::new(),
             };
-            let (password, current) = (submitted.password, Some(submitted.current));
+            let password = submitted.password;
+            let current = Some(submitted.current);
             let revoke_tokens = submitted.revoke_tokens;
             match super::input::check_repeated(&view, &password, submitted.repeated.as_deref()) {
                 Ok(()) => view

@@ -43,7 +43,9 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
             ..AddUser::default()
         })
         .await?;
-        let (to, role, path) = (format!("user:{name}"), "Administrator".to_owned(), "/".to_owned());
+        let to = format!("user:{name}");
+        let role = "Administrator".to_owned();
+        let path = "/".to_owned();
         let granted = view
             .call(AddGrant {
                 to,
@@ -71,7 +73,8 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
 }
 
 fn render_form(view: &View, form: &AdministratorForm, error: Option<&FieldError<'_>>) -> Response {
-    let (labels, users) = (&view.messages().cluster, &view.messages().permissions);
+    let labels = &view.messages().cluster;
+    let users = &view.messages().permissions;
     let content = html! {
         header.head { div { h1 { (labels.add_administrator) } p.lead { (labels.why_administrator) } } }
         div.stack.page-narrow {

@@ -59,7 +59,8 @@ pub(super) fn redirect_after_write(view: &View, path: &str, written: &WriteOutco
 }
 
 fn receipt_url(view: &View, path: &str, written: &WriteOutcome) -> String {
-    let (stamp, open) = (url_encoded(&written.stamp, false), url_encoded(path, false));
+    let stamp = url_encoded(&written.stamp, false);
+    let open = url_encoded(path, false);
     format!("{}?saved={stamp}&open={open}", home_url(view, path))
 }
 
@@ -227,7 +228,8 @@ pub(super) async fn confirm_trial(
 
 /// Renders a document's unconfirmed changes, with the time that is left.
 pub(super) fn render_trial_notice(view: &View, document: &StampedDocument) -> Markup {
-    let (labels, path) = (&view.messages().settings, &document.path);
+    let labels = &view.messages().settings;
+    let path = &document.path;
     let seconds_left = |tried: &UnconfirmedChange| view.seconds_until(&tried.until);
     let Some(left) = document.tried.iter().filter_map(seconds_left).min() else {
         return Markup::default();
@@ -275,7 +277,8 @@ async fn roll_back_trial(view: &View, path: &str, etag: String) -> ApiResult<Wri
             "this change was already confirmed or reverted",
         ));
     }
-    let (mut set, mut unset) = (Fields::new(), Vec::new());
+    let mut set = Fields::new();
+    let mut unset = Vec::new();
     for tried in trials {
         unset.extend(tried.fields.into_iter().filter(|field| !tried.before.contains_key(field)));
         set.extend(tried.before);

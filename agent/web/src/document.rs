@@ -85,7 +85,8 @@ impl Row {
 
 /// Parses a submitted form into its rows and its other fields.
 pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<String, String>) {
-    let (mut rows, mut others) = (Vec::<Row>::new(), BTreeMap::new());
+    let mut rows = Vec::<Row>::new();
+    let mut others = BTreeMap::new();
     for (name, text) in fields {
         let text = text.replace("\r\n", "\n");
         match (name.as_str(), rows.last_mut()) {
@@ -102,7 +103,8 @@ pub(super) fn parse_rows(fields: Vec<(String, String)>) -> (Vec<Row>, BTreeMap<S
 /// Returns the fields that the changed rows set and unset.
 pub(super) fn changed_fields(path: &str, rows: &[Row]) -> ApiResult<(Fields, Vec<String>)> {
     let refused = |message| Err(ApiError::new(ErrorCode::BadRequest, message));
-    let (mut set, mut unset) = (Fields::new(), Vec::new());
+    let mut set = Fields::new();
+    let mut unset = Vec::new();
     for row in rows.iter().filter(|row| row.is_changed()) {
         if row.field.is_empty() {
             return refused(format!(
@@ -236,7 +238,8 @@ pub(super) fn render_document_buttons(
     path: &str,
     document: Option<&StampedDocument>,
 ) -> Markup {
-    let (labels, encoded) = (&view.messages().settings, url_encoded(path, true));
+    let labels = &view.messages().settings;
+    let encoded = url_encoded(path, true);
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
         && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
     html! {

@@ -162,7 +162,8 @@ pub(super) async fn review_or_save(
 }
 
 async fn form_page(view: &View, draft: &Draft, document: Option<&StampedDocument>) -> FormPage {
-    let (path, section) = (draft.path(), draft.section.name);
+    let path = draft.path();
+    let section = draft.section.name;
     let parent =
         Page::listing(section).filter(|page| view.can_open(*page)).unwrap_or(Page::Settings);
     let cancel =

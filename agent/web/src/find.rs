@@ -196,7 +196,8 @@ async fn find_links(view: &View, filter: &Filter<'_>) -> Vec<(&'static str, Vec<
 
 /// Returns the pages, the forms that add something, and the guide. English names always find them.
 fn page_links(view: &View) -> Vec<Link> {
-    let (labels, english) = (view.messages(), Language::English.messages());
+    let labels = view.messages();
+    let english = Language::English.messages();
     let link = |url: &str, name: &str, note: &str, keywords: &str| Link {
         url: url.to_owned(),
         name: name.to_owned(),

@@ -39,7 +39,8 @@ pub(super) async fn show_history(
     };
     let labels = &view.messages().settings;
     // Values may be large, so keep them only for the selected change.
-    let (mut entries, mut chosen) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut chosen = None;
     for mut entry in made.take(SHOWN_MAX) {
         if query.at.as_ref().is_none_or(|at| *at == entry.stamp) && chosen.is_none() {
             chosen = Some(entry.clone());

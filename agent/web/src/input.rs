@@ -90,7 +90,8 @@ impl<'i> Input<'i> {
     }
 
     pub(super) fn render(&self, view: &View, error: Option<&FieldError<'_>>) -> Markup {
-        let (is_invalid, labels) = (FieldError::is_about(error, self.name), &view.messages().forms);
+        let is_invalid = FieldError::is_about(error, self.name);
+        let labels = &view.messages().forms;
         html! {
             div.field {
                 label for=(self.id) { (self.label) @if self.is_required { (labels.space) em { (labels.required) } } }

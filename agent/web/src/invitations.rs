@@ -54,7 +54,8 @@ pub(super) struct InviteForm {
 
 impl Default for InviteForm {
     fn default() -> Self {
-        let (ttl, uses) = ("24h".to_owned(), "1".to_owned());
+        let ttl = "24h".to_owned();
+        let uses = "1".to_owned();
         Self { ttl, uses, names: String::new(), strict: None, apart: None, once: String::new() }
     }
 }
@@ -188,7 +189,8 @@ async fn render_invitations_page(
 
 /// Renders which nodes have joined with an invitation, and whether it admits more.
 fn render_progress(view: &View, invite: &Invite) -> Markup {
-    let (labels, is_open) = (&view.messages().invitations, invite.state == "open");
+    let labels = &view.messages().invitations;
+    let is_open = invite.state == "open";
     let admitted = view.agent.nodes_admitted_with(&invite.id);
     let mut joined =
         Vec::from_iter(view.current_members().filter(|member| admitted.contains(&member.id)));
@@ -269,7 +271,8 @@ fn render_invite_fields(
         }
         (FieldError::render_at(view, error, "ttl", "ttl"))
     };
-    let (is_strict, is_apart) = (invite_form.strict == Some(true), invite_form.apart == Some(true));
+    let is_strict = invite_form.strict == Some(true);
+    let is_apart = invite_form.apart == Some(true);
     html! {
         input type="hidden" name="once" value=(format!("{:x}", rand::random::<u128>()));
         div.fields.two {

@@ -106,7 +106,8 @@ fn render_rename_cluster_page(
     typed: Option<&str>,
     error: Option<&ApiError>,
 ) -> Response {
-    let (labels, datacenter) = (&view.messages().nodes, view.cluster_name());
+    let labels = &view.messages().nodes;
+    let datacenter = view.cluster_name();
     let title = (labels.rename_title)(&datacenter);
     let name = html! {
         input #name name="name" value=(typed.unwrap_or(&datacenter)) required maxlength="64" autocomplete="off";

@@ -240,8 +240,8 @@ impl View {
 
     /// Renders the menu of the node with this ID.
     pub(super) fn render_node_menu(&self, id: &str) -> Markup {
-        let (labels, member) =
-            (&self.messages().shell, self.members().iter().find(|member| member.id == id));
+        let labels = &self.messages().shell;
+        let member = self.members().iter().find(|member| member.id == id);
         let name = member
             .map(|it| &it.name)
             .or_else(|| Some(&self.permitted_nodes().iter().find(|it| it.id == id)?.name));

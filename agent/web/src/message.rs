@@ -100,8 +100,8 @@ impl View {
 
     /// Lists the first names, and counts the others.
     pub(super) fn list_names(&self, names: &[&str]) -> String {
-        let (labels, (listed, others)) =
-            (&self.messages().forms, names.split_at(names.len().min(NAMES_MAX)));
+        let labels = &self.messages().forms;
+        let (listed, others) = names.split_at(names.len().min(NAMES_MAX));
         let more = if others.is_empty() { String::new() } else { (labels.and_more)(others.len()) };
         listed.join(labels.separator) + &more
     }

@@ -39,8 +39,8 @@ pub(super) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
             if term.starts_with("id:") || term.starts_with("version:") { "*" } else { "" }
         )
     };
-    let (own, target) =
-        (own.join(" "), Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" ")));
+    let own = own.join(" ");
+    let target = Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" "));
     let filter = Filter::parse(&own, &KEYS);
     let fits = |member: &Member| {
         target.as_ref().is_ok_and(|it| it.matches(member))

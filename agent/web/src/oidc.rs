@@ -25,8 +25,8 @@ pub(super) async fn begin_flow(
     headers: HeaderMap,
     Query(redirect): Query<SignInRedirect>,
 ) -> Response {
-    let (access, realm) =
-        (view.agent.sign_in().rights().policy().access, realm.to_ascii_lowercase());
+    let access = view.agent.sign_in().rights().policy().access;
+    let realm = realm.to_ascii_lowercase();
     let public =
         access.realms().named(&realm).and_then(|it| web_origin(it.options.public_url.as_ref()?));
     let url = redirect_url(&public.or(origin).unwrap_or_default(), &realm);

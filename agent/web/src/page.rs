@@ -60,7 +60,8 @@ impl View {
 
     /// Renders a complete HTML document.
     pub(super) fn render_html_document(&self, title: &str, class: &str, body: &Markup) -> Response {
-        let (node, labels) = (self.agent.names().0, &self.messages().shell);
+        let node = self.agent.names().0;
+        let labels = &self.messages().shell;
         let edition = self.is_live().then_some(&self.revision);
         let markup = html! {
             (DOCTYPE)
@@ -86,7 +87,8 @@ impl View {
 
     /// Renders the top bar. `guide` is the topic of the guide that explains the page.
     pub(super) fn render_top_bar(&self, guide: Option<&str>) -> Markup {
-        let ((node, datacenter), labels) = (self.agent.names(), &self.messages().shell);
+        let (node, datacenter) = self.agent.names();
+        let labels = &self.messages().shell;
         let is_member = datacenter.is_some() && self.request_context.who.is_ok();
         let seat = html! {
             i.g.alive aria-hidden="true" {}
@@ -127,7 +129,8 @@ impl View {
     /// Renders the banners for impersonation and for nodes in maintenance. Also renders hidden
     /// templates that the script shows when the connection or the session is lost.
     pub(super) fn render_banners(&self) -> Markup {
-        let (node, labels) = (self.agent.names().0, &self.messages().shell);
+        let node = self.agent.names().0;
+        let labels = &self.messages().shell;
         let others = self.current_members().filter(|member| !member.is_self);
         let mut others = others.filter_map(|member| Some((member, member.web.as_ref()?)));
         html! {
@@ -167,8 +170,8 @@ impl View {
         let members = self
             .current_members()
             .filter(|it| it.notices.iter().any(|it| it.message == IN_DOUBT_NOTICE));
-        let (labels, names) =
-            (&self.messages().migration, Vec::from_iter(members.map(|it| it.name.as_str())));
+        let labels = &self.messages().migration;
+        let names = Vec::from_iter(members.map(|it| it.name.as_str()));
         html! {
             @if !names.is_empty() {
                 div.banner #migration-in-doubt role="status" {

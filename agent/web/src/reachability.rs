@@ -168,7 +168,9 @@ fn render_connectivity_problems(view: &View, map: &ReachabilityMatrix<'_>) -> Ma
     let labels = &view.messages().reachability;
     let is_there = |node: &&&Member| node.state != MemberState::Down;
     let there: Vec<&Member> = map.nodes.iter().filter(is_there).copied().collect();
-    let (mut one_way, mut apart, mut relayed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut one_way = Vec::new();
+    let mut apart = Vec::new();
+    let mut relayed = Vec::new();
     for (index, one) in there.iter().enumerate() {
         for other in &there[index + 1..] {
             let named = |from: &Member, to: &Member| {

@@ -55,7 +55,8 @@ impl View {
     /// Renders the replication status: a strip with one mark per member, then a list of the members
     /// that are not in sync, with the reason.
     pub(super) fn render_replication_status(&self) -> Markup {
-        let (labels, local_digest) = (&self.messages().state, self.local_settings_digest());
+        let labels = &self.messages().state;
+        let local_digest = self.local_settings_digest();
         if local_digest.is_none() {
             // Render nothing if this node's settings digest is unavailable, which means that the
             // user is not allowed to view this node.

@@ -48,8 +48,8 @@ pub(super) fn document_url(path: &str) -> String {
 
 /// Renders the breadcrumbs of a document's page.
 pub(super) fn render_document_breadcrumbs(view: &View, path: &str) -> Markup {
-    let (section, list) =
-        (section_of_path(path), Page::listing(path).filter(|page| view.can_open(*page)));
+    let section = section_of_path(path);
+    let list = Page::listing(path).filter(|page| view.can_open(*page));
     html! {
         p.crumb {
             @let page = list.unwrap_or(Page::Settings);
@@ -100,7 +100,10 @@ pub(super) async fn show_settings_list(
         };
     let labels = &view.messages().settings;
     let filter = Filter::parse(&query.q, &[]);
-    let (mut sections, mut shown, mut all, mut matching) = (BTreeMap::new(), Vec::new(), 0, 0);
+    let mut sections = BTreeMap::new();
+    let mut shown = Vec::new();
+    let mut all = 0;
+    let mut matching = 0;
     // Build the documents one at a time and keep only those shown, to bound memory.
     for document in documents {
         let document = document.make();

@@ -39,7 +39,8 @@ pub(super) struct SortKey(String);
 
 impl SortKey {
     pub(super) fn text(text: &str) -> Self {
-        let (mut key, mut rest) = (String::new(), text);
+        let mut key = String::new();
+        let mut rest = text;
         while let Some(first) = rest.chars().next() {
             let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
             key.extend(std::iter::repeat_n(

@@ -41,7 +41,8 @@ impl<'v> TagStyle<'v> {
 
     /// Returns the background and text colours of a tag, as `#rrggbb`.
     fn colors(&self, tag: &str) -> Option<(String, String)> {
-        let (map, key) = (self.0["color-map"].as_object()?, self.comparison_key(tag));
+        let map = self.0["color-map"].as_object()?;
+        let key = self.comparison_key(tag);
         let similar = || Some(map.iter().find(|(name, _)| self.comparison_key(name) == key)?.1);
         let mut colors = map.get(tag).or_else(similar)?.as_str()?.split(':');
         let mut next = || u32::from_str_radix(colors.next()?, 16).ok();

@@ -84,7 +84,8 @@ mod tests {
     use super::*;
 
     fn sample_token() -> String {
-        let (key, secret) = (Keypair::from_seed([1; 32]), Secret::new([7; 16]));
+        let key = Keypair::from_seed([1; 32]);
+        let secret = Secret::new([7; 16]);
         let terms = Terms {
             datacenter: DataCenterId([9; 16]),
             datacenter_name: "Harbour Lab".into(),

@@ -47,7 +47,8 @@ struct Tree<'t> {
 impl View {
     /// Renders the tree. `current` is the id of the member that the page is about.
     pub(super) fn render_sidebar_tree(&self, current: Option<&str>) -> Markup {
-        let (labels, count) = (&self.messages().shell, self.permitted_nodes().len());
+        let labels = &self.messages().shell;
+        let count = self.permitted_nodes().len();
         let branches = self.branches.get_or_init(|| self.cached_branches(current, count));
         let is_small = count <= COLLAPSE_THRESHOLD
             && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
@@ -126,7 +127,8 @@ impl View {
 
 impl Tree<'_> {
     fn render_node(&self, member: &NodeOutline) -> Markup {
-        let (view, guests) = (self.view, self.open.get(&*member.id).copied().unwrap_or_default());
+        let view = self.view;
+        let guests = self.open.get(&*member.id).copied().unwrap_or_default();
         let details = self.members.get(&*member.id);
         let is_here = self.current == Some(&member.id) && !view.current_url.starts_with("/guests/");
         html! {
@@ -157,7 +159,8 @@ impl Tree<'_> {
     }
 
     fn render_guest(&self, guest: &Guest) -> Markup {
-        let (view, page) = (self.view, guest_url(guest));
+        let view = self.view;
+        let page = guest_url(guest);
         let section = view.current_path().strip_prefix(&page);
         let is_here = section.is_some_and(|it| it.is_empty() || it.starts_with('/'));
         html! {

@@ -27,8 +27,8 @@ pub(super) async fn offer_to_resend(agent: &Agent, request: Request) -> Option<R
     let as_query = Uri::try_from([b"/?", &body[..]].concat()).ok()?;
     let Query(fields) = Query::<Vec<(String, String)>>::try_from_uri(&as_query).ok()?;
     let view = View::from_request_parts(&mut parts, agent).await.ok()?;
-    let (labels, target) =
-        (&view.messages().shell, SignInRedirect::from_target(Some(view.current_url.clone())));
+    let labels = &view.messages().shell;
+    let target = SignInRedirect::from_target(Some(view.current_url.clone()));
     let content = html! {
         header.head { h1 { (labels.session_ended) } }
         form.panel #unsent method="post" action=(target.safe_target_path()) {

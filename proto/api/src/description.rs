@@ -151,8 +151,9 @@ fn request_fields(request: &Value, location: fn(&str) -> ParamLocation) -> Vec<F
     let properties = request["properties"].as_object().into_iter().flatten();
     let mut fields: Vec<Field> = properties
         .map(|(name, schema)| {
-            let (location, text, mut schema) =
-                (location(name), description_text(schema), schema.clone());
+            let location = location(name);
+            let text = description_text(schema);
+            let mut schema = schema.clone();
             if let Some(schema) = schema.as_object_mut() {
                 schema.remove("description");
                 if location != ParamLocation::Body {

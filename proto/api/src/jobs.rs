@@ -110,7 +110,8 @@ impl TaskDetails {
 
     /// Returns the result or the error of a task that is known to have ended.
     pub fn outcome<T: DeserializeOwned>(&self) -> Option<Result<T, ApiError>> {
-        let (record, job) = (&self.task.record, self.job.clone().unwrap_or_default());
+        let record = &self.task.record;
+        let job = self.job.clone().unwrap_or_default();
         let id = &record.id;
         let message = match (record.status, self.cancelled_by()) {
             (TaskStatus::Ok, _) => match serde_json::from_value(job.result.unwrap_or_default()) {

@@ -79,7 +79,8 @@ fn flatten_enums(value: &mut Value) {
 
 /// Merges the fixed strings of the union `keyword`, and moves their descriptions into the schema's.
 fn merge_fixed_strings(schema: &mut Map<String, Value>, keyword: &str) {
-    let (mut names, mut others) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut others = Vec::new();
     let mut text = schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
     text += "\n";
     for choice in schema.get(keyword).and_then(Value::as_array).into_iter().flatten() {

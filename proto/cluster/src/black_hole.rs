@@ -230,7 +230,9 @@ mod tests {
                 state ^= state << 17;
                 state % 100 < 25
             };
-            let (mut detector, mut since, mut received) = (BlackHoleDetector::default(), 0, 0);
+            let mut detector = BlackHoleDetector::default();
+            let mut since = 0;
+            let mut received = 0;
             let mut run = 0;
             for at in (0..300_000).step_by(100) {
                 if lost() { run += 1 } else { (since, run) = (at, 0) }
@@ -245,7 +247,9 @@ mod tests {
         /// [`FAILURES_MIN`] consecutive failures.
         #[test]
         fn black_hole_is_never_reported_early(probes in prop::collection::vec((0u64..4_000, any::<bool>()), 0..50)) {
-            let (mut rule, mut now, mut in_a_row) = (BlackHoleProbes::new(from_ms(0)), 0, 0);
+            let mut rule = BlackHoleProbes::new(from_ms(0));
+            let mut now = 0;
+            let mut in_a_row = 0;
             for (after, small) in probes {
                 now += after;
                 in_a_row = if small { in_a_row + 1 } else { 0 };

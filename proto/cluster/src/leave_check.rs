@@ -55,7 +55,8 @@ impl Loss {
         confirmed: bool,
         seen: &VersionVector,
     ) -> Option<Self> {
-        let (roster, me) = (Roster::of(replica), replica.node_id());
+        let roster = Roster::of(replica);
+        let me = replica.node_id();
         let names = |ids: &mut dyn Iterator<Item = NodeId>| -> Vec<String> {
             ids.map(|id| roster.name_of(&id)).collect()
         };

@@ -543,8 +543,8 @@ mod tests {
                         only_looks,
                         beside: instance.map(|instance| BootId { boot, instance }),
                         word: instance.map(|instance| {
-                            let (key, own) =
-                                (Keypair::from_seed([7; 32]), BootId { boot, instance });
+                            let key = Keypair::from_seed([7; 32]);
+                            let own = BootId { boot, instance };
                             DuplicateIdentityProof::sign(&key, own, own)
                         }),
                         digest: boot.is_multiple_of(5).then(|| format!("{wall_ms:016x}")),
@@ -665,8 +665,8 @@ mod tests {
         let mut replica = Replica::new(DataCenterId([1; 16]), key(1), Limits::default());
         let mut write = |path: &str, length: usize| {
             let set = [("x".parse().unwrap(), "x".repeat(length).into())].into();
-            let (actor, edit) =
-                (Actor { who: "root".into(), via: "test".into() }, Edit { set, ..Edit::default() });
+            let actor = Actor { who: "root".into(), via: "test".into() };
+            let edit = Edit { set, ..Edit::default() };
             let now = Now { mono: Duration::ZERO, wall_ms: 1 };
             let written = replica.write(&path.parse().unwrap(), edit, actor, 1, now);
             written.unwrap().0.change.unwrap()

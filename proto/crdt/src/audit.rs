@@ -163,7 +163,8 @@ impl Replica {
     /// Returns the stored changes of a node, grouped by incarnation and in sequence order.
     pub fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &SignedChange> {
         let writer = |incarnation| Writer { node, incarnation };
-        let (first, last) = (writer(0), writer(u64::MAX));
+        let first = writer(0);
+        let last = writer(u64::MAX);
         let logged = self.log.range(first..=last).flat_map(|(_, log)| log.values());
         let settled = Dot { writer: first, seq: 0 }..=Dot { writer: last, seq: u64::MAX };
         logged.chain(self.stable.range(settled).map(|(_, change)| change))
@@ -284,7 +285,8 @@ mod tests {
 
     #[test]
     fn revert_reports_evicted_values_as_lost() {
-        let (mut honest, mut compromised) = (new_replica(0), new_replica(1));
+        let mut honest = new_replica(0);
+        let mut compromised = new_replica(1);
         write_test_document(&mut honest, set_field_edit(0, 1), 1_000);
         merge_from(&mut compromised, &honest);
         write_test_document(&mut compromised, set_field_edit(0, 66), 2_000);
@@ -302,7 +304,8 @@ mod tests {
     /// they supersede.
     #[test]
     fn backdated_change_is_bounded_by_causality() {
-        let (mut honest, mut compromised) = (new_replica(0), new_replica(1));
+        let mut honest = new_replica(0);
+        let mut compromised = new_replica(1);
         write_test_document(&mut honest, set_field_edit(0, 1), 5_000);
         merge_from(&mut compromised, &honest);
         write_test_document(&mut compromised, set_field_edit(0, 66), 7_000);

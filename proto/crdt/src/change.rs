@@ -383,8 +383,12 @@ pub(super) fn sign_all(changes: &[SignedChange], key: &Keypair) {
 /// body alone, so all nodes treat the old and new forms as the same change.
 pub(super) fn sign_again_in_batches(changes: &[SignedChange], key: &Keypair) -> Vec<SignedChange> {
     let unsigned = |SignedChange(old): &SignedChange| {
-        let (change, bytes, quoted) = (old.change.clone(), old.bytes.clone(), old.quoted.clone());
-        let (hash, size, signature) = (old.hash, old.size, OnceLock::new());
+        let change = old.change.clone();
+        let bytes = old.bytes.clone();
+        let quoted = old.quoted.clone();
+        let hash = old.hash;
+        let size = old.size;
+        let signature = OnceLock::new();
         SignedChange(Arc::new(SignedChangeInner { change, hash, signature, size, bytes, quoted }))
     };
     let changes: Vec<SignedChange> = changes.iter().map(unsigned).collect();
@@ -402,8 +406,10 @@ impl SignedChange {
         let apart = |value| DetachedValue::from_encoded(&codec::encode(value));
         change.apart = large.map(|(field, value)| (field.clone(), apart(value))).collect();
         let body = codec::encode(&change);
-        let (hash, size) = (body_hash(&body), encoded_size(&body, &change));
-        let (signature, quoted) = (OnceLock::new(), change.decode_quoted_change());
+        let hash = body_hash(&body);
+        let size = encoded_size(&body, &change);
+        let signature = OnceLock::new();
+        let quoted = change.decode_quoted_change();
         Self(Arc::new(SignedChangeInner { change, hash, signature, size, bytes: None, quoted }))
     }
 

@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn changes_are_held_until_commit_is_complete() {
-        let (mut queue, at) = (HoldbackQueue::default(), Duration::from_secs);
+        let mut queue = HoldbackQueue::default();
+        let at = Duration::from_secs;
         queue.hold_change(dot(5), 6, at(0));
         queue.hold_change(dot(2), 3, at(1));
         queue.hold_change(dot(3), 3, at(1));

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn each_node_expires_a_trial_by_its_own_clock() {
-        let (mut writer, mut other) = (new_replica(0), new_replica(1));
+        let mut writer = new_replica(0);
+        let mut other = new_replica(1);
         let first = write_edit(&mut writer, set_field_edit(0, 1), 1000);
         let trial = write_edit(&mut writer, trial_edit(2, 61_000), 1000);
         for change in [&first, &trial] {
@@ -128,7 +129,8 @@ mod tests {
         // A node that receives the trial late, or reloads from disk, reaches the same state.
         let mut late = new_replica(2);
         let _ = late.merge(trial.clone(), false, time_at_ms(70_000));
-        let (limits, seen) = (Limits::default(), VersionVector::default());
+        let limits = Limits::default();
+        let seen = VersionVector::default();
         let disk = [first, trial];
         let back = Replica::load(
             DC,
@@ -150,7 +152,8 @@ mod tests {
 
     #[test]
     fn rewrite_confirms_a_trial_even_after_expiry() {
-        let (mut writer, mut other) = (new_replica(0), new_replica(1));
+        let mut writer = new_replica(0);
+        let mut other = new_replica(1);
         let changes = [
             write_edit(&mut writer, set_field_edit(0, 1), 1000),
             write_edit(&mut writer, trial_edit(2, 61_000), 1000),
@@ -201,7 +204,8 @@ mod tests {
     /// with it at first, and wins once the trial expires.
     #[test]
     fn expired_trial_causes_no_conflict() {
-        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let mut a = new_replica(0);
+        let mut b = new_replica(1);
         let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
         let _ = b.merge(first, false, time_at_ms(1000));
         let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
@@ -237,7 +241,8 @@ mod tests {
     /// On expiry, the field must revert to the permanent write.
     #[test]
     fn trial_on_a_conflict_reverts_to_the_permanent_write() {
-        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let mut a = new_replica(0);
+        let mut b = new_replica(1);
         let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
         let _ = b.merge(first, false, time_at_ms(1000));
         let other = write_edit(&mut b, set_field_edit(0, 5), 2000);
@@ -250,7 +255,8 @@ mod tests {
 
     #[test]
     fn expired_trial_does_not_resurrect_a_removed_document() {
-        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let mut a = new_replica(0);
+        let mut b = new_replica(1);
         let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
         let _ = b.merge(first, false, time_at_ms(1000));
         let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);
@@ -283,7 +289,8 @@ mod tests {
     /// attribute the value to that node.
     #[test]
     fn restored_value_is_attributed_to_its_original_writer() {
-        let (mut good, mut bad) = (new_replica(0), new_replica(1));
+        let mut good = new_replica(0);
+        let mut bad = new_replica(1);
         let first = write_edit(&mut good, set_field_edit(0, 1), 1000);
         let _ = bad.merge(first, false, time_at_ms(1000));
         let malicious = write_edit(&mut bad, set_field_edit(0, 6), 2000);
@@ -299,7 +306,8 @@ mod tests {
     /// removal hides.
     #[test]
     fn removal_concurrent_with_expired_trial_is_kept() {
-        let (mut a, mut b) = (new_replica(0), new_replica(1));
+        let mut a = new_replica(0);
+        let mut b = new_replica(1);
         let first = write_edit(&mut a, set_field_edit(0, 1), 1000);
         let _ = b.merge(first, false, time_at_ms(1000));
         let removal = write_edit(&mut b, Edit { remove: true, ..Edit::default() }, 2000);

@@ -136,7 +136,8 @@ fn incomplete_commit_is_held_also_across_a_restart() {
     assert!(notified_paths(&other.merge(changes[1].clone(), false, came)).is_empty());
     let due = other.overdue_at().unwrap();
     assert_eq!(due, came.mono + HOLD_MAX);
-    let (kept, seen) = ([changes[1].clone()], VersionVector::default());
+    let kept = [changes[1].clone()];
+    let seen = VersionVector::default();
     let mut again =
         Replica::load(DC, node_key(1), Limits::default(), kept, seen, GcWatermark::default(), came);
     for node in [&mut other, &mut again] {
@@ -181,7 +182,8 @@ fn proof_is_notified_immediately_and_only_once() {
 /// still detect it.
 #[test]
 fn merged_concurrent_edit_changes_the_tag() {
-    let (mut here, mut there) = (new_replica(0), new_replica(1));
+    let mut here = new_replica(0);
+    let mut there = new_replica(1);
     let (written, _) =
         here.write(&test_path(), set_field_edit(0, 1), test_actor(), 1, time_at_ms(2000)).unwrap();
     let tag = here.document(&test_path()).unwrap().tag();
@@ -209,7 +211,8 @@ fn backdate_change(change: &SignedChange, at: u64, signer: &Keypair) -> SignedCh
 
 #[test]
 fn causality_overrides_timestamps() {
-    let (mut first, mut second) = (new_replica(0), new_replica(1));
+    let mut first = new_replica(0);
+    let mut second = new_replica(1);
     let (_, old) =
         first.write(&test_path(), set_field_edit(0, 1), test_actor(), 1, time_at_ms(1000)).unwrap();
     let _ = second.merge(old.send[0].clone(), false, time_at_ms(2000));

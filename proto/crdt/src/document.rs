@@ -97,7 +97,8 @@ pub(super) enum Evictable {
 
 impl Evictable {
     fn from_tracked_change(tracked: &TrackedChange) -> Option<Self> {
-        let (stamp, dot) = (tracked.change.stamp(), tracked.change.dot);
+        let stamp = tracked.change.stamp();
+        let dot = tracked.change.dot;
         match tracked.storage_role() {
             Role::History => Some(Self::Whole(stamp, dot)),
             _ => tracked.can_be_abridged().then_some(Self::Part(stamp, dot)),
@@ -299,7 +300,8 @@ impl Document {
     /// current value.
     fn add_to_history(&mut self, change: SignedChange) {
         self.has_trials |= change.trial.is_some();
-        let (stamp, tracked) = (change.stamp(), TrackedChange::new(change));
+        let stamp = change.stamp();
+        let tracked = TrackedChange::new(change);
         self.sizes += tracked.sizes();
         self.history.insert(stamp, tracked);
         self.superseded.insert(stamp, ());
@@ -672,7 +674,8 @@ impl Document {
     }
 
     fn field_conflict(&self, field: &Field, register: &Register) -> Option<Conflict> {
-        let (siblings, removals) = (register.siblings(), self.removals.siblings());
+        let siblings = register.siblings();
+        let removals = self.removals.siblings();
         let latest = siblings.last()?;
         if merge_policy(&latest.path, field) == MergePolicy::Terminal {
             return None;

@@ -29,7 +29,8 @@ impl Replica {
         now: Now,
     ) -> Result<Outputs, WriteError> {
         let mut by_writer: BTreeMap<Writer, Copies> = BTreeMap::new();
-        let (mut clock, mut changes) = (self.clock.clone(), Vec::new());
+        let mut clock = self.clock.clone();
+        let mut changes = Vec::new();
         for (original, _) in document.history().filter(|(_, is_live)| *is_live) {
             let (last, before) = match by_writer.get(&original.dot.writer).and_then(|it| it.last())
             {

@@ -38,7 +38,9 @@ pub fn key_field(node: &NodeId) -> Field {
 /// Returns the key of an epoch, if it was wrapped for this node. Superseded values of the field
 /// count as well, because a member may have overwritten it with one that does not decrypt.
 pub fn epoch_key(replica: &Replica, id: &EpochId, epoch: &Document) -> Option<EpochKey> {
-    let (me, field, ring) = (replica.node_id(), key_field(&replica.node_id()), replica.keyring());
+    let me = replica.node_id();
+    let field = key_field(&replica.node_id());
+    let ring = replica.keyring();
     ring.key(id, || {
         let changes: Vec<_> = epoch.history().map(|(change, _)| change).collect();
         let wraps = changes.iter().rev().filter_map(|change| change.set.get(&field)?.as_str());

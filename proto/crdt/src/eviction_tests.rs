@@ -56,13 +56,16 @@ fn evicted_middle_write_causes_no_conflict() {
         set: [(test_field(0), json!(1)), (test_field(1), json!(1))].into(),
         ..Edit::default()
     };
-    let (mut x, mut y, mut z) = (new_replica(0), new_replica(1), new_replica(2));
+    let mut x = new_replica(0);
+    let mut y = new_replica(1);
+    let mut z = new_replica(2);
     let first = write_and_commit(&mut x, both, 1000);
     merge_and_commit(&mut y, std::slice::from_ref(&first));
     let second = write_and_commit(&mut y, set_field_edit(0, 2), 2000);
     merge_and_commit(&mut z, &[first.clone(), second.clone()]);
     let third = write_and_commit(&mut z, set_field_edit(0, 3), 3000);
-    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    let mut whole = replica_without_history(3);
+    let mut late = replica_without_history(4);
     merge_and_commit(&mut whole, &[first.clone(), second.clone(), third]);
     assert!(whole.change(&second.dot).is_none(), "the second is forgotten");
     merge_and_commit(&mut late, &[first]);
@@ -88,13 +91,16 @@ fn evicted_middle_write_causes_no_conflict() {
 #[test]
 fn evicted_removal_causes_no_conflict() {
     let remove = || Edit { remove: true, ..Edit::default() };
-    let (mut x, mut y, mut z) = (new_replica(0), new_replica(1), new_replica(2));
+    let mut x = new_replica(0);
+    let mut y = new_replica(1);
+    let mut z = new_replica(2);
     let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
     merge_and_commit(&mut y, std::slice::from_ref(&first));
     let removal = write_and_commit(&mut y, remove(), 2000);
     let other = write_and_commit(&mut z, set_field_edit(1, 1), 2500);
     let other_removal = write_and_commit(&mut z, remove(), 3000);
-    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    let mut whole = replica_without_history(3);
+    let mut late = replica_without_history(4);
     merge_and_commit(&mut whole, &[first.clone(), removal, other, other_removal]);
     let _ = write_and_commit(&mut whole, set_field_edit(2, 1), 4000);
     merge_and_commit(&mut late, &[first]);
@@ -109,14 +115,16 @@ fn evicted_removal_causes_no_conflict() {
 #[test]
 fn removal_does_not_replace_an_unreceived_removal() {
     let remove = || Edit { remove: true, ..Edit::default() };
-    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let mut x = new_replica(0);
+    let mut y = new_replica(1);
     let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
     let removal = write_and_commit(&mut x, remove(), 2000);
     let after = write_and_commit(&mut x, set_field_edit(1, 1), 3000);
     let other = write_and_commit(&mut y, set_field_edit(0, 2), 4000);
     merge_and_commit(&mut y, std::slice::from_ref(&after));
     let again = write_and_commit(&mut y, remove(), 5000);
-    let (mut whole, mut late) = (replica_without_history(3), replica_without_history(4));
+    let mut whole = replica_without_history(3);
+    let mut late = replica_without_history(4);
     merge_and_commit(&mut whole, &[first.clone(), removal, after, other, again]);
     merge_and_commit(&mut late, &[first]);
     sync_from(&mut late, &whole);
@@ -151,7 +159,8 @@ fn change_after_a_gap_affects_the_digest() {
     let mut lost = new_replica(0);
     let _ = write_and_commit(&mut lost, set_field_edit(0, 1), 1000);
     let second = write_and_commit(&mut lost, set_field_edit(1, 1), 2000);
-    let (mut has, mut lacks) = (new_replica(1), new_replica(2));
+    let mut has = new_replica(1);
+    let mut lacks = new_replica(2);
     merge_and_commit(&mut has, &[second]);
     assert_eq!(has.durable_vector(), lacks.durable_vector());
     assert_ne!(has.digest(), lacks.digest());
@@ -189,7 +198,8 @@ fn apply_gc(node: &mut Replica, certificate: &GcCertificate) {
 /// applied the GC round would treat such a write as concurrent with the removal, and hide it.
 #[test]
 fn write_after_gc_is_visible_once_round_is_applied() {
-    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let mut x = new_replica(0);
+    let mut y = new_replica(1);
     let first = write_and_commit(&mut x, set_field_edit(0, 1), 8000);
     let removal = write_and_commit(&mut x, Edit { remove: true, ..Edit::default() }, 8000);
     merge_and_commit(&mut y, &[first, removal]);
@@ -222,7 +232,8 @@ fn write_after_gc_is_visible_once_round_is_applied() {
 /// and garbage-collected. A resync must not bring the document back.
 #[test]
 fn resync_does_not_resurrect_collected_documents() {
-    let (mut x, mut y) = (new_replica(0), new_replica(1));
+    let mut x = new_replica(0);
+    let mut y = new_replica(1);
     let first = write_and_commit(&mut x, set_field_edit(0, 1), 1000);
     merge_and_commit(&mut y, std::slice::from_ref(&first));
     let image = y.snapshot();

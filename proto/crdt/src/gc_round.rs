@@ -111,7 +111,8 @@ impl Replica {
         let named = earlier_vector.iter().filter(stays_open).take(OPEN_WRITERS_MAX);
         let vector =
             VersionVector::from(named.map(|(writer, seq)| (*writer, *seq)).collect::<Vec<_>>());
-        let (after, members) = (self.watermark.version().id, members.fingerprint());
+        let after = self.watermark.version().id;
+        let members = members.fingerprint();
         let mut proposal = GcProposal { after, vector, closes, forgets: vec![], members };
         let is_stable = coverage_after_round(self.watermark.clone(), &proposal);
         let mut forgets = Vec::new();
@@ -308,7 +309,8 @@ impl Replica {
         let Some(tombstone) = self.change(dot).cloned() else { return };
         let Some(document) = self.documents.get_mut(&tombstone.path) else { return };
         let watermark = self.watermark.clone();
-        let (before, old_fingerprint) = (document.sizes(), document.fingerprint());
+        let before = document.sizes();
+        let old_fingerprint = document.fingerprint();
         let dropped = document.drop_tombstone(&tombstone, &|dot| watermark.covers(dot));
         self.fingerprint =
             self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(document.fingerprint());

@@ -321,12 +321,11 @@ mod tests {
 
     #[test]
     fn watermark_is_independent_of_round_order() {
-        let (one, other) = (test_certificate(0, 1, 2), test_certificate(0, 2, 3));
+        let one = test_certificate(0, 1, 2);
+        let other = test_certificate(0, 2, 3);
         let watermark = GcWatermark::default();
-        let (both, turned) = (
-            watermark.with_round(&one).with_round(&other),
-            watermark.with_round(&other).with_round(&one),
-        );
+        let both = watermark.with_round(&one).with_round(&other);
+        let turned = watermark.with_round(&other).with_round(&one);
         assert_eq!(both.version(), turned.version());
         assert_eq!((&both.vector, &both.closed), (&turned.vector, &turned.closed));
         let dot = |n, seq| Dot { writer: test_writer(n), seq };

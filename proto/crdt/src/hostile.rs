@@ -118,7 +118,8 @@ fn every_removal_vote_is_kept() {
 /// later changes, and invented writers would make every sync too large.
 #[test]
 fn vector_entries_need_the_writers_signature() {
-    let (mut honest, mut node) = (new_replica(1), new_replica(0));
+    let mut honest = new_replica(1);
+    let mut node = new_replica(0);
     receive_change(
         &mut node,
         &write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000),
@@ -142,7 +143,8 @@ fn vector_entries_need_the_writers_signature() {
 /// not suppress that node's later writes.
 #[test]
 fn change_cannot_supersede_its_successors() {
-    let (mut honest, mut attacker) = (new_replica(1), new_replica(M));
+    let mut honest = new_replica(1);
+    let mut attacker = new_replica(M);
     let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
     receive_change(&mut attacker, &first);
     let claim = forge_change(&mut attacker, set_field_edit(0, 2), |change| {
@@ -177,7 +179,9 @@ fn change_cannot_supersede_its_successors() {
 /// later time, which every peer would reject.
 #[test]
 fn write_after_maximum_timestamp_is_accepted() {
-    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let mut honest = new_replica(1);
+    let mut attacker = new_replica(M);
+    let mut node = new_replica(0);
     let last = forge_change(&mut attacker, set_field_edit(0, 1), |change| {
         change.at = Hlc(Hlc::at(WALL_MS_MAX).0 | 0xffff);
     });
@@ -196,7 +200,9 @@ fn write_after_maximum_timestamp_is_accepted() {
 /// large.
 #[test]
 fn write_after_huge_causal_context_is_accepted() {
-    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let mut honest = new_replica(1);
+    let mut attacker = new_replica(M);
+    let mut node = new_replica(0);
     let naming = |attacker: &mut Replica, from: u64, count: u64| {
         forge_change(attacker, set_field_edit(0, from as u8), |change| {
             let writer = |n| Writer { node: node_key(M).node_id(), incarnation: from + n };
@@ -240,7 +246,8 @@ fn document_with_many_siblings_stays_writable() {
     let over = Edit { set: values("less").collect(), ..Edit::default() };
     let removal = Edit { remove: true, ..Edit::default() };
     for (edit, left) in [(over, 2_000), (unset, 0), (removal, 0)] {
-        let (mut here, mut there) = (new_replica(0), new_replica(1));
+        let mut here = new_replica(0);
+        let mut there = new_replica(1);
         concurrent.iter().for_each(|change| receive_change(&mut here, change));
         let change = write_and_commit(&mut here, &test_path(), edit, 9000);
         concurrent.iter().chain([&change]).for_each(|change| receive_change(&mut there, change));
@@ -260,7 +267,8 @@ fn equivocation_converges_and_is_attributed() {
     let other =
         Change { set: [(test_field(0), json!(2))].into_iter().collect(), ..Change::clone(&one) };
     let other = SignedChange::sign(other, &node_key(M));
-    let (mut here, mut there) = (new_replica(0), new_replica(1));
+    let mut here = new_replica(0);
+    let mut there = new_replica(1);
     receive_change(&mut here, &one);
     receive_change(&mut there, &other);
     assert_eq!(here.vector(), there.vector());
@@ -279,7 +287,8 @@ fn converged_nodes_do_not_resend_equivocators_changes() {
     let one = write_and_commit(&mut new_replica(M), &test_path(), set_field_edit(0, 1), 1000);
     let other = Change { path: "d/other".parse().unwrap(), ..Change::clone(&one) };
     let other = SignedChange::sign(other, &node_key(M));
-    let (mut here, mut there) = (new_replica(0), new_replica(1));
+    let mut here = new_replica(0);
+    let mut there = new_replica(1);
     receive_change(&mut here, &one);
     receive_change(&mut there, &other);
     reconcile_replicas(&mut here, &mut there);
@@ -301,13 +310,12 @@ fn superseded_equivocation_still_converges() {
         1000,
     );
     let mut attacker = new_replica(M);
-    let (one, next) = (
-        write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 400),
-        write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 9), 500),
-    );
+    let one = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 2), 400);
+    let next = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 9), 500);
     let based_on = [(test_field(0), [honest.dot].into())].into_iter().collect();
     let other = SignedChange::sign(Change { based_on, ..Change::clone(&one) }, &node_key(M));
-    let (mut here, mut there) = (new_replica(0), new_replica(2));
+    let mut here = new_replica(0);
+    let mut there = new_replica(2);
     [&honest, &one, &next].into_iter().for_each(|change| receive_change(&mut here, change));
     [&honest, &other, &next].into_iter().for_each(|change| receive_change(&mut there, change));
     assert_eq!(here.digest(), there.digest());
@@ -338,8 +346,10 @@ fn hash_chain_exposes_equivocation() {
 
 /// Reconciles two replicas with equal version vectors by comparing buckets, as a sync session does.
 fn reconcile_replicas(one: &mut Replica, other: &mut Replica) {
-    let (ours, theirs) = (one.bucket_fingerprints(5), other.bucket_fingerprints(5));
-    let (seen, seen_there) = (one.vector().clone(), other.vector().clone());
+    let ours = one.bucket_fingerprints(5);
+    let theirs = other.bucket_fingerprints(5);
+    let seen = one.vector().clone();
+    let seen_there = other.vector().clone();
     let to_other = one.differing_changes(&theirs, 5, &seen_there);
     let to_one = other.differing_changes(&ours, 5, &seen);
     to_other.iter().for_each(|change| receive_change(other, change));
@@ -350,7 +360,8 @@ fn reconcile_replicas(one: &mut Replica, other: &mut Replica) {
 /// must still accept the change from another member.
 #[test]
 fn withheld_change_is_repaired_by_another_member() {
-    let (mut honest, mut late) = (new_replica(1), new_replica(0));
+    let mut honest = new_replica(1);
+    let mut late = new_replica(0);
     let changes: Vec<_> = (0..3)
         .map(|n| {
             write_and_commit(
@@ -373,7 +384,8 @@ fn withheld_change_is_repaired_by_another_member() {
 /// A single member's claim that everyone acknowledged a GC round must not be accepted.
 #[test]
 fn gc_round_needs_every_members_signature() {
-    let (mut one, mut other) = (new_replica(0), new_replica(1));
+    let mut one = new_replica(0);
+    let mut other = new_replica(1);
     let removal = Edit { remove: true, ..Edit::default() };
     for change in [
         write_and_commit(&mut one, &test_path(), set_field_edit(0, 1), 1),
@@ -399,7 +411,9 @@ fn gc_round_needs_every_members_signature() {
 /// not win against every later write.
 #[test]
 fn forged_future_context_does_not_win_forever() {
-    let (mut honest, mut attacker, mut node) = (new_replica(1), new_replica(M), new_replica(0));
+    let mut honest = new_replica(1);
+    let mut attacker = new_replica(M);
+    let mut node = new_replica(0);
     let first = write_and_commit(&mut honest, &test_path(), set_field_edit(0, 1), 1000);
     for (of_m, claimed) in [(61, 2), (62, 4000), (63, 1 << 56)] {
         let claim = forge_change(&mut attacker, set_field_edit(0, of_m), |change| {
@@ -432,7 +446,8 @@ fn forged_future_context_does_not_win_forever() {
 /// resync from a snapshot that the attacker supplies.
 #[test]
 fn extra_changes_after_gc_ack_are_not_data_loss() {
-    let (mut honest, mut attacker) = (new_replica(1), new_replica(M));
+    let mut honest = new_replica(1);
+    let mut attacker = new_replica(M);
     receive_change(
         &mut honest,
         &write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 1000),

@@ -189,10 +189,12 @@ proptest! {
             let mine = changes.iter().zip(left.iter().cycle()).filter(move |(_, l)| **l == side);
             replica_from_changes(mine.map(|(change, _)| change.clone()))
         };
-        let (mut a, mut b) = (half(true), half(false));
+        let mut a = half(true);
+        let mut b = half(false);
         let session = |from: &mut Replica, to: &mut Replica| {
             for replica in [&mut *from, &mut *to] {
-                let (durable, undurable) = (replica.vector.clone(), BTreeSet::new());
+                let durable = replica.vector.clone();
+                let undurable = BTreeSet::new();
                 (replica.durable, replica.undurable) = (durable, undurable);
             }
             let (lacking, vector) = from.delta(to.durable_vector());
@@ -215,7 +217,8 @@ fn expect_change(outcome: Result<(EditOutcome, Outputs), WriteError>) -> SignedC
 
 #[test]
 fn concurrent_write_stays_a_conflict_until_resolved() {
-    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let mut a = new_replica(0);
+    let mut b = new_replica(1);
     let first = expect_change(a.write(
         &test_path(),
         set_field_edit(0, 1),
@@ -261,7 +264,8 @@ fn concurrent_write_stays_a_conflict_until_resolved() {
 
 #[test]
 fn edit_concurrent_with_removal_is_a_conflict() {
-    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let mut a = new_replica(0);
+    let mut b = new_replica(1);
     let first = expect_change(a.write(
         &test_path(),
         set_field_edit(0, 1),
@@ -292,7 +296,8 @@ fn edit_concurrent_with_removal_is_a_conflict() {
 
 #[test]
 fn write_supersedes_future_change_without_clock_drift() {
-    let (mut fast_clock, mut right) = (new_replica(0), new_replica(1));
+    let mut fast_clock = new_replica(0);
+    let mut right = new_replica(1);
     let ahead = expect_change(fast_clock.write(
         &test_path(),
         set_field_edit(0, 1),
@@ -318,7 +323,8 @@ fn write_supersedes_future_change_without_clock_drift() {
 fn terminal_field_cannot_be_undone() {
     let member: Path = "@member/x".parse().unwrap();
     let removed: Field = "removed".parse().unwrap();
-    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let mut a = new_replica(0);
+    let mut b = new_replica(1);
     let say = |value| Edit { set: [(removed.clone(), value)].into(), ..Edit::default() };
     let by_a =
         expect_change(a.write(&member, say(json!("by a")), test_actor(), 1, time_at_ms(2000)));
@@ -431,7 +437,8 @@ fn oversized_write_is_rejected_entirely() {
 /// still be accepted.
 #[test]
 fn oversized_merged_document_can_shrink_or_be_removed() {
-    let (mut a, mut b) = (new_replica(0), new_replica(1));
+    let mut a = new_replica(0);
+    let mut b = new_replica(1);
     let text = |n, bytes| Edit {
         set: [(test_field(n), json!("x".repeat(bytes)))].into(),
         ..Edit::default()

@@ -651,7 +651,8 @@ impl Replica {
     /// notified even if its commit is incomplete.
     fn apply_new_change(&mut self, change: SignedChange, notify_now: bool, now: Now) -> Outputs {
         self.clock.observe(change.at, now);
-        let (dot, path) = (change.dot, change.path.clone());
+        let dot = change.dot;
+        let path = change.path.clone();
         let mut outputs = Outputs::default();
         outputs.commit.ops.push(StoreOp::Put(change.clone()));
         self.undurable.insert(dot);
@@ -696,11 +697,13 @@ impl Replica {
         merge: impl FnOnce(&mut Document, SignedChange, &dyn Fn(&Writer) -> u64) -> Vec<Evictable>,
     ) {
         self.detect_equivocation(&change);
-        let (vector, watermark) = (&self.vector, &self.watermark);
+        let vector = &self.vector;
+        let watermark = &self.watermark;
         let seen_seq = |writer: &Writer| seen_up_to(vector, watermark, writer);
         let pool = if change.path.is_reserved() { &mut self.records } else { &mut self.settings };
         let document = self.documents.entry(change.path.clone()).or_default();
-        let (before, old_fingerprint) = (document.sizes(), document.fingerprint());
+        let before = document.sizes();
+        let old_fingerprint = document.fingerprint();
         let evictable = merge(document, change.clone(), &seen_seq);
         if document.has_unresolved_references() {
             self.unresolved.insert(change.path.clone());
@@ -720,7 +723,9 @@ impl Replica {
     /// Resolves the causal references that were waiting for missing changes. A reference is
     /// resolved once all changes of its writer up to the referenced one have arrived.
     fn resolve_references(&mut self) {
-        let (vector, watermark, documents) = (&self.vector, &self.watermark, &mut self.documents);
+        let vector = &self.vector;
+        let watermark = &self.watermark;
+        let documents = &mut self.documents;
         self.unresolved.retain(|path| {
             let document = documents.get_mut(path);
             document.is_some_and(|document| {
@@ -732,7 +737,8 @@ impl Replica {
 
     /// Like [`resolve_references`](Self::resolve_references), for one document.
     fn resolve_references_in(&mut self, path: &Path) {
-        let (vector, watermark) = (&self.vector, &self.watermark);
+        let vector = &self.vector;
+        let watermark = &self.watermark;
         let document = self.documents.get_mut(path);
         let is_unresolved = document.is_some_and(|document| {
             document.resolve_references(&|writer| seen_up_to(vector, watermark, writer));

@@ -95,7 +95,8 @@ fn superseded_value_of_a_live_change_is_evictable() {
 /// A peer must not be able to delete a live value by omitting it from a change.
 #[test]
 fn change_omitting_a_live_value_is_rejected() {
-    let (mut node, mut late) = (small_replica(0), small_replica(1));
+    let mut node = small_replica(0);
+    let mut late = small_replica(1);
     let first = write_and_commit(&mut node, &test_path(), large_and_small_edit(1, 1)).unwrap();
     let abridged = first.without_values(&[test_field(0)].into());
     let outputs = late.merge(abridged.clone(), true, time_at_ms(2000));
@@ -186,10 +187,8 @@ fn superseded_changes_free_their_space() {
 #[test]
 fn evicted_value_is_not_mistaken_for_unset() {
     let mut node = small_replica(0);
-    let (path, set) = (parse_path("a/b"), |n, value| Edit {
-        set: [(test_field(n), json!(value))].into(),
-        ..Edit::default()
-    });
+    let path = parse_path("a/b");
+    let set = |n, value| Edit { set: [(test_field(n), json!(value))].into(), ..Edit::default() };
     write_and_commit(&mut node, &path, set(0, 1)).unwrap();
     let then = write_and_commit(&mut node, &path, set(1, 1)).unwrap().stamp().to_string();
     write_and_commit(&mut node, &path, set(0, 2)).unwrap();
@@ -239,7 +238,8 @@ fn field_is_unknown_for_times_with_evicted_history() {
 /// One member must not be able to exhaust every node's memory by ignoring the quota.
 #[test]
 fn flooding_writer_is_rejected_at_three_times_quota() {
-    let (mut node, mut honest) = (small_replica(0), small_replica(1));
+    let mut node = small_replica(0);
+    let mut honest = small_replica(1);
     let limits = Limits { total_bytes: 100_000_000, ..Limits::default() };
     let mut flood = Replica::new(DC, node_key(2), limits);
     let mut taken = 0;
@@ -263,7 +263,8 @@ fn flooding_writer_is_rejected_at_three_times_quota() {
 /// quota. The total must still be capped, and cleanup must still be possible.
 #[test]
 fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
-    let (mut node, mut honest) = (small_replica(0), small_replica(1));
+    let mut node = small_replica(0);
+    let mut honest = small_replica(1);
     let record = |n| Path::of_member(&node_key(n).node_id());
     for n in 1..20 {
         write_and_commit(&mut node, &record(n), set_field_edit(0, 1)).unwrap();
@@ -295,8 +296,8 @@ fn distributed_flood_stops_at_ceiling_and_can_be_cleared() {
 /// deleted, even after their writer is removed from the cluster.
 #[test]
 fn flooded_records_leave_space_for_settings_and_members() {
-    let (mut node, mut flood) =
-        (small_replica(0), Replica::new(DC, node_key(2), Limits::default()));
+    let mut node = small_replica(0);
+    let mut flood = Replica::new(DC, node_key(2), Limits::default());
     for n in 0..200 {
         let change =
             write_and_commit(&mut flood, &parse_path(&format!("@junk/{n}")), large_edit(n))
@@ -326,7 +327,8 @@ fn oldest_history_is_evicted_first() {
 
 #[test]
 fn full_store_accepts_deletes_and_repairs() {
-    let (mut node, mut other) = (small_replica(0), small_replica(1));
+    let mut node = small_replica(0);
+    let mut other = small_replica(1);
     let flag = |value| Edit { set: [(test_field(1), json!(value))].into(), ..Edit::default() };
     let flags = parse_path("flags/x");
     let first = write_and_commit(&mut node, &flags, flag("on, at first")).unwrap();
@@ -543,7 +545,9 @@ proptest! {
             mine.reverse();
             mine
         };
-        let (mut a, mut b, mut late) = (replica_with_quota(8, quota), replica_with_quota(9, quota), replica_with_quota(6, 1500));
+        let mut a = replica_with_quota(8, quota);
+        let mut b = replica_with_quota(9, quota);
+        let mut late = replica_with_quota(6, 1500);
         merge_and_commit(&mut a, half(true));
         merge_and_commit(&mut b, half(false));
         merge_and_commit(&mut late, changes.first().cloned());
@@ -578,8 +582,8 @@ proptest! {
 
 #[test]
 fn remote_changes_are_accepted_over_quota() {
-    let (mut node, mut other) =
-        (small_replica(0), Replica::new(DC, node_key(1), Limits::default()));
+    let mut node = small_replica(0);
+    let mut other = Replica::new(DC, node_key(1), Limits::default());
     fill_until_rejected(&mut node);
     for n in 0..50 {
         let theirs =

@@ -200,7 +200,8 @@ impl Replica {
     /// If live system records exceed their reserve, the excess reduces the settings quota. The
     /// reduction is capped at half, because records that a hostile member wrote cannot be deleted.
     pub fn usage(&self) -> QuotaUsage {
-        let (settings, records) = (self.settings.sizes, self.records.sizes);
+        let settings = self.settings.sizes;
+        let records = self.records.sizes;
         let reserve = self.limits.reserve_bytes;
         let total = self.limits.total_bytes;
         let limit = total - records.live.saturating_sub(reserve).min(total / 2);
@@ -232,7 +233,8 @@ impl Replica {
         if let Some(change) = changes.clone().find(is_refused) {
             // Storage is at the hard ceiling, so every peer would reject this change. Reject it
             // locally instead.
-            let (of, bound) = (change.path.to_string(), self.total_quota() * CEILING_FACTOR);
+            let of = change.path.to_string();
+            let bound = self.total_quota() * CEILING_FACTOR;
             return Err(WriteError::Bound {
                 of,
                 what: "the total size of all settings and records",

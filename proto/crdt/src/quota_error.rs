@@ -42,8 +42,9 @@ impl fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { path, more, live, limit, history, largest } = self;
         let what = if path.is_reserved() { "the cluster's system records" } else { "the settings" };
-        let (live, limit, more) =
-            (ByteSize::from(*live), ByteSize::from(*limit), ByteSize::from(*more));
+        let live = ByteSize::from(*live);
+        let limit = ByteSize::from(*limit);
+        let more = ByteSize::from(*more);
         write!(
             f,
             "{what} are full: {live} of {limit} is in use, and this write needs {more} more"
@@ -68,7 +69,8 @@ impl fmt::Display for QuotaExceeded {
 impl fmt::Display for PrefixUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { prefix, documents, live, largest, largest_live } = self;
-        let (live, largest_live) = (ByteSize::from(*live), ByteSize::from(*largest_live));
+        let live = ByteSize::from(*live);
+        let largest_live = ByteSize::from(*largest_live);
         match documents {
             1 => write!(f, "{largest} {live}"),
             _ => write!(

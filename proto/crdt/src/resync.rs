@@ -98,7 +98,9 @@ impl Replica {
         {
             vector.raise(*writer, *seq);
         }
-        let (datacenter, key, limits) = (self.datacenter, self.key.clone(), self.limits.clone());
+        let datacenter = self.datacenter;
+        let key = self.key.clone();
+        let limits = self.limits.clone();
         let all = all.into_values();
         let mut replica = Self::load(datacenter, key, limits, all, vector, watermark, now);
         replica = replica.with_signed_heads(heads);

@@ -199,7 +199,8 @@ impl SyncSummary {
     /// one session out of eight. The random comparisons mean that a malicious member cannot avoid
     /// detection by writing constantly, or by forging a collision of [`SyncSummary::contents`].
     pub fn should_compare_buckets(&self, other: &Self) -> bool {
-        let (is_same, differs) = (self.vector == other.vector, self.contents != other.contents);
+        let is_same = self.vector == other.vector;
+        let differs = self.contents != other.contents;
         is_same && differs || self.salt_with(other).is_multiple_of(8)
     }
 
@@ -318,7 +319,8 @@ frame!(GcResponse);
 /// Encodes a frame that carries `changes` into a preallocated buffer.
 fn encode_preallocated(frame: &impl Serialize, changes: &[ByteBuf]) -> Vec<u8> {
     // Encoding overhead per change and per frame.
-    let (each, around) = (5, 64);
+    let each = 5;
+    let around = 64;
     let size: usize = changes.iter().map(|change| each + change.len()).sum();
     let mut bytes = Vec::with_capacity(around + size);
     codec::append(&mut bytes, frame);
@@ -410,8 +412,10 @@ mod tests {
             let vector = vec![(Writer { node: NodeId([9; 32]), incarnation: 1 }, seq)].into();
             SyncSummary { vector, floor: GcVersion::default(), contents: 0, salt: 0 }
         };
-        let (behind, near, busy, far) =
-            (have(10), have(10 + NEAR_MAX), have(300), have(10 + FAR_BEHIND_CHANGES));
+        let behind = have(10);
+        let near = have(10 + NEAR_MAX);
+        let busy = have(300);
+        let far = have(10 + FAR_BEHIND_CHANGES);
         assert!(behind.is_far_behind(&far) && !far.is_far_behind(&behind));
         let repairs = |ours: &SyncSummary, theirs: &SyncSummary| {
             let drawn = (0..640).map(|salt| SyncSummary { salt, ..ours.clone() });
@@ -480,7 +484,8 @@ mod tests {
         #[test]
         fn push_goes_to_all_or_to_fanout_members(count in 0u8..200, seed: u64) {
             let others: Vec<_> = (0..count).map(|n| NodeId([n; 32])).collect();
-            let (members, is_partial) = (others[..others.len().min(16)].to_vec(), count > 48);
+            let members = others[..others.len().min(16)].to_vec();
+            let is_partial = count > 48;
             let active_view = ActiveView { is_partial, next: members.first().copied(), alive: members.clone(), members };
             let (recipients, relay) = push_targets(&others, &active_view, &mut StdRng::seed_from_u64(seed));
             prop_assert_eq!(relay, is_partial);

@@ -59,7 +59,8 @@ impl ConnectSyncTrigger {
         &mut self,
         PeerConnected { peer, was_away, is_among_many }: PeerConnected,
     ) -> bool {
-        let (is_lower, was_broken) = (self.me < peer, self.broken_peers.remove(&peer));
+        let is_lower = self.me < peer;
+        let was_broken = self.broken_peers.remove(&peer);
         self.connections += 1;
         match is_among_many {
             true => self.connections <= FIRST_PEERS || was_away || (was_broken && is_lower),
@@ -219,7 +220,8 @@ mod tests {
         let mut differences = DigestMismatches::default();
         let mut sessions = Vec::new();
         for second in 0..40_u8 {
-            let (now, can_start) = (SECOND * second.into(), second != 22);
+            let now = SECOND * second.into();
+            let can_start = second != 22;
             let due = iter::from_fn(|| differences.poll(now, &[second], can_start));
             sessions.extend(due.map(|partner| (second, matches!(partner, SyncTarget::DrawnOr(_)))));
             (1..=30).for_each(|peer| {

@@ -234,7 +234,8 @@ impl Replica {
     ) -> Result<Vec<Option<SignedChange>>, WriteError> {
         let writer =
             self.choose_writer(&edits, Writer { node: self.key.node_id(), incarnation: 0 });
-        let (actor, mut clock) = (actor.clone().intern(), self.clock.clone());
+        let actor = actor.clone().intern();
+        let mut clock = self.clock.clone();
         let prepared = self.prepare_commit(edits, &actor, writer, &mut clock, now)?;
         Ok(prepared.into_iter().map(|(_, change)| change).collect())
     }

@@ -63,7 +63,8 @@ mod tests {
     const STREAM: &[u8] = b"\x01\0\0\0\0\0\0\x03out\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x03err";
 
     fn decode_all(stream: &[u8], read_size: usize) -> Result<[Vec<u8>; 2], MalformedStreamError> {
-        let (mut decoder, mut buffer) = (Demultiplexer::default(), BytesMut::new());
+        let mut decoder = Demultiplexer::default();
+        let mut buffer = BytesMut::new();
         let mut output = [Vec::new(), Vec::new()];
         for chunk in stream.chunks(read_size) {
             buffer.extend_from_slice(chunk);

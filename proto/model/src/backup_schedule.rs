@@ -263,7 +263,9 @@ pub fn expired_files<'n>(
 
 fn time_of_file(name: &str) -> Option<SystemTime> {
     let (date, time) = name.strip_suffix("Z.age")?.splitn(3, '-').nth(2)?.split_once('T')?;
-    let (hours, minutes, seconds) = (time.get(..2)?, time.get(2..4)?, time.get(4..)?);
+    let hours = time.get(..2)?;
+    let minutes = time.get(2..4)?;
+    let seconds = time.get(4..)?;
     humantime::parse_rfc3339(&format!("{date}T{hours}:{minutes}:{seconds}Z")).ok()
 }
 

@@ -168,7 +168,9 @@ impl LogPage {
             bytes.iter().position(|it| *it == b'\n').map_or(0, |at| at + 1)
         };
         let start = query.after.as_ref().and_then(resume).unwrap_or(first_whole);
-        let (mut time_ms, mut budget, mut bytes) = (None, PageBudget::of(query), bytes);
+        let mut time_ms = None;
+        let mut budget = PageBudget::of(query);
+        let mut bytes = bytes;
         if query.follows() {
             let lines = bytes[start..].split_inclusive(|it| *it == b'\n');
             let admitted = lines.take_while(|line| budget.admits(&LogLine::new(None, line)));
@@ -191,7 +193,9 @@ impl LogPage {
 
     /// Parses the output of `journalctl --output=json`.
     pub fn from_journal(output: &[u8], query: &LogQuery) -> Self {
-        let (mut lines, mut cursor, mut budget) = (Vec::new(), None, PageBudget::of(query));
+        let mut lines = Vec::new();
+        let mut cursor = None;
+        let mut budget = PageBudget::of(query);
         for entry in output
             .split(|it| *it == b'\n')
             .filter_map(|line| serde_json::from_slice::<Value>(line).ok())
@@ -235,7 +239,9 @@ impl LogPage {
         }
         messages.extend(body.split_inclusive(|it| *it == b'\n'));
         let after = query.after.as_deref().and_then(DockerCursor::parse);
-        let (mut lines, mut last, mut budget) = (Vec::new(), after, PageBudget::of(query));
+        let mut lines = Vec::new();
+        let mut last = after;
+        let mut budget = PageBudget::of(query);
         let mut repeated = 0;
         for message in messages {
             let stamp = message
@@ -386,8 +392,8 @@ mod tests {
                 LogPage::from_buffer(body.as_bytes(), 0, query, |_| None)
             }];
         for (read, start) in readers.into_iter().zip(["0", "0-"]) {
-            let (mut page, mut count) =
-                (LogPage { cursor: Some(start.into()), ..LogPage::default() }, 0);
+            let mut page = LogPage { cursor: Some(start.into()), ..LogPage::default() };
+            let mut count = 0;
             for _ in 0..5 {
                 page = read(&after(&page));
                 count += page.lines.len();

@@ -202,7 +202,8 @@ fn otlp_body(report: &Report) -> Value {
         })
     };
     let metric = |samples: &[Sample]| {
-        let (name, points) = (samples[0].name, Vec::from_iter(samples.iter().map(point)));
+        let name = samples[0].name;
+        let points = Vec::from_iter(samples.iter().map(point));
         match samples[0].is_counter {
             true => json!({"name": name, "sum": {
                 "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true,
@@ -281,7 +282,9 @@ mod tests {
             deserialize_document("metrics/m1", serde_json::from_value(fields).unwrap()).unwrap();
         let label = Some(("state", "x,y=\nz".to_owned()));
         let sample = Sample { name: "peerage_members", is_counter: false, label, value: 0.5 };
-        let (datacenter, node, samples) = ("Home Lab".into(), "pve.1".into(), vec![sample; count]);
+        let datacenter = "Home Lab".into();
+        let node = "pve.1".into();
+        let samples = vec![sample; count];
         target.payload(&Report { datacenter, node, started_ms: 1, at_ms: 1_700_001, samples })
     }
 }

@@ -144,7 +144,8 @@ impl NodeMeta {
     /// memory change constantly on a busy host, so their changes are not gossiped immediately.
     pub fn is_urgent_after(&self, before: &Self) -> bool {
         let steady = |meta: &Self| {
-            let (load1, mem_used_bytes) = (meta.load1.map(|_| 0.0), None);
+            let load1 = meta.load1.map(|_| 0.0);
+            let mem_used_bytes = None;
             Self { load1, mem_used_bytes, ..meta.clone() }.facts()
         };
         steady(self) != steady(before)

@@ -121,8 +121,11 @@ pub fn parse_apt_simulation(output: &str) -> Transaction {
 /// Parses the output of `dnf --quiet check-update`. Older versions wrap a row after a long name.
 /// Under "Obsoleting Packages", each new package is followed by those that it replaces, indented.
 pub fn parse_dnf_check_update(output: &str) -> Transaction {
-    let (mut found, mut row) = (Transaction::default(), Vec::new());
-    let (mut is_obsoleting, mut is_indented, mut last_new) = (false, false, None);
+    let mut found = Transaction::default();
+    let mut row = Vec::new();
+    let mut is_obsoleting = false;
+    let mut is_indented = false;
+    let mut last_new = None;
     for line in output.lines() {
         is_obsoleting |= line.starts_with("Obsoleting ");
         if !line.starts_with(' ') || row.len() >= 3 {
@@ -257,7 +260,8 @@ mod tests {
 
     #[test]
     fn job_output_is_bounded_and_read_once() {
-        let (mut job, mut seen) = (JobStatus::default(), 0);
+        let mut job = JobStatus::default();
+        let mut seen = 0;
         job.push_line("first".into());
         assert_eq!(job.output_after(&mut seen), "first");
         assert_eq!(job.output_after(&mut seen), "");

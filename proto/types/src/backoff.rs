@@ -55,7 +55,8 @@ mod tests {
         fn delays_are_monotonic_and_bounded(
             first in 1u64..100_000, longest in 1u64..10_000_000, prior_waits in any::<u32>(),
         ) {
-            let (first, longest) = (Duration::from_millis(first), Duration::from_millis(longest));
+            let first = Duration::from_millis(first);
+            let longest = Duration::from_millis(longest);
             let backoff = Backoff::new(first, longest);
             let wait = backoff.wait(prior_waits);
             prop_assert!(wait >= first.min(longest) && wait <= longest);
@@ -66,7 +67,8 @@ mod tests {
         #[test]
         fn jittered_delay_is_in_the_upper_half(prior_waits in 0u32..40, random in 0.0f64..=1.0) {
             let backoff = Backoff::new(FIRST, LONGEST);
-            let (jittered, wait) = (backoff.jittered_wait(prior_waits, random), backoff.wait(prior_waits));
+            let jittered = backoff.jittered_wait(prior_waits, random);
+            let wait = backoff.wait(prior_waits);
             prop_assert!(jittered >= wait / 2 && jittered <= wait);
             prop_assert_eq!(backoff.jittered_wait(prior_waits, 0.0), wait / 2);
             prop_assert_eq!(backoff.jittered_wait(prior_waits, 1.0), wait);

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn signature_is_bound_to_bytes_domain_and_signer() {
-        let (mine, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
+        let mine = Keypair::from_seed([1; 32]);
+        let other = Keypair::from_seed([2; 32]);
         let signature = mine.sign(Domain::Change, b"nas1");
         assert_eq!(mine.node_id().verify(Domain::Change, b"nas1", &signature), Ok(()));
         assert_eq!(mine.node_id().verify(Domain::Change, b"nas2", &signature), Err(SignatureError));

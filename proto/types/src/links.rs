@@ -570,7 +570,8 @@ mod tests {
     #[test]
     fn flapping_interface_is_announced_with_backoff() {
         let mut damper = FlapDamper::default();
-        let (mut now, mut announced) = (Duration::ZERO, Vec::new());
+        let mut now = Duration::ZERO;
+        let mut announced = Vec::new();
         // A change every second, for an hour.
         while now < Duration::from_secs(3600) {
             if damper.wait(now).is_zero() {

@@ -12,7 +12,8 @@ impl ByteSize {
     /// no-break space precedes the unit.
     pub fn to_binary_units(self) -> String {
         const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-        let (mut size, mut unit) = (self.0 as f64, 0);
+        let mut size = self.0 as f64;
+        let mut unit = 0;
         while size >= 1024.0 && unit + 1 < UNITS.len() {
             size /= 1024.0;
             unit += 1;

@@ -134,10 +134,8 @@ impl Skew {
             }
             return self.level;
         }
-        let (warn, refuse) = (
-            abs_offset(self.median_peer_offset_ms(false)),
-            abs_offset(self.median_peer_offset_ms(true)),
-        );
+        let warn = abs_offset(self.median_peer_offset_ms(false));
+        let refuse = abs_offset(self.median_peer_offset_ms(true));
         let refuse_at = if self.level == Level::Refusing { REFUSE_BELOW } else { REFUSE_AT };
         let warn_at = if self.level == Level::Good { WARN_AT } else { WARN_BELOW };
         self.level = if refuse >= refuse_at {
@@ -167,7 +165,8 @@ impl Skew {
         ahead.extend(with_itself.then_some(0));
         ahead.sort_unstable();
         let Some(last) = ahead.len().checked_sub(1) else { return 0 };
-        let (low, high) = (ahead[last / 2], ahead[last.div_ceil(2)]);
+        let low = ahead[last / 2];
+        let high = ahead[last.div_ceil(2)];
         if low.unsigned_abs() <= high.unsigned_abs() { low } else { high }
     }
 }

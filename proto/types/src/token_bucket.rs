@@ -123,7 +123,9 @@ mod tests {
             steps in prop::collection::vec((0u64..2_000, 0u32..50), 1..100),
         ) {
             let limit = RateLimit { per_second, burst };
-            let (mut bucket, mut now, mut taken) = (TokenBucket::full(limit, at_ms(0)), 0, 0.0);
+            let mut bucket = TokenBucket::full(limit, at_ms(0));
+            let mut now = 0;
+            let mut taken = 0.0;
             for (passed, wanted) in steps {
                 now += passed;
                 bucket.refill(limit, at_ms(now));

@@ -496,14 +496,16 @@ mod tests {
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
         let exponent: i32 = exponent.trim_start_matches('+').parse().unwrap();
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let (mut whole, mut fraction) = (whole.to_owned(), fraction.to_owned());
+        let mut whole = whole.to_owned();
+        let mut fraction = fraction.to_owned();
         for _ in 0..exponent.max(0) {
             whole.push(if fraction.is_empty() { '0' } else { fraction.remove(0) });
         }
         for _ in exponent.min(0)..0 {
             fraction.insert(0, whole.pop().unwrap_or('0'));
         }
-        let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+        let whole = whole.trim_start_matches('0');
+        let fraction = fraction.trim_end_matches('0');
         let sign = if whole.is_empty() && fraction.is_empty() { "" } else { sign };
         format!("{sign}{whole}.{fraction}")
     }

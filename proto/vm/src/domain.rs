@@ -111,8 +111,8 @@ impl Domain {
     /// # Errors
     /// The spec has text that XML cannot hold.
     pub fn differences(&self, spec: &VmSpec) -> Result<Vec<PendingChange>> {
-        let (current, next) =
-            (self.summary(spec), Self::parse(&domain_xml(spec, ""))?.summary(spec));
+        let current = self.summary(spec);
+        let next = Self::parse(&domain_xml(spec, ""))?.summary(spec);
         let items = BTreeSet::from_iter(current.keys().chain(next.keys()));
         let changes = items.into_iter().map(|item| PendingChange {
             item: item.clone(),

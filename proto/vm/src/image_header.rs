@@ -78,7 +78,8 @@ pub fn backing_name(header: &[u8]) -> Result<Option<&[u8]>, HeaderError> {
     if !header.starts_with(QCOW2_MAGIC) {
         return Err(HeaderError::NotQcow2);
     }
-    let (offset, length) = (field(header, 8, 8)?, field(header, 16, 4)?);
+    let offset = field(header, 8, 8)?;
+    let length = field(header, 16, 4)?;
     let name = || header.get(usize::try_from(offset).ok()?..)?.get(..length as usize);
     (offset != 0).then(|| name().ok_or(HeaderError::BackingFile)).transpose()
 }

@@ -115,7 +115,8 @@ fn symlinks_are_replaced_and_not_followed() {
 #[test]
 fn replacement_in_an_open_directory_ignores_its_path() {
     let dir = tempfile::tempdir().unwrap();
-    let (before, after) = (dir.path().join("before"), dir.path().join("after"));
+    let before = dir.path().join("before");
+    let after = dir.path().join("after");
     fs::create_dir(&before).unwrap();
     let open = File::open(&before).unwrap();
     fs::rename(&before, &after).unwrap();

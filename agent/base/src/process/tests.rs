@@ -117,7 +117,8 @@ async fn output_above_the_limit_kills_the_group() {
 
 #[tokio::test]
 async fn large_input_and_output_do_not_deadlock() {
-    let (input, script) = (vec![b'x'; LARGE], format!("head -c {LARGE} /dev/zero >&2; cat"));
+    let input = vec![b'x'; LARGE];
+    let script = format!("head -c {LARGE} /dev/zero >&2; cat");
     let output = shell(&script).input(&input).capture(LARGE as u64).await.unwrap();
     assert!(output.stdout == input && output.stderr.len() == LARGE && !output.is_input_cut);
 }
@@ -172,7 +173,8 @@ async fn capture_times_out_if_a_grandchild_holds_the_pipe() {
 
 #[tokio::test]
 async fn streaming_returns_while_a_grandchild_holds_the_pipe() {
-    let (scratch, (sender, mut lines)) = (Scratch::new(), mpsc::channel(1));
+    let scratch = Scratch::new();
+    let (sender, mut lines) = mpsc::channel(1);
     fs::write(scratch.path("hold"), "").unwrap();
     let runner = scratch.shell("(while [ -e hold ]; do sleep 0.01; done; echo late) &");
     let on_line = move |line: &[u8]| sender.try_send(line.to_vec()).unwrap();

@@ -44,7 +44,8 @@ impl Zone {
     pub fn resolver(&self) -> Resolver {
         let zone = self.clone();
         Resolver::of(move |name| {
-            let (zone, name) = (zone.clone(), name.as_str().to_owned());
+            let zone = zone.clone();
+            let name = name.as_str().to_owned();
             Box::pin(async move {
                 zone.lookups.fetch_add(1, Ordering::Relaxed);
                 let latency = *zone.latency.lock().unwrap();

@@ -136,7 +136,8 @@ pub(crate) async fn open_node_shell(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (operation, has_command) = (OpenNodeShell { node: args.node }, !args.command.is_empty());
+    let operation = OpenNodeShell { node: args.node };
+    let has_command = !args.command.is_empty();
     let request = ConsoleRequest { command: args.command, ..ConsoleRequest::default() };
     match attach(&operation, &operation.node, request, args.streams, client, console).await {
         Err(error) if !has_command => Err(error.into()),
@@ -179,8 +180,8 @@ async fn attach(
     client: &Client,
     console: &mut Console,
 ) -> Result<i32, ApiError> {
-    let (has_keyboard, has_command) =
-        (!args.no_stdin && io::stdin().is_terminal(), !request.command.is_empty());
+    let has_keyboard = !args.no_stdin && io::stdin().is_terminal();
+    let has_command = !request.command.is_empty();
     if args.tty || (has_keyboard && !has_command) {
         (request.terminal, request.term) = (Some(terminal::size()), std::env::var("TERM").ok());
     }
@@ -193,8 +194,9 @@ async fn attach(
         escape: args.escape.escape.byte().filter(|_| is_raw),
     };
 
-    let (mut operation, mut input, mut has_connected) =
-        (operation.clone(), Input::default(), false);
+    let mut operation = operation.clone();
+    let mut input = Input::default();
+    let mut has_connected = false;
     loop {
         // The operation names its node, so `--node` has nothing to add.
         let socket = client.clone().through(None).open_duplex(&operation).await?;

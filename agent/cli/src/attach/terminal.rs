@@ -104,8 +104,8 @@ pub(super) fn read_stdin(
 /// Returns the queue of stdout and stderr, and the result of writing it until it is closed.
 pub(super) fn write_output() -> (mpsc::Sender<(Channel, Bytes)>, oneshot::Receiver<io::Result<()>>)
 {
-    let ((sender, mut queue), (done, result)) =
-        (mpsc::channel::<(Channel, Bytes)>(1), oneshot::channel());
+    let (sender, mut queue) = mpsc::channel::<(Channel, Bytes)>(1);
+    let (done, result) = oneshot::channel();
     thread::spawn(move || {
         let written =
             std::iter::from_fn(|| queue.blocking_recv()).try_for_each(|(channel, data)| {

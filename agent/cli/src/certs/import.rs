@@ -102,7 +102,8 @@ async fn import_all(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (mut certs, mut errors) = (Vec::new(), Vec::new());
+    let mut certs = Vec::new();
+    let mut errors = Vec::new();
     for one in found {
         match one.send_to_agent(fields, client, console).await {
             Ok(cert) => certs.push(cert),
@@ -135,7 +136,8 @@ impl DiscoveredCert {
         let real = folder.canonicalize().ok()?;
         let base = real.file_name()?.to_str()?;
         let domain = base.strip_suffix("_ecc").unwrap_or(base);
-        let (domain_key, proxy) = (format!("{domain}.key"), format!("pveproxy-{base}"));
+        let domain_key = format!("{domain}.key");
+        let proxy = format!("pveproxy-{base}");
         let layouts = [
             ("certbot", base, "fullchain.pem", "privkey.pem"),
             ("acme.sh", domain, "fullchain.cer", domain_key.as_str()),
@@ -184,7 +186,8 @@ fn find_certs(folder: &Path) -> io::Result<Vec<DiscoveredCert>> {
         below.iter().filter_map(|folder| DiscoveredCert::find_in_directory(folder)).collect();
     let mut taken = BTreeSet::new();
     for one in &mut found {
-        let (plain, mut number) = (one.name.clone(), 1);
+        let plain = one.name.clone();
+        let mut number = 1;
         while !taken.insert(one.name.clone()) {
             number += 1;
             one.name = format!("{plain}-{number}");

@@ -51,7 +51,8 @@ pub(super) async fn wait_for_order(
         None => None,
     };
     let on = on.as_deref();
-    let (begun, mut printed) = (Instant::now(), BTreeMap::new());
+    let begun = Instant::now();
+    let mut printed = BTreeMap::new();
     while state_and_reason(&cert, on).0.is_under_way()
         && begun.elapsed() < wait_args.timeout.duration()
     {

@@ -118,7 +118,8 @@ fn deployments_table(instances: &[CertInstance]) -> Table {
     for instance in instances {
         let own_why = instance.node.as_ref().and(instance.why.as_deref());
         for Deployment { node, done, serial, fault } in &instance.deployments {
-            let (done, why) = (if *done { "yes" } else { "no" }, fault.as_deref().or(own_why));
+            let done = if *done { "yes" } else { "no" };
+            let why = fault.as_deref().or(own_why);
             table.add_row([
                 node.as_str(),
                 done,

@@ -49,7 +49,8 @@ impl CertSpecArgs {
         client: &Client,
         console: &mut Console,
     ) -> Result<(String, Fields), CliError> {
-        let (mut domains, mut assignments) = (Vec::new(), Vec::new());
+        let mut domains = Vec::new();
+        let mut assignments = Vec::new();
         for term in self.terms {
             match term {
                 Term::Domain(domain) => domains.push(domain),

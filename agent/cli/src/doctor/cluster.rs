@@ -34,7 +34,8 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
         limit: Some(NonZeroU32::MIN),
         ..ListTasks::default()
     };
-    let (list_certs, list_approvals) = (ListCerts::default(), ListPendingApprovals::default());
+    let list_certs = ListCerts::default();
+    let list_approvals = ListPendingApprovals::default();
     let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
         client.call(&ListMembers {}),
         client.call(&list_certs),
@@ -81,7 +82,8 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
 }
 
 fn check_members(members: &[Member]) -> Vec<Finding> {
-    let (mut findings, mut versions) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
+    let mut findings = Vec::new();
+    let mut versions = BTreeMap::<&str, Vec<&str>>::new();
     for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
@@ -157,8 +159,8 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
 
 fn check_certs(certs: &[Cert]) -> Vec<Finding> {
     let check = |cert: &Cert| {
-        let (name, days) =
-            (&cert.name, cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS));
+        let name = &cert.name;
+        let days = cert.until_ms?.checked_sub(now_ms()).map(|left_ms| left_ms / DAY_MS);
         let remedy = format!(
             "`peerage cert show {name}` shows why it is not renewed; if it was imported, import a \
              new one"
@@ -180,7 +182,8 @@ fn check_certs(certs: &[Cert]) -> Vec<Finding> {
         }
     };
     let check_state = |cert: &Cert| {
-        let (name, why) = (&cert.name, cert.why.as_deref().unwrap_or("the reason is unknown"));
+        let name = &cert.name;
+        let why = cert.why.as_deref().unwrap_or("the reason is unknown");
         let remedy = format!("`peerage cert show {name}` has the details");
         match cert.state {
             CertState::Failing => Some(Finding::failed(

@@ -226,7 +226,8 @@ async fn run_power_action(
     console: &mut Console,
 ) -> CliResult {
     let choice = selector::select_guests(&args.guests, client, console).await?;
-    let (mut guests, is_target) = (choice.guests.clone(), choice.is_target);
+    let mut guests = choice.guests.clone();
+    let is_target = choice.is_target;
     if is_target {
         guests.retain(|guest| {
             guest.age_s.is_some()
@@ -255,8 +256,11 @@ async fn run_power_action(
         return Err(ApiError::new(ErrorCode::Refused, "nothing was done").into());
     }
     let send_request = async |guest: &Guest| {
-        let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
-        let (timeout, operation) = (args.timeout, args.operation.clone());
+        let node = guest.node_id.clone();
+        let engine = guest.engine;
+        let key = guest.key.clone();
+        let timeout = args.timeout;
+        let operation = args.operation.clone();
         let request = PowerGuest { node, engine, key, action, timeout, operation };
         run_power_task(guest, request, args.detach, client).await
     };
@@ -270,7 +274,8 @@ async fn run_power_action(
     let mut outcomes = stream::iter(&guests)
         .map(async |guest| (guest, send_request(guest).await))
         .buffer_unordered(concurrency);
-    let (mut results, mut failed) = (Vec::new(), 0);
+    let mut results = Vec::new();
+    let mut failed = 0;
     while let Some((guest, outcome)) = console.with_progress(&doing, outcomes.next()).await {
         let name = guest.full_name();
         match outcome {
@@ -324,8 +329,8 @@ async fn tag_guests(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (mut all, choice) =
-        (Vec::new(), selector::select_guests(selectors, client, console).await?);
+    let mut all = Vec::new();
+    let choice = selector::select_guests(selectors, client, console).await?;
     for Guest { node_id, engine, key, .. } in choice.guests.clone() {
         let tagged = client
             .call(&TagGuest {

@@ -204,7 +204,8 @@ pub(crate) async fn run_node_command(
 
 /// Returns the progress bar of a node's latest task with this action.
 async fn fetch_bar(node: &str, action: &str, client: &Client) -> Option<String> {
-    let (node, action) = (Some(node.to_owned()), Some(action.to_owned()));
+    let node = Some(node.to_owned());
+    let action = Some(action.to_owned());
     let request = ListTasks { node, action, limit: Some(NonZeroU32::MIN), ..ListTasks::default() };
     client.call(&Detailed(request)).await.ok()?.tasks.pop()?.job?.progress.map(format_bar)
 }

@@ -55,7 +55,8 @@ pub(super) async fn run_power_task(
             started => started?,
         };
     if detach {
-        let (guest, action) = (guest.full_name(), request.action);
+        let guest = guest.full_name();
+        let action = request.action;
         return Ok(PowerReport::Detached { guest, action, task, operation });
     }
     let outcome = match wait_for_outcome(&task, client).await {

@@ -47,7 +47,8 @@ pub(super) fn guests_table<'g>(guests: impl IntoIterator<Item = &'g Guest>) -> T
 /// Formats a guest's state. Adds the status reported by its engine (such as Docker) if that
 /// differs, and the age of the data if it is stale.
 pub(super) fn format_state(guest: &Guest) -> String {
-    let (state, word) = (guest.state.as_str(), &guest.engine_state);
+    let state = guest.state.as_str();
+    let word = &guest.engine_state;
     match guest.age_s {
         Some(age_s) => {
             format!("{state} ({word}, {} ago)", HumanDuration::from_secs_f64(age_s).to_compact())

@@ -23,7 +23,8 @@ pub(super) async fn list_images(
     let requests = plan_requests(storage, node, client).await?;
     let responses = stream::iter(&requests).map(|it| client.call(it)).buffered(REQUESTS_MAX);
     let responses: Vec<_> = console.with_progress("querying the nodes", responses.collect()).await;
-    let (mut all, mut is_complete) = (Vec::new(), true);
+    let mut all = Vec::new();
+    let mut is_complete = true;
     for (ListImages { node, storage }, response) in requests.iter().zip(responses) {
         match response {
             Ok(ImageList { location, images }) => {

@@ -77,7 +77,8 @@ pub(super) async fn run_image_command(
     console: &mut Console,
 ) -> CliResult {
     // The requests name their node, and the local agent forwards them.
-    let (node, client) = (client.forwarded_to().map(str::to_owned), &client.clone().through(None));
+    let node = client.forwarded_to().map(str::to_owned);
+    let client = &client.clone().through(None);
     match command {
         ImageCommand::List { storage } => list::list_images(storage, node, client, console).await,
         ImageCommand::Add(args) => add_image(args, node, client, console).await,

@@ -97,8 +97,9 @@ pub(super) async fn upload_file(
             break task;
         }
     };
-    let (credit, stored, begun) =
-        (Semaphore::new(UPLOAD_WINDOW_BYTES), Cell::new(0), Instant::now());
+    let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
+    let stored = Cell::new(0);
+    let begun = Instant::now();
     let sending = async {
         let mut chunks = file.into_chunks();
         while let Some(chunk) = chunks.recv().await.transpose()? {
@@ -127,7 +128,8 @@ pub(super) async fn upload_file(
         }
     };
     let progress = async || {
-        let (done, format) = (stored.get(), |bytes| ByteSize(bytes).to_binary_units());
+        let done = stored.get();
+        let format = |bytes| ByteSize(bytes).to_binary_units();
         let amount = request
             .size
             .map_or_else(|| format(done), |total| format_bar(Progress::new(done, total)));

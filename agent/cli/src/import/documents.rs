@@ -154,8 +154,8 @@ impl<'a> DocumentWriter<'a> {
     async fn merge(&self, draft: Draft, report: &mut Report) -> Result<bool, ApiError> {
         let mut has_added = false;
         for (field, value) in &draft.fields {
-            let (item, mut fields) =
-                (draft.item(field), Fields::from([(field.clone(), value.clone())]));
+            let item = draft.item(field);
+            let mut fields = Fields::from([(field.clone(), value.clone())]);
             if let Some((url, password)) =
                 value.as_str().filter(|_| field == "http_proxy").and_then(split_proxy_password)
             {
@@ -197,7 +197,8 @@ impl<'a> DocumentWriter<'a> {
         }
         self.retain_valid(&mut draft, schema, report).await?;
         if report.is_dry_run() {
-            let (path, fields) = (path.clone(), draft.fields);
+            let path = path.clone();
+            let fields = draft.fields;
             self.unwritten.push(Document { path, fields, ..Document::default() });
         } else {
             self.apply(&path, &draft.fields, false).await?;
@@ -297,7 +298,9 @@ impl<'a> DocumentWriter<'a> {
         field: &str,
         report: &mut Report,
     ) -> Result<bool, ApiError> {
-        let (all, mut kept, mut rejected) = (fields[field].clone(), Vec::new(), Vec::new());
+        let all = fields[field].clone();
+        let mut kept = Vec::new();
+        let mut rejected = Vec::new();
         let mut trial = fields.clone();
         for index in 0..item_count(&all) {
             kept.push(index);

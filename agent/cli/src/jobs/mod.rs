@@ -67,15 +67,18 @@ async fn report_until_end<T: DeserializeOwned>(
     client: &Client,
     console: &mut Console,
 ) -> Result<T, CliError> {
-    let (begun, mut cursor) = (Instant::now(), OutputCursor::default());
+    let begun = Instant::now();
+    let mut cursor = OutputCursor::default();
     loop {
-        let (request, asked) = (FollowTask::after(id, cursor.lines()), Instant::now());
+        let request = FollowTask::after(id, cursor.lines());
+        let asked = Instant::now();
         let polled = poll_through_outage(&request, COMMAND_OUTAGE_MAX, client).await;
         let details = polled.map_err(|error| {
             error.hint(format!("the result is unknown; see `peerage task follow {id}`"))
         })?;
         console.set_progress_line("");
-        let (outcome, line_count) = (details.outcome(), details.job.as_ref().map(|job| job.lines));
+        let outcome = details.outcome();
+        let line_count = details.job.as_ref().map(|job| job.lines);
         // The caller prints the error, with which the output of a failed job ends.
         let error = outcome.as_ref().and_then(|it| it.as_ref().err());
         let first_of_error = error.and_then(|it| it.message.lines().next());
@@ -98,9 +101,12 @@ fn show_progress(details: &TaskDetails, begun: Instant, console: &mut Console) {
 }
 
 async fn print_until_end(id: &str, client: &Client, console: &mut Console) -> CliResult {
-    let (begun, mut cursor, mut is_first) = (Instant::now(), OutputCursor::default(), true);
+    let begun = Instant::now();
+    let mut cursor = OutputCursor::default();
+    let mut is_first = true;
     loop {
-        let (request, asked) = (FollowTask::after(id, cursor.lines()), Instant::now());
+        let request = FollowTask::after(id, cursor.lines());
+        let asked = Instant::now();
         let polled = poll(&request, client).await;
         console.set_progress_line("");
         let details = match polled {

@@ -108,8 +108,9 @@ pub(super) async fn run_realm_command(
         RealmCommand::List => print_realms(&client.call(&ListRealms {}).await?, console),
         RealmCommand::Show { realm } => print_realm(&find_realm(&realm, client).await?, console),
         RealmCommand::Add { kind, args } => {
-            let (realm, secret, map) =
-                (args.realm.clone(), args.read_secret(console)?, args.map.clone());
+            let realm = args.realm.clone();
+            let secret = args.read_secret(console)?;
+            let map = args.map.clone();
             let added = client
                 .call(&AddRealm { realm, kind, secret, map, options: args.into_options() })
                 .await

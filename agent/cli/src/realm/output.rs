@@ -49,7 +49,8 @@ pub(super) fn print_realm(realm: &RealmDetails, console: &mut Console) -> CliRes
     if console.wants_json() {
         return console.print_json(realm);
     }
-    let (mut table, options) = (Table::default(), realm.options.to_map());
+    let mut table = Table::default();
+    let options = realm.options.to_map();
     table.add_row(["realm", &realm.realm]);
     table.add_row(["type", realm.kind.as_str()]);
     for name in ["enabled", "autocreate"]

@@ -23,7 +23,8 @@ pub(super) async fn confirm_removal(
         client.call(&ListAttachedGuests { path: path.to_owned() }).await.unwrap_or_default();
     if is_confirmed || !console.can_prompt() || nodes.is_empty() {
         for node in &nodes {
-            let (name, guests) = (&node.node, describe(node));
+            let name = &node.node;
+            let guests = describe(node);
             console.warn(to_single_line(&format!(
                 "removing {path} detaches its guests on {name}: {guests}"
             )));

@@ -144,7 +144,8 @@ async fn save_edit(
         tries += 1;
         let (set, unset) = diff_fields(&last_read.fields, &edited_fields);
         let WaitArgs { wait, timeout } = wait.clone();
-        let (path, if_match) = (last_read.path.clone(), Some(last_read.etag.clone()));
+        let path = last_read.path.clone();
+        let if_match = Some(last_read.etag.clone());
         if set.is_empty() && unset.is_empty() {
             return Ok(None);
         }
@@ -341,7 +342,9 @@ fn merge_fields(before: &Fields, mine: &Fields, theirs: &Fields) -> ThreeWayMerg
     let names: BTreeSet<&String> = before.keys().chain(mine.keys()).chain(theirs.keys()).collect();
     let mut merged = ThreeWayMerge { fields: BTreeMap::new(), conflicts: BTreeSet::new() };
     for name in names {
-        let (was, mine, theirs) = (before.get(name), mine.get(name), theirs.get(name));
+        let was = before.get(name);
+        let mine = mine.get(name);
+        let theirs = theirs.get(name);
         if mine != was && theirs != was && mine != theirs {
             merged.conflicts.insert(name.clone());
         }

@@ -23,7 +23,8 @@ pub(super) fn read_documents(
         true => settings_files(input)?,
         false => vec![input.to_owned()],
     };
-    let (mut bytes_left, mut documents) = (INPUT_BYTES_MAX, Vec::new());
+    let mut bytes_left = INPUT_BYTES_MAX;
+    let mut documents = Vec::new();
     for file in files {
         let bytes = read_within(&file, bytes_left, console)?.ok_or_else(|| {
             let message =
@@ -31,7 +32,8 @@ pub(super) fn read_documents(
             ApiError::new(ErrorCode::TooLarge, message).hint("split it")
         })?;
         bytes_left -= bytes.len() as u64;
-        let (text, name) = (decode(&file, bytes)?, input_name(&file));
+        let text = decode(&file, bytes)?;
+        let name = input_name(&file);
         documents.extend(match DocumentFileFormat::from_extension(&file) {
             Some(format) => format.read(&text, &name)?,
             None => parse_detecting_format(&text, &name)?,
@@ -43,8 +45,9 @@ pub(super) fn read_documents(
 /// Lists the TOML, YAML and JSON files in a directory and its subdirectories, sorted by path.
 /// Hidden directories such as `.git` are skipped.
 fn settings_files(root: &Path) -> Result<Vec<PathBuf>, ApiError> {
-    let (mut files, mut pending, mut visited) =
-        (Vec::new(), vec![root.to_owned()], BTreeSet::new());
+    let mut files = Vec::new();
+    let mut pending = vec![root.to_owned()];
+    let mut visited = BTreeSet::new();
     while let Some(directory) = pending.pop() {
         let unreadable = |error: io::Error| {
             let message = format!("cannot read {}: {error}", directory.display());
@@ -56,7 +59,8 @@ fn settings_files(root: &Path) -> Result<Vec<PathBuf>, ApiError> {
         }
         for entry in fs::read_dir(&directory).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             // The lock files of Emacs and the resource forks of macOS.
             let is_litter = name.starts_with(".#") || name.starts_with("._");
             if path.is_dir() {

@@ -66,8 +66,10 @@ fn progress_text(members: &[Lag]) -> String {
         Some(why) => format!("{} ({why})", member.name),
         None => member.name.clone(),
     });
-    let (late, named) = (late.count(), named.collect::<Vec<_>>().join(", "));
-    let (there, of) = (members.len() - late, members.len());
+    let late = late.count();
+    let named = named.collect::<Vec<_>>().join(", ");
+    let there = members.len() - late;
+    let of = members.len();
     match late {
         0 => format!("on {there} of {of}"),
         1..=NAMED_MAX => format!("on {there} of {of}, not yet on {named}"),

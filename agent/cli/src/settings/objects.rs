@@ -119,7 +119,8 @@ impl ObjectKind {
 
     /// Fails unless the object exists, or with `is_new` unless it does not.
     async fn check_existence(self, path: &str, is_new: bool, client: &Client) -> CliResult {
-        let (command, name) = (self.command, &path[self.section.len() + 1..]);
+        let command = self.command;
+        let name = &path[self.section.len() + 1..];
         let request = GetDocument { path: path.to_owned(), ..GetDocument::default() };
         let error = match (client.call(&request).await, is_new) {
             (Ok(_), true) => ApiError::new(ErrorCode::Refused, format!("{path} already exists"))

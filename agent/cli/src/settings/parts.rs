@@ -91,7 +91,8 @@ fn check_size(request: &ApplyDocuments) -> Result<(), ApiError> {
     if size <= APPLY_BYTES_MAX {
         return Ok(());
     }
-    let (size, limit) = (ByteSize::from(size), ByteSize::from(APPLY_BYTES_MAX));
+    let size = ByteSize::from(size);
+    let limit = ByteSize::from(APPLY_BYTES_MAX);
     let message = format!("these documents are {size}, and {limit} can be written at once");
     Err(ApiError::new(ErrorCode::TooLarge, message).hint(match &request.documents[..] {
         [only] => format!("split {} into several documents", only.path),

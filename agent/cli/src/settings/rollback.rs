@@ -54,8 +54,8 @@ pub(super) async fn verify_signatures(client: &Client, console: &mut Console) ->
     for WrongChange { path, stamp, writer, why } in wrong {
         console.print_info(to_single_line(&format!("{path}, change {stamp} by {writer}: {why}")));
     }
-    let (changes, nodes) =
-        (format_count(*changes as u64, "change"), format_count(*nodes as u64, "node"));
+    let changes = format_count(*changes as u64, "change");
+    let nodes = format_count(*nodes as u64, "node");
     let Some(first) = wrong.first() else {
         console.print_info(format_args!("{changes} by {nodes}: all signatures are valid"));
         return Ok(());

@@ -26,7 +26,8 @@ pub(super) async fn print_apply_status(
     if console.wants_json() {
         return console.print_json(&progress);
     }
-    let (request, statuses) = (request.0, Vec::from_iter(progress.into_iter().map(|it| it.status)));
+    let request = request.0;
+    let statuses = Vec::from_iter(progress.into_iter().map(|it| it.status));
     console.print_table(&apply_status_table(&statuses))?;
     let latest = statuses.iter().filter_map(|effect| effect.stamp.as_ref()).max();
     let is_good = |effect: &&NodeApplyStatus| {

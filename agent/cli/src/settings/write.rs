@@ -233,7 +233,8 @@ pub(super) async fn revert_changes(
             RevertNodeChanges { node, since, path, dry_run, wait, timeout: Some(timeout) };
         return audit::revert_node_changes(&request, client, console).await;
     }
-    let (path, stamp) = (path.unwrap_or_default(), stamp.unwrap_or_default());
+    let path = path.unwrap_or_default();
+    let stamp = stamp.unwrap_or_default();
     let request = Revert { path, stamp, if_match: None, wait, timeout: Some(timeout) };
     write_and_check_replication(&request, client, console).await
 }

@@ -81,8 +81,8 @@ struct ExecOutput {
 pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest) -> ConsoleResult {
     let mut docker = Docker::new(site);
     docker.connect().await?;
-    let (has_terminal, size) =
-        (request.terminal.is_some(), request.terminal.map(|it| [it.rows, it.columns]));
+    let has_terminal = request.terminal.is_some();
+    let size = request.terminal.map(|it| [it.rows, it.columns]);
     let config = json!({
         "AttachStdin": true,
         "AttachStdout": true,

@@ -43,8 +43,8 @@ impl Docker {
     }
 
     async fn check_group(&mut self, id: &str, container: &Value) -> Result<(), HostAccess> {
-        let (mut checked, mut pending) =
-            (vec![id.to_owned()], self.check_one(id, container).await?);
+        let mut checked = vec![id.to_owned()];
+        let mut pending = self.check_one(id, container).await?;
         pending.extend(
             self.containers_in_pid_namespace(container).await.map_err(|_| HostAccess::Unknown)?,
         );

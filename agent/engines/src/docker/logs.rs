@@ -22,8 +22,8 @@ pub(crate) async fn read_log(
 ) -> Result<LogPage, EngineError> {
     let mut docker = Docker::new(site);
     docker.connect().await?;
-    let (log, after) =
-        (ContainerLog { docker, id }, query.after.as_deref().and_then(DockerCursor::parse));
+    let log = ContainerLog { docker, id };
+    let after = query.after.as_deref().and_then(DockerCursor::parse);
     let since_s = after.map_or(u128::from(query.since_ms / 1000), DockerCursor::seconds);
     match after {
         Some(after) if query.follows() => log.read_after(after, query).await,
@@ -83,7 +83,8 @@ impl ContainerLog<'_> {
         since_s: u128,
         tail: Option<usize>,
     ) -> Result<(Bytes, bool), EngineError> {
-        let (prefix, id) = (&self.docker.prefix, url_encoded(self.id, false));
+        let prefix = &self.docker.prefix;
+        let id = url_encoded(self.id, false);
         let mut path = format!("{prefix}/containers/{id}/logs?stdout=1&stderr=1&timestamps=1");
         path.extend(tail.map(|tail| format!("&tail={tail}")));
         path.extend((since_s > 0).then(|| format!("&since={since_s}")));

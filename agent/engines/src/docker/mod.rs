@@ -147,7 +147,8 @@ struct DockerRestartPolicy {
 
 impl Docker {
     pub(super) fn new(site: &EngineSite) -> Self {
-        let (client, inspected) = (EngineHttpClient::new(site), BTreeMap::new());
+        let client = EngineHttpClient::new(site);
+        let inspected = BTreeMap::new();
         Self {
             site: site.clone(),
             client,
@@ -278,8 +279,10 @@ impl Driver for Docker {
     }
 
     async fn subscribe(&mut self) -> Result<(), EngineError> {
-        let (client, path) = (EngineHttpClient::new(&self.site), format!("{}/events", self.prefix));
-        let ((sender, ids), (on_opened, opened)) = (mpsc::channel(EVENTS_MAX), oneshot::channel());
+        let client = EngineHttpClient::new(&self.site);
+        let path = format!("{}/events", self.prefix);
+        let (sender, ids) = mpsc::channel(EVENTS_MAX);
+        let (on_opened, opened) = oneshot::channel();
         let reading = spawn(async move {
             let opening = async {
                 let stream = client.open_stream(Request::get(path)).await?;
@@ -398,7 +401,8 @@ fn success_body(response: Response<Bytes>) -> Result<Bytes, EngineError> {
     struct DockerErrorBody {
         message: String,
     }
-    let (status, body) = (response.status(), response.into_body());
+    let status = response.status();
+    let body = response.into_body();
     if status.is_success() {
         return Ok(body);
     }

@@ -42,7 +42,8 @@ async fn act_through_unit(
     else {
         return Ok(None);
     };
-    let (source, name) = (docker.site.source, order.name.split('@').next().unwrap_or_default());
+    let source = docker.site.source;
+    let name = order.name.split('@').next().unwrap_or_default();
     let pid = within(order, order.deadline(), docker.pid_of(name)).await?;
     let running = pid.filter(|pid| *pid != 0);
     let starts = order.action == Action::Start && running.is_none();

@@ -50,7 +50,8 @@ struct IncusExec {
 }
 
 pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest) -> ConsoleResult {
-    let (mut incus, size) = (Incus::new(site), request.terminal.unwrap_or_default());
+    let mut incus = Incus::new(site);
+    let size = request.terminal.unwrap_or_default();
     let options = json!({
         "command": request.command_or_shell(),
         "environment": {"TERM": request.term()},
@@ -62,7 +63,8 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
     let created = incus
         .request::<Value>(Method::POST, &instance_path(id, "/exec"), &options.to_string())
         .await?;
-    let (path, created) = (created.operation_path(), created.metadata.unwrap_or_default());
+    let path = created.operation_path();
+    let created = created.metadata.unwrap_or_default();
     let connect = |name: &str| {
         let secret =
             url_encoded(created["metadata"]["fds"][name].as_str().unwrap_or_default(), false);
@@ -79,8 +81,8 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         ping_readers.push(read_pings(from_input));
         // Pongs are discarded: one that fails after the engine has closed would end the reading.
         let read_only = |stream| to_websocket(tokio::io::join(stream, tokio::io::sink()));
-        let (stdout, stderr) =
-            (read_only(connect("1").await?).await, read_only(connect("2").await?).await);
+        let stdout = read_only(connect("1").await?).await;
+        let stderr = read_only(connect("2").await?).await;
         stream::select(data_of(stdout, Channel::Main), data_of(stderr, Channel::Stderr)).boxed()
     };
     let operation = spawn(async move { incus.get_metadata(&format!("{path}/wait")).await });

@@ -24,7 +24,9 @@ pub(super) async fn migrate(
     site: &EngineSite,
     migration: &EngineMigration,
 ) -> Result<MigrationChecks, EngineError> {
-    let (mut incus, id, name) = (Incus::new(site), &migration.guest.id, &migration.target);
+    let mut incus = Incus::new(site);
+    let id = &migration.guest.id;
+    let name = &migration.target;
     let Server { environment } = incus.get_metadata("/1.0").await?;
     let members: Vec<ClusterMember> = match environment.server_clustered {
         true => incus.get_metadata("/1.0/cluster/members?recursion=1").await?,

@@ -133,8 +133,9 @@ impl LibvirtAdmin {
     async fn read_state(&mut self, id: &VmId) -> Result<DomainState> {
         let uuid = XdrWriter::default().put_opaque(&id.to_bits().to_be_bytes());
         let mut found = self.call(LOOKUP_BY_UUID, uuid).await?;
-        let (_name, _uuid, number) =
-            (found.read_string()?, found.read_opaque(16)?, found.read_u32()?);
+        let _name = found.read_string()?;
+        let _uuid = found.read_opaque(16)?;
+        let number = found.read_u32()?;
         let with_flags = |flags| domain(id).put_u32(flags);
         Ok(DomainState {
             xml: self.call(GET_XML, with_flags(INACTIVE)).await?.read_string()?,

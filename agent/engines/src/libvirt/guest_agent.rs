@@ -42,7 +42,8 @@ pub async fn domains_with_guest_agent(
     site: &EngineSite,
     ids: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, EngineError> {
-    let (mut rpc, mut found) = (open_connection(&site.place, true).await?, BTreeSet::new());
+    let mut rpc = open_connection(&site.place, true).await?;
+    let mut found = BTreeSet::new();
     for domain in list_domains(&mut rpc, 0).await? {
         if ids.contains(&domain.uuid_string())
             && let Ok(mut reply) = rpc.call_procedure(GET_XML, domain.encode().put_u32(0)).await?
@@ -76,11 +77,13 @@ pub(super) async fn list_addresses(
 fn decode_addresses(mut reply: XdrReader, macs: &[String]) -> Result<Vec<IpAddr>, EngineError> {
     let mut addresses = BTreeSet::new();
     for _ in 0..reply.read_u32()? {
-        let (_name, has_mac) = (reply.read_string()?, reply.read_u32()? != 0);
+        let _name = reply.read_string()?;
+        let has_mac = reply.read_u32()? != 0;
         let is_own = has_mac && mac(&reply.read_string()?).is_some_and(|it| macs.contains(&it));
         for _ in 0..reply.read_u32()? {
-            let (_family, text, _prefix) =
-                (reply.read_u32()?, reply.read_string()?, reply.read_u32()?);
+            let _family = reply.read_u32()?;
+            let text = reply.read_string()?;
+            let _prefix = reply.read_u32()?;
             let address = text.parse().ok().map(|it: IpAddr| it.to_canonical());
             addresses.extend(address.filter(|it| is_own && is_routable(it)));
         }

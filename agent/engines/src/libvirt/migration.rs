@@ -142,7 +142,8 @@ impl LibvirtAdmin {
     /// Returns the numbers that describe a domain's current job, or `None` if it has none.
     pub async fn job_statistics(&mut self, id: &VmId) -> Result<Option<BTreeMap<String, u64>>> {
         let mut reply = self.call(GET_JOB_STATS, domain(id).put_u32(0)).await?;
-        let (has_job, mut numbers) = (reply.read_u32()? != 0, BTreeMap::new());
+        let has_job = reply.read_u32()? != 0;
+        let mut numbers = BTreeMap::new();
         for _ in 0..reply.read_u32()? {
             let name = reply.read_string()?;
             let number = match reply.read_u32()? {

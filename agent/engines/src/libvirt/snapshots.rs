@@ -153,8 +153,9 @@ impl LibvirtAdmin {
     async fn list_names(&mut self, procedure: u32, id: &VmId) -> Result<Vec<String>> {
         let mut reply = self.call(procedure, domain(id).put_u32(1).put_u32(0)).await?;
         let names = (0..reply.read_u32()?).map(|_| {
-            let (name, _domain, _uuid_and_id) =
-                (reply.read_string()?, reply.read_string()?, reply.read_opaque(20)?);
+            let name = reply.read_string()?;
+            let _domain = reply.read_string()?;
+            let _uuid_and_id = reply.read_opaque(20)?;
             Ok(name)
         });
         names.collect()

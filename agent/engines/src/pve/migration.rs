@@ -37,9 +37,10 @@ pub(super) async fn migrate(
     site: &EngineSite,
     migration: &EngineMigration,
 ) -> Result<MigrationChecks, EngineError> {
-    let (id, name) = (migration.guest.id.as_str(), &migration.target);
-    let (kind, members) =
-        (kind_of(site, id).await?, read_files(site, |pve| pve.read_file(".members")).await?);
+    let id = migration.guest.id.as_str();
+    let name = &migration.target;
+    let kind = kind_of(site, id).await?;
+    let members = read_files(site, |pve| pve.read_file(".members")).await?;
     let Members { nodelist } = serde_json::from_str(&members).unwrap_or_default();
     let Some(target) = migration.find_member(nodelist.keys().map(String::as_str)) else {
         return Ok(CheckKind::State
@@ -84,7 +85,8 @@ async fn wait_for_arrival(
 ) -> Result<(), EngineError> {
     let mut deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let (id, folder) = (id.to_owned(), if kind == Kind::Vm { "qemu-server" } else { "lxc" });
+        let id = id.to_owned();
+        let folder = if kind == Kind::Vm { "qemu-server" } else { "lxc" };
         let locate = move |pve: super::Pve| {
             let list = serde_json::from_str::<VmList>(&pve.read_file(".vmlist")?).ok();
             let node =

@@ -97,10 +97,12 @@ impl Pve {
 
 impl GuestScanner for Pve {
     fn scan_guests(&mut self) -> Result<Vec<Guest>, EngineError> {
-        let (own, rrd) = (self.local_guests()?, self.read_file(".rrd")?);
+        let own = self.local_guests()?;
+        let rrd = self.read_file(".rrd")?;
         let lines: BTreeMap<&str, RrdLine> = rrd.lines().filter_map(RrdLine::parse).collect();
-        let (ha_guests, cluster, runtime) =
-            (self.ha_guests(), self.cluster_identity(), Runtime::of_this_host());
+        let ha_guests = self.ha_guests();
+        let cluster = self.cluster_identity();
+        let runtime = Runtime::of_this_host();
         self.configs
             .retain(|id, (version, _)| own.get(id).is_some_and(|entry| entry.version == *version));
         let mut guests = Vec::new();

@@ -19,7 +19,8 @@ pub(crate) async fn apply_power_action(
     order: &PowerOrder,
 ) -> Result<PowerOutcome, EngineError> {
     let kind = kind_of(site, &order.id).await?;
-    let (id, seconds) = (order.id.as_str(), order.deadline().as_secs().to_string());
+    let id = order.id.as_str();
+    let seconds = order.deadline().as_secs().to_string();
     let program = if kind == Kind::Vm { "qm" } else { "pct" };
     let shutdown = [program, "shutdown", id, "--timeout", &seconds];
     let argv: &[&str] = match (order.action, kind) {

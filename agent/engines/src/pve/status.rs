@@ -36,7 +36,8 @@ impl<'a> RrdLine<'a> {
     pub(super) fn parse(line: &'a str) -> Option<(&'a str, Self)> {
         let mut fields =
             line.split_once('/').filter(|(series, _)| series.contains("-vm"))?.1.split(':');
-        let (id, status) = (fields.next()?, fields.nth(2)?);
+        let id = fields.next()?;
+        let status = fields.nth(2)?;
         let seconds = fields.nth(1).and_then(|time| time.parse::<u32>().ok()).unwrap_or(0);
         Some((id, Self { status, time: UNIX_EPOCH + Duration::from_secs(seconds.into()) }))
     }
@@ -175,7 +176,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let sockets = "00: 00000002 0 0 0001 01 9 @/var/lib/lxc/4000000001/command\n".to_owned();
         let runtime = Runtime { pid_dir: folder.path().into(), sockets };
-        let (file, own) = (folder.path().join("100.pid"), std::process::id());
+        let file = folder.path().join("100.pid");
+        let own = std::process::id();
         assert_eq!(runtime.find_process("100", Kind::Vm), Process::Gone);
         fs::write(&file, format!("{own}\n")).unwrap();
         assert_eq!(runtime.find_process("100", Kind::Vm).pid(), Some(own));

@@ -46,7 +46,8 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
     }
     let Some(device) = pass.host.owned(name).cloned() else { return };
     for address in wanted.iter().filter(|address| !device.has_address(address)) {
-        let (document, is_ipv6) = (link.document_of(address), address.address().is_ipv6());
+        let document = link.document_of(address);
+        let is_ipv6 = address.address().is_ipv6();
         let mut line = format!("ip address replace {address} dev {name}");
         if Some(*address) == link_local(link) {
             line += " scope link";
@@ -113,7 +114,8 @@ pub(super) fn reconcile_routes(plan: &Plan, pass: &mut Pass<'_>) {
         for address in link.addresses.iter().filter(needs_route) {
             let has_address = pass.host.owned(name).is_some_and(|it| it.has_address(address));
             if has_address && own.iter().all(|route| route.network != address.network()) {
-                let (document, network) = (link.document_of(address), address.network());
+                let document = link.document_of(address);
+                let network = address.network();
                 let added = pass.change(
                     document,
                     &format!(

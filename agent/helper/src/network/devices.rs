@@ -203,7 +203,8 @@ fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
 /// Adds a local forwarding entry for an anycast gateway. Its bridge would flood the guests' frames for
 /// it to all nodes.
 fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
-    let (bridge, mac) = (link.guest_bridge(), link.mac_text().unwrap_or_default());
+    let bridge = link.guest_bridge();
+    let mac = link.mac_text().unwrap_or_default();
     match observe::fdb(bridge)?.iter().any(|it| it.mac == mac && it.master.is_some()) {
         true => Ok(()),
         false => pass

@@ -56,7 +56,8 @@ pub(super) fn reconcile(
         _ => None,
     };
     let mut pass = run(Mode::Compare)?;
-    let (saved, restorable) = (pass.saved.clone(), safety::restorable_part(plan, &pass));
+    let saved = pass.saved.clone();
+    let restorable = safety::restorable_part(plan, &pass);
     pass.report.is_saved = restorable == saved;
     match action {
         NetworkAction::Check(probes) => {

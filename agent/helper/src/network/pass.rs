@@ -46,7 +46,8 @@ pub(super) struct Pass<'d> {
 
 impl<'d> Pass<'d> {
     pub(super) fn begin(state_dir: &'d Path, mode: Mode) -> Result<Self, String> {
-        let (saved, stored_state) = (state::saved_plan(state_dir), State::load(state_dir));
+        let saved = state::saved_plan(state_dir);
+        let stored_state = State::load(state_dir);
         Ok(Self {
             mode,
             state_dir,

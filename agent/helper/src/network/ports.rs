@@ -37,7 +37,8 @@ pub(super) fn enslave(
     if pass.would_create(port) {
         return Ok(());
     }
-    let (device, Link { name, document, .. }) = (pass.host.get(port)?.clone(), master);
+    let device = pass.host.get(port)?.clone();
+    let Link { name, document, .. } = master;
     if master.is_of_vnet && !device.is_owned() {
         return Err(format!(
             "this node already has a device {port} that peerage did not create: remove it"

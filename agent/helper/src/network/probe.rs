@@ -87,7 +87,8 @@ fn prepare<'p>(
         Vec::from_iter(device.address.split(':').filter_map(|it| u8::from_str_radix(it, 16).ok()));
     let mac = mac.try_into().map_err(|_| ProbeOutcome::Skipped)?;
     let route = route_to(probe.address).filter(|_| pass.host.holder_of(probe.address).is_none());
-    let (route, mtu) = (route.ok_or(ProbeOutcome::NoRoute)?, device.mtu);
+    let route = route.ok_or(ProbeOutcome::NoRoute)?;
+    let mtu = device.mtu;
     if route.mtu < mtu + vxlan_overhead(is_ipv6) {
         return Err(ProbeOutcome::TooLarge { mtu, route_mtu: Some(route.mtu) });
     }
@@ -124,7 +125,8 @@ fn receive(
     attempt: usize,
     time: Duration,
 ) -> io::Result<()> {
-    let (deadline, mut packet) = (Instant::now() + time, [0; ARP_BYTES]);
+    let deadline = Instant::now() + time;
+    let mut packet = [0; ARP_BYTES];
     // The guests' own ARP traffic arrives too, and must not keep this busy.
     let mut late_reads = 0..senders.len() + BURST_MAX;
     while senders.iter().any(|sender| sender.answered_in.is_none()) {
@@ -170,7 +172,8 @@ impl Sender<'_> {
     }
 
     fn is_answer(&self, arp: &[u8; ARP_BYTES]) -> bool {
-        let (sender_address, target_mac) = (&arp[14..18], &arp[18..24]);
+        let sender_address = &arp[14..18];
+        let target_mac = &arp[18..24];
         arp[..7] == ARP_HEADER
             && arp[7] == ARP_REPLY
             && target_mac == self.mac

@@ -59,7 +59,8 @@ pub(super) fn without_hazards(
     members: &BTreeSet<IpAddr>,
     pass: &mut Pass<'_>,
 ) -> Plan {
-    let (confirmed, mut withheld) = (pass.saved.elements(), BTreeSet::new());
+    let confirmed = pass.saved.elements();
+    let mut withheld = BTreeSet::new();
     let mut elements = Vec::from_iter(plan.links.iter().flat_map(|link| {
         let host = &pass.host;
         link.elements().map(move |element| (is_present(&element, link, host), link, element))
@@ -68,7 +69,8 @@ pub(super) fn without_hazards(
     elements.sort_by_key(|(is_present, _, it)| (!is_present, !confirmed.contains(it)));
     let mut networks: Vec<(Cidr, &Link)> = Vec::new();
     for (is_present, link, element) in elements {
-        let (host, is_new) = (&pass.host, !is_present && !confirmed.contains(&element));
+        let host = &pass.host;
+        let is_new = !is_present && !confirmed.contains(&element);
         let (refusal, problem) = match &element {
             Element::Port(_, port) if is_present => {
                 (port_carries_traffic(port, members, host), None)
@@ -266,7 +268,8 @@ fn shadowed(network: &Cidr, members: &BTreeSet<IpAddr>, host: &Host) -> Option<S
         it.gateway.is_none() && host.devices.get(&it.dev).is_some_and(Device::is_owned)
     };
     if let Some(route) = routes.find(|it| network.overlaps(&it.network) && !is_own_network(it)) {
-        let (other, name) = (route.network, &route.dev);
+        let other = route.network;
+        let name = &route.dev;
         return Some(format!(
             "{network} overlaps this host's route to {other} on {name}: choose another network"
         ));

@@ -53,7 +53,8 @@ pub(super) fn reconcile_peers(
     peers: &[IpAddr],
     pass: &mut Pass<'_>,
 ) -> Result<(), String> {
-    let (name, peers) = (&link.name, remote(peers, &pass.host));
+    let name = &link.name;
+    let peers = remote(peers, &pass.host);
     let entries =
         Vec::from_iter(observe::fdb(name)?.into_iter().filter_map(|it| Some((it.mac, it.dst?))));
     let flooded = entries.iter().filter(|(mac, _)| mac == FLOOD_MAC).map(|(_, dst)| *dst);

@@ -191,8 +191,8 @@ impl HelperServer {
         name: &str,
         allows_removals: bool,
     ) -> Result<HostResponse, String> {
-        let ((command, is_unconfined), state_dir) =
-            (allowlist.find_rollout_command(name)?, self.job_dir()?);
+        let (command, is_unconfined) = allowlist.find_rollout_command(name)?;
+        let state_dir = self.job_dir()?;
         let is_about_packages = DefaultCommand::of(&command.run).is_some()
             || DefaultCommand::ALL.iter().any(|it| it.name() == name);
         let packages = (is_unconfined && is_about_packages).then(|| PackageJob {

@@ -32,7 +32,9 @@ async fn allowed_webroot_accepts_only_challenge_responses() {
     host.write_file("linked/index.html", "");
     symlink("../www/.well-known", host.path("linked/.well-known")).unwrap();
     let ask = async |root: &str, token: &str, text: Option<&str>| {
-        let (root, token, text) = (host.path(root), token.into(), text.map(Into::into));
+        let root = host.path(root);
+        let token = token.into();
+        let text = text.map(Into::into);
         host.client.request(&Request::Webroot { root, token, text }).await
     };
     assert_eq!(ask("www", "t", None).await, Ok(false));

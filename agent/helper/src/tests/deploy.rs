@@ -13,7 +13,8 @@ const LIST: &str = "[[folder]]\npath = '~/'\nsecrets = true\n[[folder]]\npath = 
 #[tokio::test]
 async fn deploy_writes_five_files_once_and_keeps_previous_version() {
     let host = TestHelper::with_allowlist(LIST);
-    let (leaf, issuer) = (host.generate_cert("0a"), host.generate_cert("ff").chain);
+    let leaf = host.generate_cert("0a");
+    let issuer = host.generate_cert("ff").chain;
     let cert = CertFiles { chain: format!("{}\n{issuer}", leaf.chain), ..leaf.clone() };
     assert_eq!(host.request_deploy(&cert).await, Ok(true));
     assert_eq!(host.request_deploy(&cert).await, Ok(false));
@@ -36,7 +37,8 @@ async fn deploy_writes_five_files_once_and_keeps_previous_version() {
 #[tokio::test]
 async fn tampered_files_are_replaced_and_not_kept() {
     let host = TestHelper::with_allowlist(LIST);
-    let (cert, key) = (host.generate_cert("0b"), "web/current/privkey.pem");
+    let cert = host.generate_cert("0b");
+    let key = "web/current/privkey.pem";
     host.request_deploy(&host.generate_cert("0a")).await.unwrap();
     host.request_deploy(&cert).await.unwrap();
     let open = |name: &str| fs::set_permissions(host.path(name), Permissions::from_mode(0o777));

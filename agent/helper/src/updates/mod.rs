@@ -66,8 +66,8 @@ pub(super) async fn add_packages(
         return;
     };
     report.manager = Some(if manager == PackageManager::Apt { "apt" } else { "dnf" }.to_owned());
-    let (record, lists_ms) =
-        (record.map(RefreshRecord::load).unwrap_or_default(), manager.lists_ms());
+    let record = record.map(RefreshRecord::load).unwrap_or_default();
+    let lists_ms = manager.lists_ms();
     report.refreshed_ms = record.refreshed_ms(lists_ms);
     let listed =
         match lists_ms {
@@ -94,7 +94,8 @@ async fn list_with_cache(
     changed_ms: [Option<u64>; 2],
     state_dir: &Path,
 ) -> Result<Transaction, String> {
-    let (file, now_ms) = (state_dir.join("packages.json"), to_ms(SystemTime::now()));
+    let file = state_dir.join("packages.json");
+    let now_ms = to_ms(SystemTime::now());
     let cache = fs::read(&file).ok().and_then(|it| serde_json::from_slice::<Cache>(&it).ok());
     let is_fresh =
         |it: &Cache| it.changed_ms == changed_ms && it.listed_ms.abs_diff(now_ms) < CACHE_MS;

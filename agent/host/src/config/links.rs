@@ -43,8 +43,8 @@ pub(super) fn parse_configured_links(
     advertise: &[String],
     tables: Vec<RawLink>,
 ) -> Result<Option<(Vec<Link>, String)>, ConfigError> {
-    let (of_list, of_tables) =
-        (source_name_of_key(figment, "advertise"), source_name_of_key(figment, "link"));
+    let of_list = source_name_of_key(figment, "advertise");
+    let of_tables = source_name_of_key(figment, "link");
     let (key, source, links) = match (advertise.is_empty(), tables.is_empty()) {
         (true, true) => return Ok(None),
         (false, false) if of_list == of_tables => return Err(ConfigError::TwoLinkLists(of_list)),

@@ -151,7 +151,8 @@ fn dump<T>(
     request.resize(HEADER_LEN + INTERFACE_LEN, 0);
     request[HEADER_LEN] = family.as_raw() as u8;
     sendto(&socket, &request, SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    let (mut response, mut objects) = (vec![0; RESPONSE_BYTES], Vec::new());
+    let mut response = vec![0; RESPONSE_BYTES];
+    let mut objects = Vec::new();
     for _ in 0..RESPONSES_MAX {
         let (length, _) = recv(&socket, &mut response[..], RecvFlags::empty())?;
         let add = |message: &[u8]| objects.extend(parse(message));
@@ -179,7 +180,8 @@ fn parse_response(mut response: &[u8], mut add: impl FnMut(&[u8])) -> io::Result
 
 fn parse_device(message: &[u8]) -> Option<Device> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
-    let (flags, attribute) = (parse_number(&fixed[8..12])?, |it| find_attribute(attributes, it));
+    let flags = parse_number(&fixed[8..12])?;
+    let attribute = |it| find_attribute(attributes, it);
     let info = attribute(IFLA_LINKINFO).unwrap_or_default();
     // Strings are NUL-terminated.
     let text = |bytes: &[u8]| {

@@ -197,7 +197,9 @@ mod tests {
     fn test_address(ip: &str, interface: &str, index: u32) -> HostAddress {
         let ip = ip.parse().unwrap();
         let interface = interface.into();
-        let (tunnel, of_guests, ipv6_flags) = (false, false, 0);
+        let tunnel = false;
+        let of_guests = false;
+        let ipv6_flags = 0;
         HostAddress {
             ip,
             interface,

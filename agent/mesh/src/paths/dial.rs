@@ -285,7 +285,9 @@ impl DialRace {
 
     /// Builds the error for a failed race.
     fn into_error(self, after: Duration) -> DialError {
-        let (mut tried, mut wrong_key, mut only) = (Vec::new(), None, None);
+        let mut tried = Vec::new();
+        let mut wrong_key = None;
+        let mut only = None;
         for (candidate, state) in
             self.started.into_iter().chain(self.queued.into_iter().map(with_pending_state))
         {

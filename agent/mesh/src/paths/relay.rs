@@ -107,7 +107,8 @@ impl RelayPaths {
         } else {
             SocketAddrV4::new(v4, PORT).into()
         };
-        let (refused, used) = (Notify::new(), Mutex::new(Instant::now()));
+        let refused = Notify::new();
+        let used = Mutex::new(Instant::now());
         let relay_path = Arc::new(RelayPath { peer, through, address, refused, last_used: used });
         table.by_number.insert(number, relay_path.clone());
         table.by_ends.insert((peer, through), number);
@@ -166,7 +167,8 @@ impl RelayPathTable {
         if relay_path.last_used_at().elapsed() < IDLE_TIMEOUT {
             return false;
         }
-        let (number, ends) = (*number, (relay_path.peer, relay_path.through));
+        let number = *number;
+        let ends = (relay_path.peer, relay_path.through);
         self.by_number.remove(&number);
         self.by_ends.remove(&ends);
         true

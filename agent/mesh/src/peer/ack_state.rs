@@ -106,7 +106,8 @@ impl AckState {
     /// Waits until ACKs resume (`true`) or the connection closes (`false`). Several ACKs are
     /// required, because a peer that receives nothing can still retransmit an old one.
     pub(crate) async fn wait_for_recovery(&self) -> bool {
-        let (mut acks, mut times) = (self.ack_count(), 0);
+        let mut acks = self.ack_count();
+        let mut times = 0;
         while self.connection.close_reason().is_none() {
             sleep(POLL_INTERVAL).await;
             let now = self.ack_count();

@@ -42,7 +42,8 @@ mod tests {
     #[test]
     fn permits_are_per_peer() {
         let limits = PerPeerLimits::new(2);
-        let (one, other) = (NodeId([1; 32]), NodeId([2; 32]));
+        let one = NodeId([1; 32]);
+        let other = NodeId([2; 32]);
         let taken: Vec<_> = (0..2)
             .map(|_| limits.semaphore_for_peer(one).try_acquire_owned().expect("it is free"))
             .collect();

@@ -142,7 +142,8 @@ impl Peer {
             return false;
         }
         let Some(send_guard) = self.black_hole.try_lock_send() else { return false };
-        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        let connection = self.connection.clone();
+        let black_hole = self.black_hole.clone();
         poll_or_spawn(async move {
             let _send_guard = send_guard;
             if !send_small_payload(&connection, &black_hole, kind, bytes).await {
@@ -166,7 +167,8 @@ impl Peer {
             return self.counters.messages_dropped.add(1);
         };
         self.counters.messages_out.add(1);
-        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        let connection = self.connection.clone();
+        let black_hole = self.black_hole.clone();
         poll_or_spawn(async move {
             let mut permit = Some(permit);
             let sent: Result<(), OpenError> = async {
@@ -200,7 +202,8 @@ impl Peer {
             self.counters.carried_dropped.add(1);
             return false;
         };
-        let (connection, black_hole) = (self.connection.clone(), self.black_hole.clone());
+        let connection = self.connection.clone();
+        let black_hole = self.black_hole.clone();
         poll_or_spawn(async move {
             let _permit = permit;
             let Ok(mut stream) = connection.open_uni().await else { return };

@@ -116,7 +116,8 @@ impl Outbox {
     /// during an MTU black hole. Returns the number of queued frames discarded.
     fn retain_small_frames(&self) -> u64 {
         let mut queue = self.lock();
-        let (before, mut kept_bytes) = (queue.frames.len(), 0);
+        let before = queue.frames.len();
+        let mut kept_bytes = 0;
         queue.frames.retain(|frame| {
             let size = PREFIX_BYTES + frame.len();
             let keeps = size <= FALLBACK_BYTES_MAX && kept_bytes + size <= FALLBACK_QUEUE_BYTES_MAX;

@@ -162,7 +162,8 @@ async fn accept_member(
         Err(error) => {
             pool.counters.refused.add(1);
             let remote = pool.relays.path_for_address(connection.remote_address());
-            let (id, peer) = (peer, peer.short());
+            let id = peer;
+            let peer = peer.short();
             match error {
                 // The peer dropped this connection for another one or stopped, or this node is not
                 // in a cluster.

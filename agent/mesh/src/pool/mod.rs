@@ -356,7 +356,8 @@ impl Pool {
                 .race_candidates(id, ALPN_MEMBER, &self.relay_candidates(id, None), DIAL)
                 .await
         };
-        let (mut direct, mut relayed) = (pin!(direct), pin!(relayed));
+        let mut direct = pin!(direct);
+        let mut relayed = pin!(relayed);
         tokio::select! {
             biased;
             reached = &mut direct => match reached {
@@ -470,7 +471,8 @@ impl Pool {
         supersedes: Option<u64>,
     ) -> Result<Peer, DialError> {
         let hello_result = initiate_hello(&connection, id, supersedes, &*self.gate).await?;
-        let (counters, relays) = (self.counters.clone(), self.relays.clone());
+        let counters = self.counters.clone();
+        let relays = self.relays.clone();
         Ok(Peer::new(id, connection, hello_result, true, counters, relays))
     }
 

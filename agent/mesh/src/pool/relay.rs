@@ -37,7 +37,8 @@ pub(crate) async fn send_packets_to_relays(
 ) {
     while let Some(OutboundRelayPacket { relay_path, bytes }) = packets.recv().await {
         let Some(pool) = pool.upgrade() else { return };
-        let (peer, through) = (relay_path.peer, relay_path.through);
+        let peer = relay_path.peer;
+        let through = relay_path.through;
         match pool.peer(through).filter(|relay_peer| relay_peer.path().is_direct()) {
             Some(relay_peer) => {
                 relay_peer
@@ -136,7 +137,8 @@ mod tests {
     fn relay_rate_limit_is_per_peer() {
         let start = Instant::now();
         let mut limiter = RelayRateLimiter::new(start);
-        let (a, b) = (NodeId([1; 32]), NodeId([2; 32]));
+        let a = NodeId([1; 32]);
+        let b = NodeId([2; 32]);
         let burst = (0..10_000).filter(|_| limiter.try_take_token(a, start)).count();
         assert_eq!(burst, RELAY_RATE_LIMIT.burst as usize);
         assert!(limiter.try_take_token(b, start));

@@ -53,9 +53,11 @@ impl Pool {
             );
         }
         table.errors.remove(&new.id);
-        let (dial, path) = (table.dials.remove(&new.id), new.path());
+        let dial = table.dials.remove(&new.id);
+        let path = new.path();
 
-        let (peer, hello) = (new.id, new.hello.clone());
+        let peer = new.id;
+        let hello = new.hello.clone();
         match (precedence, old) {
             (None, _) | (_, None) => {
                 // Sending fails only if there are no subscribers, which is fine.
@@ -68,8 +70,8 @@ impl Pool {
                 let _ = self.events.send(Event::Connected { peer, hello });
             }
             (Some(Precedence::Better), Some(old)) => {
-                let (from, lossy) =
-                    (old.path(), old.is_suspect() || old.black_hole.is_large_data_paused());
+                let from = old.path();
+                let lossy = old.is_suspect() || old.black_hole.is_large_data_paused();
                 if lossy || from != path {
                     let _ = self.events.send(Event::Moved { peer, from, to: path, lossy });
                 }
@@ -94,7 +96,8 @@ impl Pool {
         );
         let pool = self.clone();
         spawn(async move {
-            let (router, counters) = (pool.router.clone(), pool.counters.clone());
+            let router = pool.router.clone();
+            let counters = pool.counters.clone();
             let error = dispatch_incoming(new.connection.clone(), new.id, router, counters).await;
             pool.on_connection_lost(&new, &error);
         });

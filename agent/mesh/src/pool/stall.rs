@@ -87,11 +87,13 @@ async fn monitor_black_hole(pool: Arc<Pool>, peer: Arc<Peer>) {
 async fn detect_stall(pool: &Pool, peer: &Peer) -> Option<Instant> {
     let waits_since =
         || Some(Instant::from_std(AckObserver::for_connection(&peer.connection)?.unacked_since()?));
-    let (mut detector, start) = (BlackHoleDetector::default(), waits_since()?);
+    let mut detector = BlackHoleDetector::default();
+    let start = waits_since()?;
     loop {
         let since = waits_since()?;
         let wait = UnackedPeriod { since: since.saturating_duration_since(start) };
-        let (now, packets_received) = (start.elapsed(), peer.packets_received());
+        let now = start.elapsed();
+        let packets_received = peer.packets_received();
         if detector.poll_stalled(now, Some(wait), packets_received, pool.black_hole_timeout(peer)) {
             return Some(since);
         }
@@ -124,7 +126,8 @@ async fn pause_large_data_until_recovered(pool: &Arc<Pool>, peer: &Arc<Peer>, si
     loop {
         let time_limit = pool.black_hole_timeout(peer);
         black_hole.set_send_timeout(time_limit * 2);
-        let (mut small, mut large) = (false, false);
+        let mut small = false;
+        let mut large = false;
         let trial = async {
             let _send_guard = black_hole.lock_send().await;
             small = peer.send_padding_probe(1, time_limit * 2).await;

@@ -6,7 +6,8 @@ const NARROW_BYTES: usize = 1100;
 
 /// Returns two members, of which the first has detected a black hole towards the second.
 async fn pair_with_black_hole(network: &TestMeshNetwork) -> (Node, Node) {
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     network.faults.limit_mtu_one_way(a.address(), b.address(), NARROW_BYTES);
     assert!(a.mesh.push(b.id, vec![7; 100_000].into()));
@@ -26,7 +27,8 @@ async fn pair_with_black_hole(network: &TestMeshNetwork) -> (Node, Node) {
 #[tokio::test(start_paused = true)]
 async fn ethernet_mtu_is_found_with_one_probe() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let peer = a.mesh.pool.peer(b.id).unwrap();
     let path = || peer.connection.stats().path;

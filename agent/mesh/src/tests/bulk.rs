@@ -5,7 +5,8 @@ use super::*;
 #[tokio::test(start_paused = true)]
 async fn bulk_connection_is_separate_from_the_pooled_one() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let dialled = with_timeout(a.mesh.dial_bulk(b.id, BulkRoute::Direct)).await.unwrap();
     let accepted = with_timeout(b.bulk.recv()).await.unwrap();
@@ -22,8 +23,9 @@ async fn bulk_connection_is_separate_from_the_pooled_one() {
 #[tokio::test(start_paused = true)]
 async fn bulk_connection_needs_a_member_and_a_permitted_address() {
     let network = TestMeshNetwork::start();
-    let (mut a, b, non_member) =
-        (network.start_member(1), network.start_member(2), network.start_non_member(9));
+    let mut a = network.start_member(1);
+    let b = network.start_member(2);
+    let non_member = network.start_non_member(9);
     let error = with_timeout(non_member.mesh.dial_bulk(a.id, BulkRoute::Direct)).await.unwrap_err();
     assert!(matches!(error, DialError::Refused(_)), "{error:?}");
 
@@ -38,7 +40,8 @@ async fn bulk_connection_needs_a_member_and_a_permitted_address() {
 #[tokio::test(start_paused = true)]
 async fn unknown_protocol_is_distinguished_from_an_unreachable_node() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     let addresses = [b.address().into()];
     let dial = a.mesh.pool.dialler.race_addresses(b.id, b"peerage-later", &addresses);
     assert!(with_timeout(dial).await.unwrap_err().is_unknown_protocol());

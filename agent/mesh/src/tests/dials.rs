@@ -7,7 +7,9 @@ use super::*;
 #[tokio::test(start_paused = true)]
 async fn wrong_key_is_rejected_in_the_handshake() {
     let network = TestMeshNetwork::start();
-    let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let c = network.start_member(3);
     let address = c.address();
     network.set_socket_addrs(b.id, vec![address]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
@@ -24,7 +26,8 @@ async fn wrong_key_is_rejected_in_the_handshake() {
 #[tokio::test(start_paused = true)]
 async fn dial_ends_when_the_node_connects() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     network.set_socket_addrs(b.id, vec![silent.local_addr().unwrap()]);
     let running_dials = || crate::pool::DIALS_MAX - a.mesh.pool.dials.available_permits();
@@ -66,8 +69,9 @@ async fn slow_host_limits_concurrent_dials() {
 #[tokio::test(start_paused = true)]
 async fn backoff_grows_and_is_reset_by_a_connection() {
     let network = TestMeshNetwork::start();
-    let (mut a, b, other) =
-        (network.start_member(1), network.start_member(2), network.start_member(3));
+    let mut a = network.start_member(1);
+    let b = network.start_member(2);
+    let other = network.start_member(3);
     // Pointing b's address at a node with another key makes each dial fail at once, without a
     // timeout.
     network.set_socket_addrs(b.id, vec![other.address()]);
@@ -129,7 +133,8 @@ async fn backoff_grows_and_is_reset_by_a_connection() {
 #[tokio::test(start_paused = true)]
 async fn dial_started_before_a_restart_is_retried() {
     let network = TestMeshNetwork::start();
-    let (mut a, b) = (network.start_member(1), network.start_member(2));
+    let mut a = network.start_member(1);
+    let b = network.start_member(2);
     let silent = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let dead = Keypair::from_seed([3; 32]).node_id();
     for node in [b.id, dead] {

@@ -8,7 +8,8 @@ use super::*;
 #[tokio::test(start_paused = true)]
 async fn peers_exchange_all_kinds_of_traffic() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
 
     a.mesh.send_datagram(b.id, Bytes::from_static(b"ping"));
     let datagram = with_timeout(b.datagrams.recv()).await.unwrap();
@@ -41,7 +42,8 @@ async fn peers_exchange_all_kinds_of_traffic() {
     assert_eq!((status.boot, status.dialled), (a.boot, false));
     assert_eq!(status.path.address().unwrap().port(), a.mesh.local_address().unwrap().port());
     assert!(status.clock_ahead_ms.unwrap_or_default().abs() < 1000, "{status:?}");
-    let (out, into) = (a.mesh.totals(), b.mesh.totals());
+    let out = a.mesh.totals();
+    let into = b.mesh.totals();
     assert_eq!((out.dials, out.connections, into.connections), (1, 1, 1));
     assert_eq!((out.frames_out, into.frames_in), (1000, 1000));
     assert!(into.bytes_in > 64 * 1024 && out.bytes_out > 64 * 1024);
@@ -50,7 +52,8 @@ async fn peers_exchange_all_kinds_of_traffic() {
 #[tokio::test(start_paused = true)]
 async fn unknown_stream_kind_only_fails_that_stream() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     let connection = a.mesh.pool.peer(b.id).unwrap().connection.clone();
     let unknown = VarInt::from_u32(StreamCode::UnknownKind.number());
@@ -86,7 +89,8 @@ async fn unknown_stream_kind_only_fails_that_stream() {
 #[tokio::test(start_paused = true)]
 async fn full_queues_drop_or_refuse_without_blocking() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     for _ in 0..QUEUE + 10 {
         a.mesh.send_datagram(b.id, Bytes::from_static(b"x"));
@@ -121,7 +125,8 @@ async fn full_queues_drop_or_refuse_without_blocking() {
 #[tokio::test(start_paused = true)]
 async fn oversized_payloads_are_not_sent() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     let long = vec![0; StreamKind::Push.frame_bytes_max() + 1];
     assert!(!a.mesh.push(b.id, long.into()));
     a.mesh.send_message(b.id, StreamKind::Vitals, vec![0; 65 * 1024].into());
@@ -135,8 +140,9 @@ async fn oversized_payloads_are_not_sent() {
 #[tokio::test(start_paused = true)]
 async fn slow_peer_is_disconnected_without_affecting_others() {
     let network = TestMeshNetwork::start();
-    let (mut a, mut slow, mut good) =
-        (network.start_member(1), network.start_member(2), network.start_member(3));
+    let mut a = network.start_member(1);
+    let mut slow = network.start_member(2);
+    let mut good = network.start_member(3);
     with_timeout(a.mesh.connect(slow.id)).await.unwrap();
     with_timeout(a.mesh.connect(good.id)).await.unwrap();
     let _ = (a.events.try_recv(), a.events.try_recv(), slow.events.recv().await);

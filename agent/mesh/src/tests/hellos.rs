@@ -5,7 +5,8 @@ use super::*;
 #[tokio::test(start_paused = true)]
 async fn clock_offset_is_measured_on_both_sides() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     b.gate.modify_hello(|hello| hello.wall_ms += 5000);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
@@ -19,7 +20,8 @@ async fn clock_offset_is_measured_on_both_sides() {
 #[tokio::test(start_paused = true)]
 async fn delayed_hello_gives_no_clock_sample() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     *b.gate.hello_delay.lock().unwrap() = Duration::from_millis(1500);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
@@ -30,7 +32,8 @@ async fn delayed_hello_gives_no_clock_sample() {
 #[tokio::test(start_paused = true)]
 async fn non_member_is_rejected_and_its_data_dropped() {
     let network = TestMeshNetwork::start();
-    let (mut a, non_member) = (network.start_member(1), network.start_non_member(9));
+    let mut a = network.start_member(1);
+    let non_member = network.start_non_member(9);
 
     let error = with_timeout(non_member.mesh.connect(a.id)).await.unwrap_err();
     let DialError::Refused(refusal) = error else { panic!("{error:?}") };
@@ -61,7 +64,8 @@ async fn non_member_is_rejected_and_its_data_dropped() {
 #[tokio::test(start_paused = true)]
 async fn missing_or_malformed_hello_closes_the_connection() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     let silent = b.connect_without_hello(&a).await;
     let claims = b.connect_without_hello(&a).await;
     let (mut send, _recv) = claims.open_bi().await.unwrap();
@@ -85,7 +89,8 @@ async fn missing_or_malformed_hello_closes_the_connection() {
 #[tokio::test(start_paused = true)]
 async fn connection_closed_during_the_hello_reports_the_reason() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     *b.gate.hello_delay.lock().unwrap() = BOUND;
     let close_during_hello = async {
         wait_until("b reads the hello", || b.gate.hellos_read.load(Ordering::Relaxed) > 0).await;
@@ -100,7 +105,8 @@ async fn connection_closed_during_the_hello_reports_the_reason() {
 #[tokio::test(start_paused = true)]
 async fn other_cluster_and_standalone_nodes_are_rejected() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     let refused_with =
         async |from: &Node, to: &Node| match with_timeout(from.mesh.connect(to.id)).await {
             Err(DialError::Refused(refusal)) => refusal.code,

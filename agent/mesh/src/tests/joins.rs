@@ -6,7 +6,8 @@ use crate::preauth::UNVERIFIED_JOINS_MAX;
 #[tokio::test(start_paused = true)]
 async fn join_connections_are_isolated_and_limited() {
     let network = TestMeshNetwork::start();
-    let (mut seed, joiner) = (network.start_member(1), network.start_non_member(9));
+    let mut seed = network.start_member(1);
+    let joiner = network.start_non_member(9);
     *joiner.gate.hello.lock().unwrap() = None;
     let at = [seed.address().into()];
     let wrong = with_timeout(joiner.mesh.dial_join(NodeId([3; 32]), &at)).await.unwrap_err();

@@ -9,7 +9,8 @@ fn named_address(name: &str, node: &Node) -> Address {
 #[tokio::test(start_paused = true)]
 async fn name_is_resolved_again_after_its_address_changes() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     network.names.set("b.lan", &["127.0.0.1"]);
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -36,7 +37,8 @@ async fn name_is_resolved_again_after_its_address_changes() {
 #[tokio::test(start_paused = true)]
 async fn slow_lookup_does_not_delay_other_addresses() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     network.names.set_latency(Duration::from_secs(3600));
     network.set_addresses(b.id, vec![named_address("b.lan", &b), b.address().into()]);
     let before = Instant::now();
@@ -48,7 +50,8 @@ async fn slow_lookup_does_not_delay_other_addresses() {
 #[tokio::test(start_paused = true)]
 async fn unresolvable_name_is_reported() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     network.set_addresses(b.id, vec![named_address("b.lan", &b)]);
     let error = with_timeout(a.mesh.connect(b.id)).await.unwrap_err();
     assert!(matches!(error, DialError::Unresolved(_)), "{error:?}");
@@ -70,7 +73,8 @@ async fn unresolvable_name_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn joiner_dials_its_seed_by_name() {
     let network = TestMeshNetwork::start();
-    let (seed, joiner) = (network.start_member(1), network.start_non_member(9));
+    let seed = network.start_member(1);
+    let joiner = network.start_non_member(9);
     // Nothing listens on the name's first address.
     network.names.set("seed.lan", &["127.0.0.9", "127.0.0.1"]);
     let silent = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), seed.address().port()));
@@ -93,7 +97,8 @@ async fn joiner_dials_its_seed_by_name() {
 #[tokio::test(start_paused = true)]
 async fn dial_reaching_own_host_is_not_reported_as_wrong_key() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     network.faults.block_address(nowhere);
     for addresses in [vec![a.address(), nowhere], vec![nowhere, a.address()]] {

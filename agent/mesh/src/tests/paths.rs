@@ -11,7 +11,8 @@ const SEND_EVERY: Duration = Duration::from_millis(20);
 #[tokio::test(start_paused = true)]
 async fn traffic_fails_over_and_returns_to_the_best_address() {
     let network = TestMeshNetwork::start();
-    let (mut a, mut b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let mut a = network.start_member(1);
+    let mut b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(current_path(&a, &b), Some(Path::Direct(best)));
@@ -39,7 +40,8 @@ async fn traffic_fails_over_and_returns_to_the_best_address() {
 #[tokio::test(start_paused = true)]
 async fn connection_upgrades_to_the_best_address() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let a = network.start_member(1);
+    let b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     network.faults.block_address(best);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -51,7 +53,8 @@ async fn connection_upgrades_to_the_best_address() {
 #[tokio::test(start_paused = true)]
 async fn connection_follows_changed_address_priority() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.member_with_two_addresses(2));
+    let a = network.start_member(1);
+    let b = network.member_with_two_addresses(2);
     let [best, second] = network.addresses_of(&b);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert_eq!(current_path(&a, &b), Some(Path::Direct(best)));
@@ -64,16 +67,16 @@ async fn connection_follows_changed_address_priority() {
 async fn simultaneous_failovers_end_in_one_connection() {
     let network = TestMeshNetwork::start();
     for round in 0..4 {
-        let (a, b) = (
-            network.member_with_two_addresses(2 * round + 1),
-            network.member_with_two_addresses(2 * round + 2),
-        );
-        let ([best_of_a, _], [best_of_b, _]) = (network.addresses_of(&a), network.addresses_of(&b));
+        let a = network.member_with_two_addresses(2 * round + 1);
+        let b = network.member_with_two_addresses(2 * round + 2);
+        let [best_of_a, _] = network.addresses_of(&a);
+        let [best_of_b, _] = network.addresses_of(&b);
         with_timeout(a.mesh.connect(b.id)).await.unwrap();
         wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
         network.faults.block_address(best_of_a);
         network.faults.block_address(best_of_b);
-        let (mut a, mut b) = (a, b);
+        let mut a = a;
+        let mut b = b;
         for number in 0..200u32 {
             a.mesh.push(b.id, Bytes::copy_from_slice(&number.to_be_bytes()));
             b.mesh.push(a.id, Bytes::copy_from_slice(&number.to_be_bytes()));
@@ -92,7 +95,8 @@ async fn simultaneous_failovers_end_in_one_connection() {
             open(&a) == 1 && open(&b) == 1 && at_best()
         })
         .await;
-        let (at_a, at_b) = (a.mesh.peer(b.id).unwrap(), b.mesh.peer(a.id).unwrap());
+        let at_a = a.mesh.peer(b.id).unwrap();
+        let at_b = b.mesh.peer(a.id).unwrap();
         assert_ne!(at_a.dialled, at_b.dialled, "they hold the same one");
     }
 }
@@ -100,7 +104,8 @@ async fn simultaneous_failovers_end_in_one_connection() {
 #[tokio::test(start_paused = true)]
 async fn moved_node_is_dialled_at_its_hello_address() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     // b's roster address is unreachable, but b knows a's address.
     let nowhere = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 9), 9));
     network.set_socket_addrs(b.id, vec![nowhere]);
@@ -117,7 +122,8 @@ async fn moved_node_is_dialled_at_its_hello_address() {
 #[tokio::test(start_paused = true)]
 async fn timely_ack_stops_the_ack_monitor_without_redialling() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     assert_frames_pass(&a, &mut b, 1, MOVED_WITHIN).await;
     let looked_at = || a.mesh.pool.peer(b.id).unwrap().ack_state.is_monitored();
     assert!(looked_at(), "what was sent is looked at");
@@ -129,7 +135,8 @@ async fn timely_ack_stops_the_ack_monitor_without_redialling() {
 #[tokio::test(start_paused = true)]
 async fn presumed_dead_peer_is_closed_only_if_unresponsive() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     a.mesh.abandon(b.id);
     assert!(a.mesh.peer(b.id).is_some_and(|peer| !peer.doubted));

@@ -12,8 +12,9 @@ const MOVED_WITHIN: Duration = Duration::from_secs(6);
 #[tokio::test(start_paused = true)]
 async fn partitioned_pair_uses_a_relay_until_healed() {
     let network = TestMeshNetwork::start();
-    let (a, mut b, mut c) =
-        (network.start_member(1), network.start_member(2), network.start_member(3));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
+    let mut c = network.start_member(3);
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
@@ -63,14 +64,17 @@ async fn partitioned_pair_uses_a_relay_until_healed() {
 #[tokio::test(start_paused = true)]
 async fn relayed_connection_reports_its_relay() {
     let network = TestMeshNetwork::start();
-    let (a, b, c) = (network.start_member(1), network.start_member(2), network.start_member(3));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let c = network.start_member(3);
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
 
     let spoke_from = |node: NodeId| b.gate.source_addresses.lock().unwrap()[&node];
-    let (relayed, direct) = (spoke_from(a.id), spoke_from(c.id));
+    let relayed = spoke_from(a.id);
+    let direct = spoke_from(c.id);
 
     assert_eq!(b.mesh.path_of(relayed), Path::Through(c.id));
     assert_eq!(format!("{:#}", b.mesh.path_of(relayed)), format!("through {}", c.id.short()));
@@ -81,8 +85,9 @@ async fn relayed_connection_reports_its_relay() {
 async fn one_way_partition_fails_over_to_a_relay() {
     for a_is_cut in [true, false] {
         let network = TestMeshNetwork::start();
-        let (mut a, mut b, c) =
-            (network.start_member(1), network.start_member(2), network.start_member(3));
+        let mut a = network.start_member(1);
+        let mut b = network.start_member(2);
+        let c = network.start_member(3);
         connect_to_all(&c, &[&a, &b]).await;
         with_timeout(a.mesh.connect(b.id)).await.unwrap();
         wait_until("b knows a", || b.mesh.is_connected(a.id)).await;
@@ -101,7 +106,8 @@ async fn one_way_partition_fails_over_to_a_relay() {
 #[tokio::test(start_paused = true)]
 async fn dead_relay_is_replaced_by_another() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     let between = [network.start_member(3), network.start_member(4)];
     for other in &between {
         connect_to_all(other, &[&a, &b]).await;
@@ -126,8 +132,10 @@ async fn dead_relay_is_replaced_by_another() {
 #[tokio::test(start_paused = true)]
 async fn relay_that_cannot_reach_the_peer_is_skipped() {
     let network = TestMeshNetwork::start();
-    let (a, b) = (network.start_member(1), network.start_member(2));
-    let (useless, useful) = (network.start_member(3), network.start_member(4));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let useless = network.start_member(3);
+    let useful = network.start_member(4);
     connect_to_all(&useless, &[&a]).await;
     connect_to_all(&useful, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
@@ -144,12 +152,10 @@ async fn relay_that_cannot_reach_the_peer_is_skipped() {
 #[tokio::test(start_paused = true)]
 async fn relay_does_not_chain_through_other_relays() {
     let network = TestMeshNetwork::start();
-    let (a, b, c, d) = (
-        network.start_member(1),
-        network.start_member(2),
-        network.start_member(3),
-        network.start_member(4),
-    );
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let c = network.start_member(3);
+    let d = network.start_member(4);
     connect_to_all(&c, &[&a, &d]).await;
     connect_to_all(&d, &[&b]).await;
     network.faults.block_between(c.address(), b.address());
@@ -184,12 +190,10 @@ async fn relay_does_not_chain_through_other_relays() {
 #[tokio::test(start_paused = true)]
 async fn relaying_is_single_hop_and_members_only() {
     let network = TestMeshNetwork::start();
-    let (a, b, c, d) = (
-        network.start_member(1),
-        network.start_member(2),
-        network.start_member(3),
-        network.start_member(4),
-    );
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let c = network.start_member(3);
+    let d = network.start_member(4);
     // The only route is a - c - d - b, which needs two relays.
     connect_to_all(&c, &[&a, &d]).await;
     connect_to_all(&d, &[&b]).await;
@@ -203,7 +207,8 @@ async fn relaying_is_single_hop_and_members_only() {
     assert!(!a.mesh.is_connected(b.id) && !b.mesh.is_connected(a.id));
 
     // c claims that a packet comes from an unknown node.
-    let (non_member, at_c) = (NodeId([9; 32]), c.mesh.pool.peer(a.id).unwrap());
+    let non_member = NodeId([9; 32]);
+    let at_c = c.mesh.pool.peer(a.id).unwrap();
     let claim =
         peerage_cluster::wire::RelayMessage::Carried { from: non_member, packet: b"let me in" };
     let seen = a.mesh.totals().messages_in;
@@ -216,8 +221,9 @@ async fn relaying_is_single_hop_and_members_only() {
 #[tokio::test(start_paused = true)]
 async fn relay_flood_is_dropped_without_blocking_other_traffic() {
     let network = TestMeshNetwork::start();
-    let (a, mut b, mut c) =
-        (network.start_member(1), network.start_member(2), network.start_member(3));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
+    let mut c = network.start_member(3);
     connect_to_all(&c, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
     a.mesh.suggest_relay(b.id, c.id);
@@ -238,7 +244,9 @@ async fn relay_flood_is_dropped_without_blocking_other_traffic() {
 #[tokio::test(start_paused = true)]
 async fn node_without_relay_support_is_not_used() {
     let network = TestMeshNetwork::start();
-    let (a, b, old) = (network.start_member(1), network.start_member(2), network.start_member(3));
+    let a = network.start_member(1);
+    let b = network.start_member(2);
+    let old = network.start_member(3);
     old.gate.modify_hello(|hello| hello.carries = false);
     connect_to_all(&old, &[&a, &b]).await;
     network.faults.block_between(a.address(), b.address());
@@ -277,8 +285,10 @@ async fn relay_cannot_read_the_traffic() {
     });
     let between = NodeId([3; 32]);
     let secret = b"nobody but the two of us may read this";
-    let (from_a, to_b) = (a.2.get_or_insert(b.0, between).unwrap(), b.2.clone());
-    let (id_of_a, id_of_b) = (a.0, b.0);
+    let from_a = a.2.get_or_insert(b.0, between).unwrap();
+    let to_b = b.2.clone();
+    let id_of_a = a.0;
+    let id_of_b = b.0;
     let to_a = a.2.clone();
     let carrying = tokio::spawn(async move {
         let mut count = 0;

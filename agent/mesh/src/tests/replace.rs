@@ -20,7 +20,8 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
         assert_eq!(with_timeout(b.frames.recv()).await.unwrap().bytes, "from a");
         let open = |node: &Node| node.mesh.pool.dialler.endpoint.open_connections();
         wait_until("one connection is left", || open(&a) == 1 && open(&b) == 1).await;
-        let (at_a, at_b) = (a.mesh.peer(b.id).unwrap(), b.mesh.peer(a.id).unwrap());
+        let at_a = a.mesh.peer(b.id).unwrap();
+        let at_b = b.mesh.peer(a.id).unwrap();
         assert_ne!(at_a.dialled, at_b.dialled, "they hold the same one");
         // A node drops its own dial if the other's connection arrives before its hello. The dials
         // really raced only if there were four connections in total.
@@ -41,8 +42,10 @@ async fn simultaneous_dials_end_in_one_connection_on_both_sides() {
 #[tokio::test(start_paused = true)]
 async fn killed_and_restarted_peer_is_reached_immediately() {
     let network = TestMeshNetwork::start();
-    let (mut a, b) = (network.start_member(1), network.start_member(2));
-    let (id, address) = (b.id, b.address());
+    let mut a = network.start_member(1);
+    let b = network.start_member(2);
+    let id = b.id;
+    let address = b.address();
     with_timeout(a.mesh.connect(id)).await.unwrap();
     // Let the connection become idle, so that a misses no ACK.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -86,7 +89,8 @@ async fn killed_and_restarted_peer_is_reached_immediately() {
 #[tokio::test(start_paused = true)]
 async fn only_a_newer_agent_run_replaces_a_connection() {
     let network = TestMeshNetwork::start();
-    let (mut a, b) = (network.start_member(1), network.start_member(2));
+    let mut a = network.start_member(1);
+    let b = network.start_member(2);
     with_timeout(b.mesh.connect(a.id)).await.unwrap();
     wait_until("a knows b", || a.mesh.is_connected(b.id)).await;
 
@@ -109,7 +113,8 @@ async fn only_a_newer_agent_run_replaces_a_connection() {
 #[tokio::test(start_paused = true)]
 async fn close_reason_reaches_the_peer() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     with_timeout(a.mesh.connect(b.id)).await.unwrap();
     assert!(matches!(with_timeout(b.events.recv()).await, Ok(Event::Connected { .. })));
     a.mesh.close(b.id, CloseCode::Removed, "removed by an operator");
@@ -138,7 +143,8 @@ async fn close_reason_reaches_the_peer() {
 #[tokio::test(start_paused = true)]
 async fn dropped_connection_is_not_a_graceful_leave() {
     let network = TestMeshNetwork::start();
-    let (a, mut b) = (network.start_member(1), network.start_member(2));
+    let a = network.start_member(1);
+    let mut b = network.start_member(2);
     let connection = a.connect_without_hello(&b).await;
     let dial = initiate_hello(&connection, b.id, None, &*a.mesh.pool.gate);
     with_timeout(dial).await.unwrap();

@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn unacked_timer_runs_from_full_packet_to_its_ack() {
-        let (observer, start) = (AckObserver::default(), Instant::now());
+        let observer = AckObserver::default();
+        let start = Instant::now();
         observer.on_sent(start, LARGE_BYTES - 1);
         assert_eq!(observer.unacked_since(), None);
         for after in [1, 2] {
@@ -219,7 +220,8 @@ mod tests {
     /// Two 1,000-byte datagrams in one batch must not count as a full packet that never arrives.
     #[test]
     fn batch_of_small_packets_is_not_an_unacked_full_packet() {
-        let (observer, start) = (AckObserver::default(), Instant::now());
+        let observer = AckObserver::default();
+        let start = Instant::now();
         observer.on_sent(start, 2_000);
         observer.on_ack(1_000);
         observer.on_end_acks(1_000);

@@ -330,7 +330,8 @@ mod tests {
 
     #[test]
     fn derived_secrets_are_stable_and_differ_by_purpose_and_key() {
-        let (mine, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
+        let mine = Keypair::from_seed([1; 32]);
+        let other = Keypair::from_seed([2; 32]);
         assert_eq!(derive_secret(&mine, b"a"), derive_secret(&mine, b"a"));
         assert_ne!(derive_secret(&mine, b"a"), derive_secret(&mine, b"b"));
         assert_ne!(derive_secret(&mine, b"a"), derive_secret(&other, b"a"));

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn only_own_ids_are_valid_after_a_restart() {
-        let (later, other) = (ConnectionIds::new(&[1; 32]), ConnectionIds::new(&[2; 32]));
+        let later = ConnectionIds::new(&[1; 32]);
+        let other = ConnectionIds::new(&[2; 32]);
         assert!(later.validate(&ConnectionIds::new(&[1; 32]).generate_cid()).is_ok());
         let id = later.id_for_nonce(&[7; NONCE_BYTES]);
         assert!(id.len() == later.cid_len() && other.validate(&id).is_err());

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn each_address_is_logged_once_per_hour() {
-        let (error_log, start) = (SendErrorLog::default(), Instant::now());
+        let error_log = SendErrorLog::default();
+        let start = Instant::now();
         let ip = |n: u32| IpAddr::from(Ipv4Addr::from_bits(n));
         assert!(error_log.should_log(ip(1), start));
         assert!(!error_log.should_log(ip(1), start + LOG_INTERVAL / 2));

@@ -120,7 +120,8 @@ impl<S: AdmissionTransport> Admitter<S> {
             Err(AdmitAbort::Refused(refusal)) => {
                 let source = Source::from(connection.remote_address().ip());
                 if let Some(repeated) = self.refusals.record((source, refusal.code())) {
-                    let (name, node) = (&attempt.request.name, joiner.short());
+                    let name = &attempt.request.name;
+                    let node = joiner.short();
                     info!(name, %node, cause = %refusal, "not admitted{repeated}");
                 }
                 send_refusal(&mut send, refusal).await
@@ -240,7 +241,8 @@ impl<S: AdmissionTransport> Admitter<S> {
         attempt: &JoinAttempt,
     ) -> Result<Vec<SocketAddr>, Refusal> {
         let JoinAttempt { request, joiner, remote, .. } = attempt;
-        let (transport, joiner) = (self.surroundings.clone(), *joiner);
+        let transport = self.surroundings.clone();
+        let joiner = *joiner;
         let dial = move |address| {
             let transport = transport.clone();
             async move { transport.dial_back(joiner, address).await }
@@ -265,8 +267,9 @@ impl<S: AdmissionTransport> Admitter<S> {
         observed_addresses: &[SocketAddr],
         gc_rounds_at_snapshot: u64,
     ) -> Result<ValidatedJoin, AdmitAbort> {
-        let (context, attempt, replaces) =
-            (self.admission_context(), attempt.clone(), validated.replaces);
+        let context = self.admission_context();
+        let attempt = attempt.clone();
+        let replaces = validated.replaces;
         let observed_addresses = observed_addresses.to_vec();
         let actor = Actor { who: validated.terms.issuer_name.clone(), via: VIA_JOIN.into() };
         let decide = move |replica: &Replica, views: &Views| {

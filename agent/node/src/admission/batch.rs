@@ -64,7 +64,8 @@ mod tests {
     /// Simulates a joining node that needs `needs_ms` to get ready. Returns the milliseconds until
     /// the batch releases it.
     async fn measure_release_delay_ms(batch: &AdmissionBatch, needs_ms: u64) -> u128 {
-        let (ticket, begun) = (batch.add_joiner(), Instant::now());
+        let ticket = batch.add_joiner();
+        let begun = Instant::now();
         sleep(Duration::from_millis(needs_ms)).await;
         ticket.wait_for_batch(WAIT).await;
         begun.elapsed().as_millis()

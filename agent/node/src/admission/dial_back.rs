@@ -62,7 +62,8 @@ where
         let may_resolve = address.name().is_none() || names_left > 0;
         names_left -= usize::from(address.name().is_some() && may_resolve);
         if may_resolve {
-            let (resolver, dial) = (resolver.clone(), dial.clone());
+            let resolver = resolver.clone();
+            let dial = dial.clone();
             dialling.spawn(async move {
                 (DialBackCandidate::Advertised, dial_advertised(address, resolver, dial).await)
             });
@@ -75,7 +76,9 @@ where
             (DialBackCandidate::Observed(source), dialled.map_err(DialBackError::Silent))
         });
     }
-    let (mut is_reached, mut responding_sources, mut open) = (false, Vec::new(), sources.len());
+    let mut is_reached = false;
+    let mut responding_sources = Vec::new();
+    let mut open = sources.len();
     let mut causes = DialBackCauses::default();
     let mut until = None;
     while !(is_reached && open == 0) {
@@ -323,7 +326,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn name_lookups_are_limited() {
-        let (zone, names) = (Zone::default(), (1..=16).map(|n| format!("host-{n}.lan:4747")));
+        let zone = Zone::default();
+        let names = (1..=16).map(|n| format!("host-{n}.lan:4747"));
         let names: Vec<Address> = names.map(|name| name.parse().unwrap()).collect();
         let (found, _) = run_dial_back(&names, "127.0.0.1:4747", &zone, &[]).await;
         assert!(found.is_err());

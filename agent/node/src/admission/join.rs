@@ -301,7 +301,8 @@ impl Joiner {
     ) -> Result<SeedSession, JoinError> {
         let refused = |refusal| JoinError::Refused { member: "this node".into(), refusal };
         let binding = binding(connection).map_err(refused)?;
-        let (terms, me) = (invitation.terms(), self.key.node_id());
+        let terms = invitation.terms();
+        let me = self.key.node_id();
         let request = JoinRequest {
             terms: invitation.body().to_vec(),
             terms_signature: invitation.signature().to_vec(),
@@ -331,11 +332,13 @@ impl Joiner {
         secret: &Secret,
         connection: &Connection,
     ) -> Result<Admission, JoinError> {
-        let (terms, me) = (invitation.terms(), self.key.node_id());
+        let terms = invitation.terms();
+        let me = self.key.node_id();
         let SeedSession { seed, mut send, mut recv } =
             self.send_join_request(invitation, secret, connection, false).await?;
         self.steps.record(JoinProgress::WELCOME, &seed);
-        let (mut changes, mut gc_watermark) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut gc_watermark = Vec::new();
         let ProvenVector { vector, tallies } = loop {
             match read_member_frame(&mut recv).await? {
                 MemberFrame::Changes(some) => changes.extend(verify_received_changes(some)?),
@@ -495,7 +498,8 @@ mod tests {
         };
         let broke_off = || JoinError::BrokeOff("the admitting node closed the connection".into());
         for [less, more] in [[broke_off(), clock_off()], [elsewhere(), broke_off()]] {
-            let (less, more) = (failed_round_with(less), failed_round_with(more));
+            let less = failed_round_with(less);
+            let more = failed_round_with(more);
             let expected = more.error.to_string();
             let both = less.combine_with(more);
             assert_eq!((both.error.to_string(), both.is_transient), (expected, true));
@@ -532,7 +536,8 @@ mod tests {
             (FULL_TRIES, "silent"),
             (FULL_TRIES + 1, "cannot accept more connections"),
         ] {
-            let (dialler, mut tried) = (FullFor(full.into()), Vec::new());
+            let dialler = FullFor(full.into());
+            let mut tried = Vec::new();
             assert!(dial_seed(&seed, &dialler, &mut tried).await.is_none());
             assert!(tried[0].contains(expected), "{full}: {tried:?}");
         }

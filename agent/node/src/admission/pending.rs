@@ -106,7 +106,8 @@ mod tests {
     /// the same member.
     #[test]
     fn only_one_host_per_key_is_served_at_a_time() {
-        let (pending, joiner) = (PendingAdmissions::default(), NodeId([1; 32]));
+        let pending = PendingAdmissions::default();
+        let joiner = NodeId([1; 32]);
         let at = |n: u8| SocketAddr::from(([192, 0, 2, n], 4747));
         let first = pending.try_register_joiner(joiner, at(1)).expect("nobody else is there");
         assert!(pending.try_register_joiner(joiner, at(2)).is_none());

@@ -32,7 +32,8 @@ impl<S: AdmissionTransport> Admitter<S> {
             false => self.surroundings.presence(replaced).await,
         };
         let roster = self.roster();
-        let (name, short) = (validated.name.to_string(), replaced.short());
+        let name = validated.name.to_string();
+        let short = replaced.short();
         let why = match presence {
             Presence::There(why) => {
                 let addresses = roster.member(&replaced).map(|member| member.addresses.as_slice());

@@ -72,8 +72,10 @@ impl Backup {
 
     /// Encrypts the backup's secrets for the new cluster whose replica is `new`.
     pub(super) fn reseal_secrets(&self, new: &Replica) -> ResealedSecrets {
-        let (roster, rng) = (Roster::of(new), &mut rand::rng());
-        let (mut sealer, mut resealed) = (Sealer::new(new, &roster), ResealedSecrets::default());
+        let roster = Roster::of(new);
+        let rng = &mut rand::rng();
+        let mut sealer = Sealer::new(new, &roster);
+        let mut resealed = ResealedSecrets::default();
         for (path, field, sealed) in sealed_fields(&self.replica) {
             if let Some(value) = self.secret(path, field, sealed) {
                 let value = sealer.seal(path, field, &value, rng);
@@ -113,7 +115,8 @@ None => format!("{path}: the secret {field}; set it again"),
         .filter(|it| it.issued.source == Source::Imported && !meta.contains_key(&key_name(it)))
         .map(|StoredCertificate { slot, .. }| {
             let of = slot.node.map(|node| format!(" of {}", roster.name_of(&node)));
-            let (name, of) = (slot.name, of.unwrap_or_default());
+            let name = slot.name;
+            let of = of.unwrap_or_default();
             format!("certs/{name}: the imported certificate{of}; import it again")
         });
     fields.chain(keys).collect()

@@ -75,7 +75,8 @@ impl FeedEvent {
                 Self { data, ..named("removed", &member.name, member.id, message) }
             }
             RosterEvent::Objected(member, removal_request) => {
-                let (name, who) = (&member.name, removal_request.describe(roster));
+                let name = &member.name;
+                let who = removal_request.describe(roster);
                 let message = format!(
                     "{who} asked to remove {name}, but it is online and objects: it stays a \
                      member until another member runs `peerage node confirm {name}`"
@@ -102,7 +103,8 @@ impl FeedEvent {
                 named("renamed", &member.name, member.id, message)
             }
             RosterEvent::Unaccepted(member) => {
-                let (name, why) = (&member.name, roster.why_unaccepted(member));
+                let name = &member.name;
+                let why = roster.why_unaccepted(member);
                 let message = format!(
                     "{name} cannot admit nodes until it is accepted: {}; run `peerage node \
                      accept {name}` to keep it, or `peerage node remove {name}`",
@@ -171,7 +173,8 @@ impl FeedEvent {
         path: &Path,
         roster: &Roster,
     ) -> Self {
-        let (who, node_name) = (&change.actor.who, roster.name_of(&change.dot.writer.node));
+        let who = &change.actor.who;
+        let node_name = roster.name_of(&change.dot.writer.node);
         let message =
             format!("{path}: the destination of its secrets was approved by {who} on {node_name}");
         let data = json!({ "path": path, "stamp": change.stamp().to_string() });
@@ -201,7 +204,8 @@ impl FeedEvent {
         let touched = touched.take(FIELDS_LISTED_MAX).collect::<Vec<_>>();
         let message = if let Some(trial) = &change.trial {
             let lasts = trial.until_ms.saturating_sub(change.at.wall_ms());
-            let (fields, lasts) = (touched.join(", "), HumanDuration(Duration::from_millis(lasts)));
+            let fields = touched.join(", ");
+            let lasts = HumanDuration(Duration::from_millis(lasts));
             format!("{}: {who} on {node_name} changed {fields} as a trial for {lasts}", change.path)
         } else if change.remove {
             format!("{} was removed by {who} on {node_name}", change.path)

@@ -256,7 +256,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         let number: u64 = number.parse().map_err(|_| invalid_cursor())?;
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let before = ring.oldest_number() - 1;
-        let (from, to) = (id.to_owned(), self.format_cursor(before));
+        let from = id.to_owned();
+        let to = self.format_cursor(before);
         Ok(match number {
             _ if boot != self.boot || number >= ring.next => {
                 (before, Some(Gap::of_another_run(from, to)))
@@ -290,7 +291,8 @@ impl<T: Clone + Send + Sync + 'static> Feed<T> {
         }
         let before = ring.oldest_number() - 1;
         if *at < before {
-            let (from, to) = (self.format_cursor(*at), self.format_cursor(before));
+            let from = self.format_cursor(*at);
+            let to = self.format_cursor(before);
             let missed = before - *at;
             *at = before;
             return Some(FeedMessage::Gap(Gap::of_slow_reader(missed, from, to)));
@@ -339,7 +341,8 @@ mod tests {
 
     #[tokio::test]
     async fn lazy_item_is_built_once_and_only_when_read() {
-        let (feed, built) = (Feed::new(7, |_| 8), Arc::new(Mutex::new(Vec::new())));
+        let feed = Feed::new(7, |_| 8);
+        let built = Arc::new(Mutex::new(Vec::new()));
         let lazy = |n| {
             let built = built.clone();
             FeedItem::lazy(move || {
@@ -356,7 +359,9 @@ mod tests {
 
     #[test]
     fn catch_up_visits_each_item_once_and_reports_gaps() {
-        let (feed, mut at, mut seen) = (Feed::new(7, |_| RING_BYTES_MAX / 2), 0, Vec::new());
+        let feed = Feed::new(7, |_| RING_BYTES_MAX / 2);
+        let mut at = 0;
+        let mut seen = Vec::new();
         let whole = [&[][..], &[1], &[2, 3], &[4, 5, 6], &[]].map(|items| {
             items.iter().for_each(|n| feed.publish(*n, 0));
             feed.catch_up(&mut at, |n| seen.push(*n))
@@ -384,7 +389,8 @@ mod tests {
         }
         (FOLLOWER_QUEUE_MAX as u64 + 1..=many).for_each(|n| feed.publish(n, 0));
         let mut subscription = subscription;
-        let (mut messages, mut missed) = (Vec::new(), 0);
+        let mut messages = Vec::new();
+        let mut missed = 0;
         while messages.last() != Some(&many) {
             match subscription.next.recv().await.unwrap() {
                 FeedMessage::Thing(numbered) => messages.push(numbered.thing),

@@ -26,7 +26,8 @@ const DIAL_SPACING: Duration = Duration::from_millis(100);
 
 /// Dials the members of the active view and closes unneeded connections.
 pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Tasks) {
-    let (mut changes, mut before) = (members.watch_active_view(), ActiveView::default());
+    let mut changes = members.watch_active_view();
+    let mut before = ActiveView::default();
     let mut activity = BTreeMap::new();
     let mut next_check = Instant::now() + CHECK_INTERVAL;
     loop {
@@ -69,7 +70,8 @@ fn list_open_connections(
     mesh: &Mesh,
     activity: &mut BTreeMap<NodeId, (u64, Instant)>,
 ) -> Vec<OpenConnection> {
-    let (before, now) = (std::mem::take(activity), Instant::now());
+    let before = std::mem::take(activity);
+    let now = Instant::now();
     let held = mesh.peers().into_iter().map(|peer| {
         let unchanged = before.get(&peer.peer).filter(|(carried, _)| *carried == peer.carried);
         let since = unchanged.map_or(now, |(_, since)| *since);

@@ -30,8 +30,9 @@ pub(super) async fn sync_large_commits(
             if lock_pending_syncs(&pending_syncs).insert(peer, true).is_some() {
                 continue;
             }
-            let (sessions, session_slots, pending_syncs) =
-                (sessions.clone(), session_slots.clone(), pending_syncs.clone());
+            let sessions = sessions.clone();
+            let session_slots = session_slots.clone();
+            let pending_syncs = pending_syncs.clone();
             tasks.spawn(async move {
                 while take_pending_sync(&pending_syncs, peer) {
                     let Ok(_permit) = session_slots.acquire().await else { return };

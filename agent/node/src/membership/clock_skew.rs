@@ -143,7 +143,9 @@ impl ClockSkewMonitor {
         tasks: Tasks,
     ) -> Self {
         let (measured, measurements) = mpsc::channel(MEASUREMENTS_MAX);
-        let (skew, era, unsure) = (Skew::default(), 0, BTreeSet::new());
+        let skew = Skew::default();
+        let era = 0;
+        let unsure = BTreeSet::new();
         Self {
             mesh,
             members,
@@ -256,8 +258,10 @@ impl ClockSkewMonitor {
 
     /// Queries each of these peers for its clock, in the background.
     fn query_peer_clocks(&self, peers: Vec<NodeId>) {
-        let (mesh, clock) = (self.mesh.clone(), self.clock);
-        let (measured, era) = (self.measurement_sender.clone(), self.clock_step_count);
+        let mesh = self.mesh.clone();
+        let clock = self.clock;
+        let measured = self.measurement_sender.clone();
+        let era = self.clock_step_count;
         self.tasks.spawn(async move {
             let requests = peers.into_iter().map(|peer| {
                 let mesh = mesh.clone();
@@ -275,8 +279,9 @@ impl ClockSkewMonitor {
     fn serve_clock_query(&self, query: Session) {
         let Session { from, mut send, mut recv } = query;
         let way = self.mesh.peer(from).map_or(Duration::ZERO, |peer| peer.rtt / 2);
-        let (clock, measured, era) =
-            (self.clock, self.measurement_sender.clone(), self.clock_step_count);
+        let clock = self.clock;
+        let measured = self.measurement_sender.clone();
+        let era = self.clock_step_count;
         self.tasks.spawn(async move {
             let kind = StreamKind::Clock;
             let exchange = async {

@@ -76,7 +76,8 @@ impl Outlet for CommitPublisher {
     }
 
     fn tell_ended(&mut self, trials: &[SignedChange]) {
-        let (at_ms, views) = (self.clock.now().wall_ms, self.views.borrow());
+        let at_ms = self.clock.now().wall_ms;
+        let views = self.views.borrow();
         let ended = trials.iter().map(|trial| FeedEvent::of_ended_trial(trial, &views.roster));
         self.events.publish_all(ended.collect::<Vec<_>>(), at_ms);
         self.changes.publish_all(trials.iter().cloned(), at_ms);
@@ -91,7 +92,8 @@ fn settings_events(
 ) -> impl Iterator<Item = FeedItem<FeedEvent>> {
     let node_name: Arc<str> = roster.name_of(&changes[0].dot.writer.node).into();
     changes.iter().filter(|change| !change.path.is_reserved()).cloned().map(move |change| {
-        let (is_small, node_name) = (change.size_bytes() <= LAZY_BYTES_MAX, node_name.clone());
+        let is_small = change.size_bytes() <= LAZY_BYTES_MAX;
+        let node_name = node_name.clone();
         let make = move || FeedEvent::of_change(&change, node_name.to_string());
         if is_small { FeedItem::lazy(make) } else { FeedItem::Made(make()) }
     })

@@ -54,7 +54,8 @@ pub(super) async fn publish_digest(
     node_meta: NodeMetaHandle,
     liveness: LivenessHandle,
 ) {
-    let (mut progress, mut views) = (replica.progress(), replica.views());
+    let mut progress = replica.progress();
+    let mut views = replica.views();
     loop {
         let (digest, change_count) = {
             let progress = progress.borrow_and_update();
@@ -88,10 +89,12 @@ pub(super) async fn compare_digests(
 ) {
     let mut inbox = inbox.lock().await;
     let session_slots = Arc::new(Semaphore::new(SESSIONS_BEGUN_MAX));
-    let (started, mut differences) = (Instant::now(), DigestMismatches::default());
+    let started = Instant::now();
+    let mut differences = DigestMismatches::default();
     let mut send_at = started + with_jitter(COMPARE_EVERY);
     // The digest being gossiped, and its remaining sends.
-    let (mut gossiped, mut sends_left) = (String::new(), 0);
+    let mut gossiped = String::new();
+    let mut sends_left = 0;
     let mut last_reply_at: Option<Instant> = None;
     let send_digest =
         |peer: NodeId| mesh.send_message(peer, StreamKind::Digest, sessions.digest().into());
@@ -136,7 +139,8 @@ pub(super) async fn compare_digests(
                 }
             }
             () = tokio::time::sleep_until(due.unwrap_or(send_at)), if due.is_some() => {
-                let (now, ours) = (started.elapsed(), sessions.digest());
+                let now = started.elapsed();
+                let ours = sessions.digest();
                 while let Some(partner) = differences.poll(now, ours.as_bytes(), session_slots.available_permits() > 0) {
                     let peer = match partner {
                         SyncTarget::Differing(peer) => peer,

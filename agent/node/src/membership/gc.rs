@@ -94,7 +94,8 @@ impl GcCoordinator {
     pub(super) async fn run(self, notices: Notices) {
         let mut offline_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         // Whether a full GC is pending.
-        let (mut is_full_gc, mut tries) = (false, 0);
+        let mut is_full_gc = false;
+        let mut tries = 0;
         loop {
             let others = self.members.roster().others(self.members.me).count();
             let interval = GC_INTERVAL.mul_f64(1.0 + others as f64 / 100.0);
@@ -103,7 +104,8 @@ impl GcCoordinator {
                 () = sleep(wait.mul_f64(rand::random_range(0.9..1.1))) => {}
                 () = self.full_gc_requested.notified() => (is_full_gc, tries) = (true, 0),
             }
-            let (roster, reached) = (self.members.roster(), self.members.alive());
+            let roster = self.members.roster();
+            let reached = self.members.alive();
             let offline = roster.others(self.members.me).filter(|node| !reached.contains(node));
             let offline: BTreeSet<NodeId> = offline.collect();
             offline_since.retain(|node, _| offline.contains(node));
@@ -144,7 +146,8 @@ impl GcCoordinator {
     ) -> Option<NoticeText> {
         let (node, since) = offline.iter().min_by_key(|(_, since)| **since)?;
         let name = roster.name_of(node);
-        let (lasted, progress) = (since.elapsed(), self.replica.progress().borrow().clone());
+        let lasted = since.elapsed();
+        let progress = self.replica.progress().borrow().clone();
         let bytes = progress.room.settings.markers + progress.room.records.markers;
         (lasted > AWAY_MAX).then(|| {
             let message = format!(
@@ -171,8 +174,9 @@ impl GcCoordinator {
         };
         sleep(PROPAGATION_DELAY).await;
         for _ in 0..TRIES {
-            let (round_members, in_use, now) =
-                (members.clone(), active_writers.clone(), self.clock.now());
+            let round_members = members.clone();
+            let in_use = active_writers.clone();
+            let now = self.clock.now();
             let before = before.clone();
             let propose = move |replica: &Replica| {
                 let is_stored =
@@ -276,7 +280,8 @@ pub(super) async fn serve_gc_requests(
 ) {
     let mut requests = requests.lock().await;
     while let Some(Session { from, mut send, mut recv }) = requests.recv().await {
-        let (roster, replica) = (members.roster(), replica.clone());
+        let roster = members.roster();
+        let replica = replica.clone();
         if !roster.is_current(&from) {
             continue;
         }

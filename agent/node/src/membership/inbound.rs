@@ -84,7 +84,8 @@ pub(super) async fn receive_pushes(
         if !members.roster().member(&from).is_some_and(is_allowed) {
             continue;
         }
-        let (sessions, mesh) = (sessions.clone(), mesh.clone());
+        let sessions = sessions.clone();
+        let mesh = mesh.clone();
         tasks.spawn(async move {
             match sessions.handle_push(from, &bytes).await {
                 Ok(()) => {}
@@ -126,7 +127,8 @@ pub(super) async fn serve_sync_sessions(
             // peer does not count on this node to keep a copy of its changes.
             continue;
         }
-        let (sessions, session_slots) = (sessions.clone(), session_slots.clone());
+        let sessions = sessions.clone();
+        let session_slots = session_slots.clone();
         tasks.spawn(async move {
             let Ok(permit) = session_slots.acquire_owned().await else { return };
             let Session { from, send, recv } = session;
@@ -146,7 +148,8 @@ pub(super) async fn serve_invite_queries(
 ) {
     let mut queries = queries.lock().await;
     while let Some(Session { from, mut send, mut recv }) = queries.recv().await {
-        let (roster, pending) = (members.roster(), pending.clone());
+        let roster = members.roster();
+        let pending = pending.clone();
         tasks.spawn(async move {
             if let Err(error) =
                 serve_invite_usage_query(&roster, &pending, &mut send, &mut recv).await

@@ -33,7 +33,8 @@ const WRAPPED_AT_ONCE: usize = 64;
 pub(super) async fn distribute_secret_keys(members: Members, replica: ReplicaHandle) {
     let mut views = replica.views();
     let mut missing_since: BTreeMap<Wrap, Instant> = BTreeMap::new();
-    let (mut published, mut repaired) = (None, None);
+    let mut published = None;
+    let mut repaired = None;
     loop {
         views.mark_unchanged();
         // Rate-limit republishing, in case another node keeps overwriting the key.
@@ -98,7 +99,9 @@ async fn share_due_keys(
         missing_since.clear();
         return CHECK_INTERVAL;
     }
-    let (now, me, mut alive) = (Instant::now(), members.me, members.alive());
+    let now = Instant::now();
+    let me = members.me;
+    let mut alive = members.alive();
     alive.insert(me);
     let still: BTreeSet<Wrap> = missing.iter().map(|(wrap, _)| *wrap).collect();
     missing_since.retain(|wrap, _| still.contains(wrap));
@@ -131,7 +134,9 @@ async fn write_wrapped_keys(
     replica: &ReplicaHandle,
     wraps: &BTreeSet<Wrap>,
 ) -> bool {
-    let (roster, expected_count, wraps) = (members.roster(), wraps.len(), wraps.clone());
+    let roster = members.roster();
+    let expected_count = wraps.len();
+    let wraps = wraps.clone();
     let jobs = replica.read(move |replica| prepare_wrap_jobs(replica, &roster, &wraps)).await;
     let mut edits: BTreeMap<Path, Edit> = BTreeMap::new();
     for wrapping in jobs.unwrap_or_default() {

@@ -38,7 +38,8 @@ impl LagTracker {
         clock: Clock,
     ) {
         let mut ticks = interval(CHECK_INTERVAL);
-        let (mut seen, mut seen_own) = (AllNodeMeta::default(), None);
+        let mut seen = AllNodeMeta::default();
+        let mut seen_own = None;
         loop {
             ticks.tick().await;
             let (all, own) =

@@ -106,8 +106,8 @@ impl LivenessHandle {
         let (statuses_tx, statuses) = watch::channel(MemberStatuses::default());
         let (health_tx, health) = watch::channel(1);
         let (events, _) = broadcast::channel(EVENTS_LEN);
-        let (short_digest, (differing_tx, differing)) =
-            (Arc::<AtomicU32>::default(), watch::channel(None));
+        let short_digest = Arc::<AtomicU32>::default();
+        let (differing_tx, differing) = watch::channel(None);
         let task = LivenessTask {
             core,
             active_view,
@@ -383,8 +383,8 @@ mod tests {
             }
         };
         let rng = StdRng::seed_from_u64(u64::from(node));
-        let (core, active_view) =
-            (Liveness::new(id_of_me, boot, ACTIVE_VIEW_MAX, rng), watch::Sender::default());
+        let core = Liveness::new(id_of_me, boot, ACTIVE_VIEW_MAX, rng);
+        let active_view = watch::Sender::default();
         let handle = LivenessHandle::spawn(
             test_keypair(node),
             core,

@@ -100,7 +100,8 @@ fn quota_notice(message: String, progress: &Progress, roster: &Roster) -> Notice
         roster.all().count() > 1 && *bytes > all / 2
     });
     let Some((node, bytes)) = most else { return NoticeText::new(message, QUOTA_HINT) };
-    let (name, megabytes) = (roster.name_of(&node), bytes / 1_000_000);
+    let name = roster.name_of(&node);
+    let megabytes = bytes / 1_000_000;
     let refused = match progress.is_flooded {
         true => format!(", and further changes from {name} are refused until space is freed"),
         false => String::new(),

@@ -157,7 +157,8 @@ impl PeerEventHandler {
             Path::Direct(address) => address.to_string(),
             Path::Through(other) => format!("through {}", roster.name_of(&other)),
         };
-        let (from, to) = (way(from), way(to));
+        let from = way(from);
+        let to = way(to);
         let message = format!("the path to {name} changed to {to} (previously {from})");
         info!("{message}");
         self.events.publish_member_event(&name, "path", message);

@@ -91,7 +91,8 @@ impl RosterWatcher {
     fn disconnect_ex_members(&self, roster: &Roster) {
         let gone = roster.all().filter(|m| !m.is_current() && self.mesh.is_connected(m.id));
         for peer in gone.map(|member| member.id) {
-            let (members, mesh) = (self.members.clone(), self.mesh.clone());
+            let members = self.members.clone();
+            let mesh = self.mesh.clone();
             self.tasks.spawn(async move {
                 tokio::time::sleep(REMOVAL_LINGER).await;
                 if !members.roster().is_current(&peer) {

@@ -76,9 +76,12 @@ impl Membership {
     /// Starts the parts of the membership that need no other node. Publish the result to the code
     /// that authorizes peers, then call [`Membership::open`].
     pub async fn start<D: Disk>(deps: MembershipDeps<D>) -> (Arc<Self>, MembershipStartup) {
-        let (me, datacenter) = (deps.key.node_id(), deps.replica.datacenter());
-        let (own, hello) = (deps.initial_node_meta(), deps.initial_hello());
-        let (clock, mesh) = (deps.clock, deps.mesh);
+        let me = deps.key.node_id();
+        let datacenter = deps.replica.datacenter();
+        let own = deps.initial_node_meta();
+        let hello = deps.initial_hello();
+        let clock = deps.clock;
+        let mesh = deps.mesh;
         let tasks = Tasks::default();
         let receipts = Arc::new(Receipts::default());
         let large = Arc::new(Notify::new());
@@ -89,7 +92,8 @@ impl Membership {
             let outbox = Arc::new(MeshOutbox(mesh.clone()));
             let pusher = Pusher::new(me, outbox, views.clone(), kept.clone(), rand::random());
             let pusher = pusher.with_router(router);
-            let (changes, events) = (deps.changes, deps.happenings.clone());
+            let changes = deps.changes;
+            let events = deps.happenings.clone();
             CommitPublisher { pusher, changes, events, views, large: large.clone(), clock }
         };
         let (task, replica) =
@@ -179,11 +183,16 @@ impl Membership {
     /// Starts the tasks that communicate with other members.
     pub fn open(&self, startup: MembershipStartup) {
         let MembershipStartup { inbound, others, clock_status: time, clock, .. } = startup;
-        let (members, mesh) = (|| self.members.clone(), || self.mesh.clone());
-        let (replica, sessions) = (|| self.replica.clone(), || self.sessions.clone());
-        let (liveness, vitals) = (|| self.liveness.clone(), || self.vitals.clone());
-        let (notices, chronicle) = (|| self.notices.clone(), || self.chronicle.clone());
-        let (greeting, tasks) = (|| self.hello_state.clone(), || self.tasks.clone());
+        let members = || self.members.clone();
+        let mesh = || self.mesh.clone();
+        let replica = || self.replica.clone();
+        let sessions = || self.sessions.clone();
+        let liveness = || self.liveness.clone();
+        let vitals = || self.vitals.clone();
+        let notices = || self.notices.clone();
+        let chronicle = || self.chronicle.clone();
+        let greeting = || self.hello_state.clone();
+        let tasks = || self.tasks.clone();
 
         // Incoming traffic.
         self.tasks.spawn(forward_datagrams(inbound.datagrams, startup.liveness_inbox));

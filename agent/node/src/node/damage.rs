@@ -73,8 +73,9 @@ impl DamageFixture {
     fn new(role: NodeRole, is_closed: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = open_data_dir(dir.path()).unwrap();
-        let (node, key, store) =
-            (data_dir.key.node_id(), data_dir.key.clone(), data_dir.store.clone());
+        let node = data_dir.key.node_id();
+        let key = data_dir.key.clone();
+        let store = data_dir.store.clone();
         let label = |datacenter| Label { name: "pve-1".into(), boot: 7, datacenter };
         let north = DataCenterId::founded(&node, WALL_MS);
         let mut own = Replica::new(north, key, Limits::default());
@@ -238,7 +239,8 @@ impl DamageFixture {
         let seen = VersionVector::from(data_dir.image.seen.clone());
         let changes = data_dir.image.changes.iter();
         let changes = changes.map(|bytes| SignedChange::verify(bytes.clone()).unwrap());
-        let (key, limits) = (data_dir.key.clone(), Limits::default());
+        let key = data_dir.key.clone();
+        let limits = Limits::default();
         let mut own = Replica::load(
             self.peer.datacenter(),
             key,
@@ -413,7 +415,8 @@ fn check_all_record_damage(role: NodeRole) {
         let journal = intact.read_file("journal");
         let records = record_layouts(&journal);
         assert!(records.len() > 8, "{records:?}");
-        let (mut came_up, mut broken) = (0, Vec::new());
+        let mut came_up = 0;
+        let mut broken = Vec::new();
         for (case, damage) in DAMAGES {
             for layout in &records {
                 let mut fixture = intact.clone_fixture();
@@ -633,7 +636,8 @@ fn single_node_rewrites_its_lost_records() {
         let seen = VersionVector::from(data_dir.image.seen.clone());
         let changes =
             data_dir.image.changes.iter().map(|b| SignedChange::verify(b.clone()).unwrap());
-        let (key, gc_watermark) = (data_dir.key.clone(), data_dir.image.floor.clone());
+        let key = data_dir.key.clone();
+        let gc_watermark = data_dir.image.floor.clone();
         let own =
             Replica::load(north, key, Limits::default(), changes, seen, gc_watermark, fixed_now());
         let roster = Roster::of(&own);

@@ -84,7 +84,8 @@ pub(super) fn load_replica(
     image: RecoveredState,
 ) -> Replica {
     let now = disk.clock.now();
-    let (seen, gc_watermark) = (VersionVector::from(image.seen), image.floor);
+    let seen = VersionVector::from(image.seen);
+    let gc_watermark = image.floor;
     let tallies = image.tallies.iter().filter_map(|bytes| SignedHead::decode(bytes).ok());
     let tallies: Vec<SignedHead> = tallies.collect();
     let mut first = image.changes;

@@ -64,7 +64,8 @@ impl Node {
         let name = datacenter_name(name)?;
         let own = self.own_name()?;
         self.finish_pending_archive(&mut transition).await?;
-        let (me, now) = (self.id(), self.now());
+        let me = self.id();
+        let now = self.now();
         let datacenter = DataCenterId::founded(&me, now.wall_ms);
         let mut replica = Replica::new(datacenter, self.deps.key.clone(), self.limits.clone());
         let admission =

@@ -72,7 +72,9 @@ impl Node {
         {
             return Err(NodeError::Loss(loss));
         }
-        let (me, roster, alive) = (self.id(), membership.roster(), membership.members.alive());
+        let me = self.id();
+        let roster = membership.roster();
+        let alive = membership.members.alive();
         let who = actor.who.clone();
         let edit = Roster::leave_edit(self.now().wall_ms);
         let replica = &membership.replica;

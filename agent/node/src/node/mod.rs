@@ -95,7 +95,8 @@ impl Node {
         let duplicate_identity = Notice::read_from_meta(&image, META_DUPLICATE_IDENTITY);
         let events = Feed::new(deps.boot, FeedEvent::bytes);
         let named = {
-            let (membership, name) = (deps.membership.subscribe(), deps.name.clone());
+            let membership = deps.membership.subscribe();
+            let name = deps.name.clone();
             let me = deps.key.node_id();
             move || match &*membership.borrow() {
                 Some(membership) => membership.roster().name_of(&me),

@@ -42,7 +42,9 @@ impl Node {
         }
         let me = self.id();
         let meeting = |seed: &Seed| {
-            let (node, addresses, mesh) = (seed.node, seed.addresses.clone(), &membership.mesh);
+            let node = seed.node;
+            let addresses = seed.addresses.clone();
+            let mesh = &membership.mesh;
             async move { (node, addresses.clone(), mesh.connect_at(node, &addresses).await) }
         };
         let others = terms.seeds.iter().filter(|seed| seed.node != me);
@@ -50,7 +52,9 @@ impl Node {
         if meetings.is_empty() {
             return Err(ReconnectError::OnlyItself.into());
         }
-        let (mut met, mut missed, mut refused) = (Vec::new(), Vec::new(), None);
+        let mut met = Vec::new();
+        let mut missed = Vec::new();
+        let mut refused = None;
         while let Some((node, addresses, outcome)) = meetings.next().await {
             let name = || membership.roster().name_of(&node);
             match outcome {

@@ -82,14 +82,16 @@ impl Node {
     ) -> Result<(File, Vec<String>), NodeError> {
         age::check_passphrase(passphrase)?;
         let membership = self.membership().ok_or(NodeError::Standalone)?;
-        let (key, passphrase) = (self.deps.key.clone(), passphrase.to_owned());
+        let key = self.deps.key.clone();
+        let passphrase = passphrase.to_owned();
         let (report, missing) = oneshot::channel();
         let encrypt = move |plain, to: &File| {
             backup::encrypt(plain, &key, &passphrase, to).map(|missing| drop(report.send(missing)))
         };
         let created_at = rfc3339(self.now().wall_ms);
         let file = self.deps.store.back_up_transformed(self.id(), created_at, encrypt).await?;
-        let (who, datacenter) = (&actor.who, &membership.roster().datacenter_name);
+        let who = &actor.who;
+        let datacenter = &membership.roster().datacenter_name;
         let message =
             format!("{who} created an encrypted backup of {datacenter}, including its secrets");
         self.publish_event("backup", message);
@@ -147,7 +149,9 @@ impl Node {
             let own = self.own_name()?;
             let name = name.map(datacenter_name).transpose()?;
             self.finish_pending_archive(&mut transition).await?;
-            let (me, now, addresses) = (self.id(), self.now(), self.addresses());
+            let me = self.id();
+            let now = self.now();
+            let addresses = self.addresses();
             let touch = AuditStamp { by: me, actor: actor.clone(), at_ms: now.wall_ms };
             let mut replica = Replica::new(
                 DataCenterId::founded(&me, now.wall_ms),
@@ -192,7 +196,8 @@ impl Node {
             format!("{error}; to read it: peerage settings get {path} --in {}", kept.display())
         }));
         let membership = self.membership().ok_or(NodeError::Standalone)?;
-        let (new, old) = (&membership.roster().datacenter_name, &backup.datacenter);
+        let new = &membership.roster().datacenter_name;
+        let old = &backup.datacenter;
         let created_at =
             backup.made.as_ref().map(|created_at| format!(" of {created_at}")).unwrap_or_default();
         let message = format!("{} created {new} from a backup{created_at} of {old}", actor.who);

@@ -62,7 +62,8 @@ impl Node {
             MembershipState::Left(ending) => (false, ending),
             MembershipState::Member => return Ok(()),
         };
-        let (on, at) = (roster.name_of(&ending.by), rfc3339(ending.at_ms));
+        let on = roster.name_of(&ending.by);
+        let at = rfc3339(ending.at_ms);
         let notice = if removed {
             Notice {
                 message: format!(

@@ -26,8 +26,8 @@ const FD_DIR: &str = "/proc/self/fd";
 pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bool>) {
     let mut is_active = false;
     loop {
-        let (used, limit) =
-            (count_open_descriptors(), getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+        let used = count_open_descriptors();
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let few = (limit / FREE_DIVISOR).max(FREE_MIN) * if is_active { 2 } else { 1 };
         let is_full = used.is_none_or(|used| limit.saturating_sub(used) <= few);
         is_active = *refused.borrow_and_update() || is_full;

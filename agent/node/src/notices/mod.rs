@@ -70,7 +70,8 @@ impl Notices {
     pub fn set_part(&self, kind: NoticeKind, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let first = |parts: &Parts| parts.iter().find(|it| it.0.0 == kind).map(|it| it.1.clone());
-        let (shown, is_new) = (first(&parts), parts.remove(&(kind, source)).is_none());
+        let shown = first(&parts);
+        let is_new = parts.remove(&(kind, source)).is_none();
         if let Some((message, hint)) = state {
             if is_new && shown.is_some() {
                 self.report_newly_affected(kind, format!("{message}; {hint}"));

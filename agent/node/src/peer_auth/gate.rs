@@ -149,8 +149,8 @@ impl Gate for NodeGate {
 
     fn refused(&self, peer: NodeId, refusal: Refusal) {
         let Some(membership) = self.membership() else { return };
-        let (refusals, is_duplicate) =
-            (self.refusals.clone(), self.proves_duplicate_identity(&refusal));
+        let refusals = self.refusals.clone();
+        let is_duplicate = self.proves_duplicate_identity(&refusal);
         spawn(async move {
             let name = membership.roster().name_of(&peer);
             match refusal.code {

@@ -29,7 +29,8 @@ use crate::replica::ReplicaHandle;
 pub(super) async fn merge_proof(replica: &ReplicaHandle, proof: &[ByteBuf]) {
     for bytes in proof.iter().take(PROOF_CHANGES_MAX) {
         let Ok(change) = SignedChange::verify(Arc::from(bytes.as_slice())) else { return };
-        let (writer, roster) = (change.dot.writer.node, replica.views().borrow().roster.clone());
+        let writer = change.dot.writer.node;
+        let roster = replica.views().borrow().roster.clone();
         let is_valid = match is_refutation(&change) {
             true => roster.member(&writer).is_some_and(Member::can_refute),
             false => is_admission(&change) && roster.is_current(&writer),

@@ -51,11 +51,14 @@ pub async fn serve_joiners(
     while let Some(IncomingJoin { connection, peer, remote, at_door: pending_join }) =
         joiners.recv().await
     {
-        let (node, bind, refusals) = (node.clone(), bind.clone(), refusals.clone());
+        let node = node.clone();
+        let bind = bind.clone();
+        let refusals = refusals.clone();
         spawn(async move {
             let served = match node.membership() {
                 Some(membership) => {
-                    let (members, mesh) = (membership.members.clone(), membership.mesh.clone());
+                    let members = membership.members.clone();
+                    let mesh = membership.mesh.clone();
                     let transport = MeshAdmissionTransport {
                         rejections: membership.objections.clone(),
                         time: membership.time.clone(),

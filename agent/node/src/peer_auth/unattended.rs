@@ -72,7 +72,8 @@ impl Obstacle {
 /// or was removed, so the Join Information can stay in the configuration.
 pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, replace: bool) {
     let name = name.as_ref().map(NodeName::as_str);
-    let (mut retries, mut polls) = (0, 0);
+    let mut retries = 0;
+    let mut polls = 0;
     let mut refused = None;
     while node.membership().is_none() {
         if let Some(notice) = node.notice() {

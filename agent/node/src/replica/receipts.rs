@@ -38,7 +38,8 @@ impl Receipts {
 
     /// Records that `node` has stored these changes.
     pub fn record(&self, node: NodeId, dots: impl IntoIterator<Item = Dot>) {
-        let (mut waiting, mut elsewhere) = (self.lock_waiting(), self.lock_replicated());
+        let mut waiting = self.lock_waiting();
+        let mut elsewhere = self.lock_replicated();
         for dot in dots {
             waiting.entry(dot).and_modify(|(_, nodes)| _ = nodes.insert(node));
             // Advance the version vector only for the next change in sequence, because a vector

@@ -78,8 +78,8 @@ impl TreeRouter {
         }
         if !self.children.contains_key(&root) {
             let graph = self.graph.get_or_insert_with(|| {
-                let (members, absent) =
-                    (others.iter().copied().chain([self.me]), self.absent.borrow_and_update());
+                let members = others.iter().copied().chain([self.me]);
+                let absent = self.absent.borrow_and_update();
                 OverlayGraph::new(members.collect(), self.active_view_max, |node| {
                     !absent.contains(node)
                 })
@@ -128,8 +128,8 @@ mod tests {
 
     impl Cluster {
         fn new() -> Self {
-            let (members, absent) =
-                (Ring::from_iter((0..MEMBERS).map(node_id)), watch::Sender::default());
+            let members = Ring::from_iter((0..MEMBERS).map(node_id));
+            let absent = watch::Sender::default();
             let routers = members
                 .ids()
                 .iter()
@@ -140,8 +140,10 @@ mod tests {
 
         /// Lets every present member forward `changes`, and counts the copies by recipient and writer.
         fn count_copies(&mut self, changes: &[SignedChange]) -> BTreeMap<(NodeId, NodeId), usize> {
-            let (ids, absent) = (self.members.ids(), self.absent.borrow().clone());
-            let (mut copies, mut rng) = (BTreeMap::new(), StdRng::seed_from_u64(1));
+            let ids = self.members.ids();
+            let absent = self.absent.borrow().clone();
+            let mut copies = BTreeMap::new();
+            let mut rng = StdRng::seed_from_u64(1);
             for router in self.routers.iter_mut().filter(|it| !absent.contains(&it.me)) {
                 let mut overlay = Overlay::new(router.me, ACTIVE_VIEW_MAX);
                 overlay.set_members(self.members.clone(), |index| {

@@ -79,8 +79,8 @@ mod tests {
     async fn large_syncs_run_one_at_a_time_without_starvation() {
         let here = Arc::new(SyncLimiter::default());
         let [one, two, three] = [1, 2, 3].map(|n| NodeId([n; 32]));
-        let (begun, first) =
-            (Instant::now(), here.try_begin_sync(one, true).expect("no other sync is running"));
+        let begun = Instant::now();
+        let first = here.try_begin_sync(one, true).expect("no other sync is running");
         assert!(here.try_begin_sync(two, true).is_none());
         assert!(here.try_begin_sync(two, true).is_none(), "asking again does not help");
         assert!(

@@ -168,7 +168,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
         self.pacing.begin(self.clock.now().mono);
         let overdue = self.pipeline.notify_overdue(self.clock.now());
         if let Some(change) = overdue.first() {
-            let (changes, node) = (overdue.len(), change.dot.writer.node.short());
+            let changes = overdue.len();
+            let node = change.dot.writer.node.short();
             warn!(changes, %node, "the rest of a commit did not arrive in time; applying its changes without it");
         }
         self.pipeline.poll()
@@ -187,7 +188,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
                 self.notified_early.extend(early);
             }
             let until = self.pacing.start_time(since, self.pipeline.is_silent());
-            let (now, capacity) = (self.clock.now().mono, self.pipeline.remaining_capacity());
+            let now = self.clock.now().mono;
+            let capacity = self.pipeline.remaining_capacity();
             if until <= now || capacity == 0 {
                 return;
             }
@@ -243,7 +245,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
             // that they return should be on disk.
             _ => self.pacing.hurry(),
         }
-        let (pipeline, now) = (&mut self.pipeline, self.clock.now());
+        let pipeline = &mut self.pipeline;
+        let now = self.clock.now();
         match request {
             Request::Transact { decision, actor, receipt, reply } => {
                 match self.transact(decision, actor, receipt) {
@@ -337,7 +340,8 @@ impl<D: Disk, O: Outlet> ReplicaTask<D, O> {
     fn after_commit(&mut self, post_commit: PostCommit<Deferred>) {
         let PostCommit { news, ended, push, ask, replies, stored, anew: rebuild_views } =
             post_commit;
-        let (replica, early) = (self.pipeline.replica(), std::mem::take(&mut self.notified_early));
+        let replica = self.pipeline.replica();
+        let early = std::mem::take(&mut self.notified_early);
         let changed = news.iter().chain(&ended).chain(&early).map(|change| &change.path);
         let views = match rebuild_views {
             true => Views::of(replica),
@@ -444,7 +448,8 @@ async fn sleep_or_pend(wait: Option<Duration>) {
 }
 
 fn summarize_replica(replica: &Replica) -> Progress {
-    let (floor, largest_writer) = (replica.stored_gc_watermark(), replica.largest_writer());
+    let floor = replica.stored_gc_watermark();
+    let largest_writer = replica.largest_writer();
     Progress {
         digest: replica.digest(),
         room: replica.usage(),
@@ -484,7 +489,8 @@ mod tests {
     async fn concurrent_transaction_sees_the_earlier_one() {
         let (replica, taken): (_, NodeName) = (spawn_replica(), "pve-1".parse().unwrap());
         let admit = |n: u8| {
-            let (id, name) = (NodeId([n; 32]), taken.clone());
+            let id = NodeId([n; 32]);
+            let name = taken.clone();
             let decide = move |_: &Replica, views: &Views| {
                 let roster = &views.roster;
                 if let Some(owner) = roster.holder_of(name.as_str()) {
@@ -568,7 +574,8 @@ mod tests {
         let key = Keypair::from_seed([1; 32]);
         let replica = Replica::new(DataCenterId([1; 16]), key, Limits::default());
         let (record, mut pushes) = mpsc::unbounded_channel();
-        let (outlet, clock) = (|views| PushRecorder(views, record), Clock::start_at(1_000_000));
+        let outlet = |views| PushRecorder(views, record);
+        let clock = Clock::start_at(1_000_000);
         let (task, replica) =
             ReplicaTask::new(replica, Arc::new(SlowDisk), outlet, Arc::default(), clock);
         tokio::spawn(task.run());

@@ -55,7 +55,8 @@ impl ReplicaHandle {
             if is_light_sender && ends.all(|bytes| stored(bytes).is_none()) {
                 return (Vec::new(), changes);
             }
-            let (mut known, mut rest) = (Vec::new(), Vec::new());
+            let mut known = Vec::new();
+            let mut rest = Vec::new();
             for bytes in changes {
                 match stored(&bytes) {
                     Some(glance) => known.push(glance.dot),

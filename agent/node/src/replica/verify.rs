@@ -79,7 +79,8 @@ impl ChangeVerifier {
         &self,
         changes: Vec<ByteBuf>,
     ) -> Result<Vec<SignedChange>, SyncError> {
-        let (mut all, mut changes) = (Vec::with_capacity(changes.len()), changes.into_iter());
+        let mut all = Vec::with_capacity(changes.len());
+        let mut changes = changes.into_iter();
         loop {
             let chunk: Vec<ByteBuf> = changes.by_ref().take(CHUNK_MAX).collect();
             if chunk.is_empty() {
@@ -120,7 +121,8 @@ mod tests {
         let write = |n| {
             let path = format!("x/{n}").parse().expect("a path");
             let set = [("f".parse().expect("a field"), x.into())].into();
-            let (edit, now) = (Edit { set, ..Edit::default() }, Clock::start().now());
+            let edit = Edit { set, ..Edit::default() };
+            let now = Clock::start().now();
             let actor = Actor { who: "root".into(), via: "test".into() };
             let written = replica.write(&path, edit, actor, 1, now);
             written.expect("the write is in bounds").0.change.expect("it says something new")
@@ -133,7 +135,8 @@ mod tests {
     }
 
     fn spawn_replica(clock: Clock) -> ReplicaHandle {
-        let (id, key) = (DataCenterId([1; 16]), Keypair::from_seed([1; 32]));
+        let id = DataCenterId([1; 16]);
+        let key = Keypair::from_seed([1; 32]);
         memory::spawn_in_memory_replica(Replica::new(id, key, Limits::default()), clock)
     }
 

@@ -72,10 +72,8 @@ impl Files {
         let running = Some(&running_path)
             .filter(|it| it.is_file())
             .and_then(|it| serde_json::from_slice(&fs::read(it).ok()?).ok());
-        let (classes, events) = (
-            CLASSES.into_iter().map(open).collect::<Result<_, _>>()?,
-            open(("events", EVENTS_SHARE))?,
-        );
+        let classes = CLASSES.into_iter().map(open).collect::<Result<_, _>>()?;
+        let events = open(("events", EVENTS_SHARE))?;
         let mut files =
             Self { classes, events, running_path, running: running.unwrap_or_default(), retention };
         let mut interrupted = files.running.clone();

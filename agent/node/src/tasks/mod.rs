@@ -179,7 +179,8 @@ impl TaskLog {
 
     /// Stores the log in `folder` from now on. If that fails, it stays in memory.
     pub async fn open(&self, folder: &Path, retention: Retention) {
-        let (log, folder) = (self.clone(), folder.to_owned());
+        let log = self.clone();
+        let folder = folder.to_owned();
         let open = move || match Files::open(&folder, retention, log.now_ms()) {
             Ok(files) => {
                 files.running.iter().for_each(|task| log.suspend(task.clone()));
@@ -260,7 +261,8 @@ impl TaskLog {
         if let Some(task) = lock(&self.0.state).running.get(id) {
             return Some(task.clone());
         }
-        let (since_ms, before) = (TaskRecord::parse_id(id)?.0, Some(format!("{id}0")));
+        let since_ms = TaskRecord::parse_id(id)?.0;
+        let before = Some(format!("{id}0"));
         let filter = TaskFilter { since_ms, before, ..TaskFilter::default() };
         self.search(filter, 1, |_| true).await.pop().filter(|task| task.id == id)
     }
@@ -289,7 +291,8 @@ impl TaskLog {
         classes: &'static [usize],
         is_visible: impl Fn(&TaskRecord) -> bool + Send + 'static,
     ) -> Vec<TaskEntry> {
-        let (log, permit) = (self.clone(), self.0.searches.clone().acquire_owned().await);
+        let log = self.clone();
+        let permit = self.0.searches.clone().acquire_owned().await;
         // The search ends early if its caller has stopped waiting.
         let (waiter, _waiting) = oneshot::channel::<()>();
         let search = move || {
@@ -351,7 +354,8 @@ impl TaskLog {
     }
 
     async fn run_writer(self) {
-        let (mut tasks, mut events) = (self.changes(), self.0.events.watch_count());
+        let mut tasks = self.changes();
+        let mut events = self.0.events.watch_count();
         loop {
             self.flush().await;
             sleep(WRITE_INTERVAL).await;
@@ -490,7 +494,8 @@ mod tests {
             Vec::from_iter((0..30).map(|n| log.begin(task(["guest.stop", "settings.set"][n % 2]))));
         running.drain(10..).rev().for_each(|task| task.end(TaskStatus::Ok, ""));
         log.flush().await;
-        let (mut ids, mut filter) = (Vec::new(), TaskFilter::default());
+        let mut ids = Vec::new();
+        let mut filter = TaskFilter::default();
         while let page @ [.., last] = &log.search(filter.clone(), 7, |_| true).await[..] {
             filter.before = Some(last.id.clone());
             ids.extend(page.iter().map(|task| task.id.clone()));

@@ -50,7 +50,8 @@ impl Segments {
         entries: impl Iterator<Item = impl Serialize>,
         now_ms: u64,
     ) -> io::Result<()> {
-        let (mut bytes, capacity) = (Vec::new(), SEGMENT_BYTES_MAX.min(self.bytes_max / 8));
+        let mut bytes = Vec::new();
+        let capacity = SEGMENT_BYTES_MAX.min(self.bytes_max / 8);
         let mut entries = entries.peekable();
         while entries.peek().is_some() {
             let last = self.files.last().copied();

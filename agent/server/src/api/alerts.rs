@@ -27,7 +27,8 @@ impl Serve<AcknowledgeAlert> for Agent {
             let request = AcknowledgeAlert { node: other.id.to_string(), alert, undo };
             return self.ask(caller, other, &request).await;
         }
-        let (mut alerts, node) = (self.visible_alerts(caller).await, self.node.name());
+        let mut alerts = self.visible_alerts(caller).await;
+        let node = self.node.name();
         alerts.retain(|it| it.id == alert || Path::new(&it.name) == Path::new(&alert));
         let id = match &alerts[..] {
             [only] => &only.id,
@@ -57,8 +58,8 @@ impl Serve<AcknowledgeAlert> for Agent {
 impl Agent {
     /// Returns this node's alerts, without those about storages that the caller may not read.
     pub(super) async fn visible_alerts(&self, caller: &Caller) -> Vec<Alert> {
-        let (mut alerts, visibility) =
-            (self.resources.current_alerts().await, self.visibility_filter(caller));
+        let mut alerts = self.resources.current_alerts().await;
+        let visibility = self.visibility_filter(caller);
         alerts.retain(|it| {
             it.kind != AlertKind::Storage || visibility.can_read(&format!("storage/{}", it.name))
         });

@@ -56,7 +56,9 @@ async fn apply_documents(
             });
         return Ok(summarize_outcomes(outcomes.collect(), dry_run, committed.wait, visibility));
     }
-    let (membership, now, viewer) = (require_membership(node)?, node.now(), visibility.clone());
+    let membership = require_membership(node)?;
+    let now = node.now();
+    let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| {
         let mut edits = edits(replica, &viewer)?;
         edits.retain(|(path, _)| !path.is_reserved());

@@ -142,7 +142,8 @@ fn is_stored_only(path: &Path, document: &Document) -> bool {
 
 impl Agent {
     pub(super) async fn local_apply_status(&self, path: &Path) -> ApiResult<NodeApplyStatus> {
-        let (at, roster) = (path.clone(), require_membership(&self.node)?.roster());
+        let at = path.clone();
+        let roster = require_membership(&self.node)?.roster();
         let look = move |replica: &Replica| {
             let document = replica.document(&at);
             let problems = document.map(|document| {
@@ -172,12 +173,14 @@ impl Agent {
         }));
         for why in problems.into_iter().flatten() {
             if uses.iter().all(|usage| usage.why.as_ref() != Some(&why)) {
-                let (by, at) = ("validation".to_owned(), "the document".to_owned());
+                let by = "validation".to_owned();
+                let at = "the document".to_owned();
                 uses.push(Use { by, at, stamp: None, why: Some(why) });
             }
         }
         if is_stored_only {
-            let (by, at) = (STORED_ONLY.to_owned(), "the document".to_owned());
+            let by = STORED_ONLY.to_owned();
+            let at = "the document".to_owned();
             let why = Some("peerage stores this setting, but does not apply it".to_owned());
             uses.push(Use { by, at, stamp: None, why });
         }

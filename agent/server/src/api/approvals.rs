@@ -50,8 +50,9 @@ impl Serve<ApproveDestination> for Agent {
     async fn serve(&self, caller: &Caller, request: ApproveDestination) -> ApiResult<WriteOutcome> {
         let ApproveDestination { path: named, if_match, wait, timeout } = request;
         let path = Path::setting(&named).map_err(|error| bad_name_error(&error))?;
-        let (now_ms, name, (report, version)) =
-            (self.now_ms(), path.to_string(), oneshot::channel());
+        let now_ms = self.now_ms();
+        let name = path.to_string();
+        let (report, version) = oneshot::channel();
         let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or_else(|| no_document_error(&named))?;
@@ -81,7 +82,8 @@ impl Serve<ApproveDestination> for Agent {
             commit_and_wait(&self.node, &self.visibility_filter(caller), wait, timeout, decide)
                 .await?;
         let (stamp, etag) = version.await.unwrap_or_default();
-        let (changed, wait) = (committed.has_changes, committed.wait);
+        let changed = committed.has_changes;
+        let wait = committed.wait;
         Ok(WriteOutcome { path: name, stamp: stamp.unwrap_or_default(), etag, changed, wait })
     }
 }

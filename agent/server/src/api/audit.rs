@@ -206,7 +206,8 @@ impl Serve<RevertNodeChanges> for Agent {
         caller: &Caller,
         request: RevertNodeChanges,
     ) -> ApiResult<NodeRevertOutcome> {
-        let (agent, caller) = (self.clone(), caller.clone());
+        let agent = self.clone();
+        let caller = caller.clone();
         run_to_completion(async move { revert_node_changes(&agent, &caller, request).await }).await
     }
 }
@@ -220,12 +221,15 @@ async fn revert_node_changes(
     let membership = require_membership(&agent.node)?;
     let roster = membership.roster();
     let member = roster.resolve(&node).map_err(|e| resolve_error_to_api(&e))?;
-    let (id, name) = (member.id, member.name.clone());
+    let id = member.id;
+    let name = member.name.clone();
     let visibility = agent.visibility_filter(caller);
     let now_ms = agent.now_ms();
-    let (since_ms, below) = (since.ms(now_ms), parse_path_filter(path.as_ref())?);
+    let since_ms = since.ms(now_ms);
+    let below = parse_path_filter(path.as_ref())?;
     let back = NodeRevert { id, since_ms, now_ms, below };
-    let (look, viewer) = (back.clone(), visibility.clone());
+    let look = back.clone();
+    let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| look.preview(replica, &viewer)).await;
     let (RevertReport { documents, lost }, invites, members) =
         look.map_err(write_error_to_api)??;
@@ -281,7 +285,8 @@ impl NodeRevert {
         visibility: &VisibilityFilter,
     ) -> ApiResult<RevertPreview> {
         let scope = self.audit_scope(replica);
-        let (mut report, mut edits) = (RevertReport::default(), Edits::new());
+        let mut report = RevertReport::default();
+        let mut edits = Edits::new();
         for (path, UndoPlan { set, unset, lost }) in scope.undo_plans(replica, self.below.as_ref())
         {
             visibility.authorize_indirect_write(path)?;

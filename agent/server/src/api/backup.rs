@@ -92,7 +92,8 @@ impl Agent {
 
 impl Serve<SendBackup> for Agent {
     async fn serve(&self, _: &Caller, request: SendBackup) -> ApiResult<BackupSent> {
-        let (node, part) = (self.node.clone(), decode_backup_part(&request.part)?);
+        let node = self.node.clone();
+        let part = decode_backup_part(&request.part)?;
         let taking =
             async move { node.receive_backup_chunk(request.at, part).await.map_err(restore_error) };
         Ok(BackupSent { bytes: run_to_completion(taking).await? })
@@ -102,7 +103,9 @@ impl Serve<SendBackup> for Agent {
 impl Serve<Restore> for Agent {
     async fn serve(&self, caller: &Caller, request: Restore) -> ApiResult<Restored> {
         let Restore { part, at, name } = request;
-        let (node, actor, part) = (self.node.clone(), caller.actor(), decode_backup_part(&part)?);
+        let node = self.node.clone();
+        let actor = caller.actor();
+        let part = decode_backup_part(&part)?;
         run_to_completion(async move {
             let restored = node.restore(name.as_deref(), at, part, actor).await;
             let restored = restored.map_err(restore_error)?;

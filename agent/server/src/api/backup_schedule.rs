@@ -114,14 +114,16 @@ impl Serve<RemoveBackupSchedule> for Agent {
 
 impl Agent {
     async fn scheduled_backups(&self, caller: &Caller) -> ApiResult<Option<ScheduleDetails>> {
-        let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
+        let membership = require_membership(&self.node)?;
+        let now_ms = self.now_ms();
         let roster = membership.roster();
         let read = move |replica: &Replica| {
-            let (schedule, last) = (BackupSchedule::of(replica)?, LastBackup::of(replica));
+            let schedule = BackupSchedule::of(replica)?;
+            let last = LastBackup::of(replica);
             // Other members write these times, and a year beyond 9999 cannot be formatted.
             let time = |ms: u64| rfc3339(ms.min(1 << 44));
-            let (keep_within_s, missing) =
-                (schedule.age_min_s(), last.iter().flat_map(|it| it.missing.clone()).collect());
+            let keep_within_s = schedule.age_min_s();
+            let missing = last.iter().flat_map(|it| it.missing.clone()).collect();
             let schedule = ScheduledBackups {
                 every_s: schedule.every_s,
                 at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
@@ -174,7 +176,8 @@ fn schedule_edits(
     now_ms: u64,
 ) -> ApiResult<Edits> {
     let invalid = |why: &str| ApiError::new(ErrorCode::BadRequest, why);
-    let (before, is_bare) = (BackupSchedule::of(replica), request == ConfigureBackups::default());
+    let before = BackupSchedule::of(replica);
+    let is_bare = request == ConfigureBackups::default();
     let mut schedule = before.clone().unwrap_or(BackupSchedule {
         every_s: DEFAULT_EVERY_S,
         at_s: DEFAULT_AT_S,

@@ -175,7 +175,8 @@ impl Agent {
             let message = format!("{name} is no longer a member");
             return Err(ApiError::new(ErrorCode::NotFound, message));
         }
-        let (id, mesh) = (wanted.id, membership.mesh.clone());
+        let id = wanted.id;
+        let mesh = membership.mesh.clone();
         Ok(Target::There(OtherNode { name, id, mesh }))
     }
 
@@ -218,7 +219,8 @@ impl Agent {
         id: NodeId,
     ) -> ApiResult<OutgoingCall> {
         let membership = require_membership(&self.node)?;
-        let (name, mesh) = (membership.roster().name_of(&id), membership.mesh.clone());
+        let name = membership.roster().name_of(&id);
+        let mesh = membership.mesh.clone();
         self.call(caller, OtherNode { name, id, mesh }).await
     }
 

@@ -38,7 +38,8 @@ impl Agent {
 
 impl ChangeWatcher {
     fn new(node: Arc<Node>, guests: watch::Receiver<u64>) -> Self {
-        let (events, mut memberships) = (node.events().watch_count(), node.watch_membership());
+        let events = node.events().watch_count();
+        let mut memberships = node.watch_membership();
         let replica_progress =
             memberships.borrow_and_update().as_ref().map(|m| m.replica.progress());
         Self { node, events, guests, memberships, progress: replica_progress }

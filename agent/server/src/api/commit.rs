@@ -169,7 +169,8 @@ async fn wait_for_replication(
     deadline: Instant,
     receipts: &peerage_node::replica::receipts::PendingReceipts,
 ) -> WaitOutcome {
-    let (me, roster) = (members.me, members.roster());
+    let me = members.me;
+    let roster = members.roster();
     let member_count = u32::try_from(roster.count()).unwrap_or(u32::MAX);
     let count = |nodes: &BTreeSet<_>| {
         let members = nodes.iter().filter(|id| roster.is_current(id) && **id != me);

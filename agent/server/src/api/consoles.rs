@@ -178,8 +178,9 @@ impl ConsoleSession {
         other: OtherNode,
         request: ConsoleRequest,
     ) -> ApiResult<RelayEnd> {
-        let (Self { agent, caller, .. }, node, name) =
-            (self, self.node_id.clone(), other.name.clone());
+        let Self { agent, caller, .. } = self;
+        let node = self.node_id.clone();
+        let name = other.name.clone();
         let upstream = match self.guest.clone() {
             Some(GuestKey { engine, key }) => {
                 agent
@@ -213,7 +214,8 @@ impl ConsoleSession {
         client: DuplexClient,
         request: ConsoleRequest,
     ) -> ApiResult<RelayEnd> {
-        let (agent, has_command) = (&self.agent, !request.command.is_empty());
+        let agent = &self.agent;
+        let has_command = !request.command.is_empty();
         // The command is not recorded, since it can contain a secret.
         let (record, target) = match &self.guest {
             Some(guest) => {

@@ -96,7 +96,8 @@ impl Agent {
         else {
             return Vec::new();
         };
-        let (mut members, mut items) = (list_members(&self.node), Vec::new());
+        let mut members = list_members(&self.node);
+        let mut items = Vec::new();
         members.retain(member_filter);
         let mut lists = self.fan_out(caller, members, LISTS, |_| request.clone());
         while let Some((member, list)) = lists.next().await {

@@ -16,7 +16,8 @@ use super::{Agent, ApiResult, Serve, Target, authorize};
 
 impl Serve<FollowTask> for Agent {
     async fn serve(&self, caller: &Caller, request: FollowTask) -> ApiResult<TaskDetails> {
-        let (id, member) = (&request.id, self.node_of_task(&request.id)?);
+        let id = &request.id;
+        let member = self.node_of_task(&request.id)?;
         let task = if member.is_self {
             let seen = request.line.map_or(0, |line| line.get() - 1);
             self.jobs().wait_for_output(id, seen.into(), FollowTask::WAIT_MAX).await
@@ -82,7 +83,8 @@ impl Agent {
     }
 
     async fn cancel_local(&self, caller: &Caller, id: String) -> ApiResult<TaskCancellation> {
-        let (job, node) = (self.jobs().running(&id), self.id());
+        let job = self.jobs().running(&id);
+        let node = self.id();
         let task = self.node.tasks().find(&id).await.ok_or_else(|| no_task_error(&id))?;
         if !job.as_ref().is_some_and(|job| job.is_owned_by(caller)) {
             let visibility = self.visibility_filter(caller);

@@ -71,7 +71,8 @@ fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
 /// Counts the members in each state. Much cheaper than building the full list with [`members`].
 pub(super) fn count_members_by_state(node: &Node) -> MemberCounts {
     let Some(membership) = node.membership() else { return MemberCounts::default() };
-    let (roster, statuses) = (membership.roster(), membership.members.statuses());
+    let roster = membership.roster();
+    let statuses = membership.members.statuses();
     let mut counts = MemberCounts::default();
     for member in roster.all() {
         match member_state(member, node.id(), &statuses) {

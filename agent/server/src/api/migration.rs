@@ -55,8 +55,8 @@ impl Serve<MigrateGuest> for Agent {
                 _ => visibility.authorize_use("storage")?,
             }
         }
-        let (configured, requested) =
-            (settings.migration.bwlimit, bwlimit.map(|it| Some(it).filter(|it| *it > 0)));
+        let configured = settings.migration.bwlimit;
+        let requested = bwlimit.map(|it| Some(it).filter(|it| *it > 0));
         if requested
             .zip(configured)
             .is_some_and(|(requested, limit)| requested.is_none_or(|it| it > limit))
@@ -67,7 +67,8 @@ impl Serve<MigrateGuest> for Agent {
                 .map_err(|it| it.hint("only that privilege can exceed `bwlimit` in options"))?;
         }
 
-        let (name, bwlimit) = (guest.name.clone(), requested.unwrap_or(configured));
+        let name = guest.name.clone();
+        let bwlimit = requested.unwrap_or(configured);
         let mut order =
             MigrationOrder { guest, target: target.unwrap_or(membership.me), storage, bwlimit };
         let candidates = match target {
@@ -114,8 +115,9 @@ impl Serve<MigrateGuest> for Agent {
 
 impl Serve<ListMigrations> for Agent {
     async fn serve(&self, caller: &Caller, request: ListMigrations) -> ApiResult<MigrationList> {
-        let (visibility, mut migrations, mut missing) =
-            (self.visibility_filter(caller), self.vms.migrations(), Vec::new());
+        let visibility = self.visibility_filter(caller);
+        let mut migrations = self.vms.migrations();
+        let mut missing = Vec::new();
         if !matches!(caller, Caller::Forwarded(_)) {
             let _permit = self.fan_out_permits.acquire().await;
             let mut members = list_members(&self.node);
@@ -159,7 +161,8 @@ impl Serve<ResolveMigration> for Agent {
         [AUDIT, Verb::GUEST_MODIFY]
             .into_iter()
             .try_for_each(|verb| visibility.authorize(verb.on(request.resource())))?;
-        let (vms, by) = (self.vms.clone(), self.caller_label(caller));
+        let vms = self.vms.clone();
+        let by = self.caller_label(caller);
         let lines = run_to_completion(async move {
             vms.resolve_migration(&request.uuid, request.resolution, &by).await
         });

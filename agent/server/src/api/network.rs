@@ -23,7 +23,8 @@ impl Serve<ListInterfaces> for Agent {
             let request = ListInterfaces { node: node.id.to_string() };
             return self.ask(caller, node, &request).await;
         }
-        let (devices, planned) = (read_devices().await?, self.programs.network_devices());
+        let devices = read_devices().await?;
+        let planned = self.programs.network_devices();
         let by_index = BTreeMap::from_iter(devices.iter().map(|device| (device.index, device)));
         let master_of = |device: &Device| by_index.get(&device.master?).copied();
         let (guests, own): (Vec<_>, Vec<_>) = devices.iter().partition(|device| {
@@ -61,7 +62,8 @@ impl Serve<ListAttachedGuests> for Agent {
         let roster = membership.roster();
         let read = move |replica: &Replica| guest_bridges(&read_documents(replica, &roster), &id);
         let bridges = membership.replica.read(read).await.map_err(write_error_to_api)?;
-        let (roster, is_forwarded) = (membership.roster(), matches!(caller, Caller::Forwarded(_)));
+        let roster = membership.roster();
+        let is_forwarded = matches!(caller, Caller::Forwarded(_));
         let has_bridge =
             |host: &Host| bridges.values().any(|nodes| host.is_among(nodes.as_deref()));
         let named = roster.current().filter(|it| it.id != membership.me && !is_forwarded);
@@ -89,7 +91,8 @@ impl Agent {
         caller: &Caller,
         bridges: BTreeSet<String>,
     ) -> ApiResult<AttachedGuests> {
-        let (devices, planned) = (read_devices().await?, self.programs.network_devices());
+        let devices = read_devices().await?;
+        let planned = self.programs.network_devices();
         let bridges = devices.iter().filter(|it| it.is_managed() && bridges.contains(&it.name));
         let bridges = BTreeSet::from_iter(bridges.map(|bridge| Some(bridge.index)));
         let is_guest = |it: &&Device| {
@@ -106,7 +109,8 @@ impl Agent {
         }
         let learned =
             spawn_blocking(learned_macs).await.ok().and_then(Result::ok).unwrap_or_default();
-        let (own_id, inventory) = (self.id(), self.guests.inventory());
+        let own_id = self.id();
+        let inventory = self.guests.inventory();
         let mut visible = self.visible_guests(caller, &Selector::default()).await;
         visible.retain(|guest| guest.node_id == own_id);
         let right = Verb::audit(Area::Node).on(Resource::Node(&own_id));

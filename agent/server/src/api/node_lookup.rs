@@ -84,7 +84,8 @@ impl Agent {
     /// `None` if a member has the name now, or the caller may not see the member.
     pub async fn find_renamed_node(&self, caller: &Caller, name: &str) -> Option<String> {
         let membership = self.node.membership()?;
-        let (roster, name) = (membership.roster(), name.to_owned());
+        let roster = membership.roster();
+        let name = name.to_owned();
         if roster.all().any(|member| member.name.eq_ignore_ascii_case(&name)) {
             return None;
         }

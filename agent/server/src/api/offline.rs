@@ -37,7 +37,8 @@ pub fn list_missing_secrets(path: &Path) -> ApiResult<Vec<String>> {
 /// The backup cannot be read, or the operation fails.
 pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult<Value> {
     let backup = read_backup(path)?;
-    let (replica, roster) = (&backup.replica, backup.roster.clone());
+    let replica = &backup.replica;
+    let roster = backup.roster.clone();
     if operation.path == ListDocuments::PATH {
         let ListDocuments { prefix, full, at } = parse_request(fields)?;
         if prefix.starts_with('@') {

@@ -64,6 +64,7 @@ pub(super) fn suspect_message(why: String, connectivity: &Connectivity) -> Strin
 }
 
 fn reach_summary(connectivity: &Connectivity) -> String {
-    let (reached, members) = (connectivity.reach.reached, connectivity.reach.members);
+    let reached = connectivity.reach.reached;
+    let members = connectivity.reach.members;
     format!("this node reaches {reached} of {members} members, including itself")
 }

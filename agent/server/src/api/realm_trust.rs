@@ -11,7 +11,8 @@ use super::write_options::{RevertScope, WriteOptions};
 /// Only certificates that the write itself brings are approved. Those that a revert restores, or
 /// that an export repeats, may be anyone's. A trial changes no copy, since nothing would undo that.
 pub(super) fn approval_edits(replica: &Replica, edits: &Edits, options: WriteOptions) -> Edits {
-    let (author, realms) = (options.visibility, options.visibility.policy.access.realms());
+    let author = options.visibility;
+    let realms = options.visibility.policy.access.realms();
     let documents = Vec::from_iter(
         edits
             .iter()

@@ -45,7 +45,8 @@ impl VisibilityFilter {
     fn holds_below(&self, prefix: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
         // The decision can only change at a path that a grant names. A random name stands for all
         // other children of such a path.
-        let (below, child) = (format!("{prefix}/"), rand::random::<u128>());
+        let below = format!("{prefix}/");
+        let child = rand::random::<u128>();
         let named = self
             .policy
             .access
@@ -123,9 +124,11 @@ impl RevertReport {
     ) {
         let can_read = visibility.can_read(path.as_str());
         let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
-        let (path, field) = (shown(path.as_str()), |field: &Field| shown(field.as_str()));
+        let path = shown(path.as_str());
+        let field = |field: &Field| shown(field.as_str());
         self.lost.extend(lost.map(|it| LostField { path: path.clone(), field: field(it) }));
-        let (set, unset) = (Vec::from_iter(set.map(field)), Vec::from_iter(unset.map(field)));
+        let set = Vec::from_iter(set.map(field));
+        let unset = Vec::from_iter(unset.map(field));
         if !set.is_empty() || !unset.is_empty() {
             self.documents.push(RevertedDocument { path, set, unset });
         }

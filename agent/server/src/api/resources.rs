@@ -74,7 +74,8 @@ impl Agent {
     /// Starts a check of the disks unless one is recent, and returns whether it has ended in time.
     pub(super) async fn check_disks_within(&self, limit: Duration) -> bool {
         // The permit keeps requests from piling up behind a check that hangs.
-        let (permit, resources) = (self.disk_check_permit.clone(), self.resources.clone());
+        let permit = self.disk_check_permit.clone();
+        let resources = self.resources.clone();
         let check = async move {
             let Ok(permit) = permit.acquire_owned().await else { return };
             let _ = spawn(async move {
@@ -100,8 +101,8 @@ impl Serve<GetHost> for Agent {
                 self.check_disks_within(DISK_CHECK_WAIT).await;
             }
             if let Some(own) = self.resources.measure_live().await {
-                let (system, disks) =
-                    (Some(self.resources.system().await), Some(self.resources.disks()));
+                let system = Some(self.resources.system().await);
+                let disks = Some(self.resources.disks());
                 return Ok(Host { usage: self.measured_usage(member, &own), system, disks });
             }
         }
@@ -163,7 +164,8 @@ impl Agent {
     /// Returns the used and the total bytes of the storages on the online nodes. Shared ones count once.
     pub fn total_storage(&self) -> (u64, u64) {
         let Some(membership) = self.node.membership() else { return (0, 0) };
-        let (records, alive) = (self.resources.records(), membership.members.alive());
+        let records = self.resources.records();
+        let alive = membership.members.alive();
         Record::total_storage(
             records
                 .iter()

@@ -31,7 +31,8 @@ const INVALID_CHANGES_MAX: usize = 100;
 
 impl Serve<RevertSettings> for Agent {
     async fn serve(&self, caller: &Caller, request: RevertSettings) -> ApiResult<RollbackOutcome> {
-        let (agent, caller) = (self.clone(), caller.clone());
+        let agent = self.clone();
+        let caller = caller.clone();
         run_to_completion(async move { roll_back_settings(&agent, &caller, request).await }).await
     }
 }
@@ -46,11 +47,13 @@ async fn roll_back_settings(
     let now_ms = agent.now_ms();
     let target =
         RollbackTarget { at_ms: at.ms(now_ms), now_ms, below: parse_path_filter(path.as_ref())? };
-    let (visibility, look) = (agent.visibility_filter(caller), target.clone());
+    let visibility = agent.visibility_filter(caller);
+    let look = target.clone();
     let viewer = visibility.clone();
     let look = membership.replica.read(move |replica| {
         look.check_target_time(replica)?;
-        let (mut report, mut edits) = (RevertReport::default(), Edits::new());
+        let mut report = RevertReport::default();
+        let mut edits = Edits::new();
         for (path, document) in look.documents_in_scope(replica) {
             let (edit, unknown) = look.restore_edit(document);
             if edit.is_none() && unknown.is_empty() {

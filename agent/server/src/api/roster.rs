@@ -109,7 +109,8 @@ impl Serve<RenameDataCenter> for Agent {
 
 impl Serve<RemoveMember> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveMember) -> ApiResult<Removed> {
-        let (node, caller) = (self.node.clone(), caller.clone());
+        let node = self.node.clone();
+        let caller = caller.clone();
         run_to_completion(async move {
             match request.confirm {
                 true => confirm_removal(&node, &caller, request).await,

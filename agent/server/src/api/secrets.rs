@@ -121,9 +121,10 @@ pub(super) fn encrypt_secrets(
     options: WriteOptions,
 ) -> ApiResult<Edits> {
     let WriteOptions { visibility, all_secret: are_secret, revert: returns, dry_run } = options;
-    let (roster, mut supplied) = (&*visibility.policy.roster, BTreeSet::new());
-    let (mut sealer, has_any_secrets) =
-        (Sealer::new(replica, roster), secrets::has_secrets(replica));
+    let roster = &*visibility.policy.roster;
+    let mut supplied = BTreeSet::new();
+    let mut sealer = Sealer::new(replica, roster);
+    let has_any_secrets = secrets::has_secrets(replica);
     for (path, edit) in edits.iter_mut().filter(|(path, _)| !path.is_reserved()) {
         let document = replica.document(path);
         let is_free = Section::of(path.as_str()).is_none();

@@ -33,8 +33,10 @@ impl Serve<ListSectionStatus> for Agent {
             .hint("`peerage settings schema` lists the sections")
         })?;
         let membership = require_membership(&self.node)?;
-        let (roster, me) = (membership.roster(), membership.me);
-        let (members, visibility) = (roster.clone(), self.visibility_filter(caller));
+        let roster = membership.roster();
+        let me = membership.me;
+        let members = roster.clone();
+        let visibility = self.visibility_filter(caller);
         let read = move |replica: &Replica| {
             let documents = replica.documents(section.name).filter(|(path, _)| {
                 Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
@@ -76,7 +78,8 @@ impl Serve<ListSectionStatus> for Agent {
             .flat_map(|(_, _, nodes)| nodes)
             .filter(|it| it.state != DocumentState::Disabled);
         let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
-        let (mut reports, mut answered) = (BTreeMap::new(), BTreeSet::new());
+        let mut reports = BTreeMap::new();
+        let mut answered = BTreeSet::new();
         if !named.is_empty() {
             let request = ListSectionStatus { section: section.name.to_owned(), node: None };
             for (from, status) in
@@ -89,7 +92,8 @@ impl Serve<ListSectionStatus> for Agent {
                 reports.extend(own.map(|own| ((status.path, name), (status.stamp, own))));
             }
         }
-        let (own_name, mut all) = (roster.name_of(&me), Vec::new());
+        let own_name = roster.name_of(&me);
+        let mut all = Vec::new();
         for (path, stamp, mut nodes) in documents {
             for status in nodes.iter_mut().filter(|it| it.state != DocumentState::Disabled) {
                 if status.node == own_name {
@@ -113,8 +117,8 @@ impl Serve<ListSectionStatus> for Agent {
 
 impl Agent {
     async fn visible_uses(&self, caller: &Caller, path: &Path) -> ApiResult<Vec<Use>> {
-        let (mut uses, visibility) =
-            (self.local_apply_status(path).await?.uses, self.visibility_filter(caller));
+        let mut uses = self.local_apply_status(path).await?.uses;
+        let visibility = self.visibility_filter(caller);
         // Templates and hooks that only read the document have a status of their own.
         uses.retain(|usage| {
             usage.by == path.as_str()

@@ -48,7 +48,8 @@ async fn list_documents(node: &Node, request: ListDocuments) -> ApiResult<List<D
         return Err(bad_name_error(&replica::NameError::Reserved));
     }
     if let Some(at) = request.at {
-        let (now_ms, roster) = (node.now().wall_ms, membership.roster());
+        let now_ms = node.now().wall_ms;
+        let roster = membership.roster();
         let at_ms = at.ms(now_ms);
         let read_documents =
             move |replica: &Replica| documents_at(replica, &roster, &request.prefix, at_ms, now_ms);
@@ -75,7 +76,9 @@ pub(super) fn documents_at(
         let lost: Vec<String> = lost.into_iter().map(Field::to_string).collect();
         let fields = fields_to_api(path, &fields, roster);
         let was_there = !fields.is_empty() || !lost.is_empty();
-        let (path, meta, faults) = (path.to_string(), None, Vec::new());
+        let path = path.to_string();
+        let meta = None;
+        let faults = Vec::new();
         was_there.then_some(Document { path, fields, meta, faults, lost })
     };
     replica.stored_documents(prefix).filter_map(document).collect()
@@ -111,7 +114,8 @@ pub(super) fn snapshot_to_list(
             let path = document[0].change.path.to_string();
             let fields = snapshot_to_fields(&document, &roster);
             let meta = full.then(|| field_metadata(&document, &roster));
-            let (faults, lost) = (validation::violation_messages(&path, &fields), Vec::new());
+            let faults = validation::violation_messages(&path, &fields);
+            let lost = Vec::new();
             Document { faults, path, fields, meta, lost }
         }))
     });
@@ -153,8 +157,8 @@ pub(super) fn document_to_api(
     }
     let document = replica.document(&path).filter(|document| document.exists());
     let found = document.and_then(|document| {
-        let (stamp, in_force) =
-            (document.stamp()?.to_string(), settings::last_valid_state(&path, document));
+        let stamp = document.stamp()?.to_string();
+        let in_force = settings::last_valid_state(&path, document);
         let mut wrong = validation::dangling_references(replica, &path, document);
         wrong.extend(
             settings::validate_by_custom_schema(replica, &path, document)
@@ -169,7 +173,8 @@ pub(super) fn document_to_api(
         found.ok_or_else(|| no_document_error(&request.path))?;
     let full = request.full;
     let bytes = json_size_estimate(&snapshot) + if full { meta_bytes(&snapshot) } else { 0 };
-    let (mut opened, mut unopened) = (Fields::new(), BTreeMap::new());
+    let mut opened = Fields::new();
+    let mut unopened = BTreeMap::new();
     if request.reveal {
         opened = snapshot_to_fields(&snapshot, &roster);
         opened.retain(|_, value| is_sealed(value));
@@ -210,8 +215,11 @@ fn document_as_of(
         true => secrets::decrypt_fields(replica, roster, at, &mut fields),
         false => BTreeMap::new(),
     };
-    let (path, faults) = (at.to_string(), validation::violation_messages(at.as_str(), &fields));
-    let (meta, in_force, tried) = (None, None, Vec::new());
+    let path = at.to_string();
+    let faults = validation::violation_messages(at.as_str(), &fields);
+    let meta = None;
+    let in_force = None;
+    let tried = Vec::new();
     let document =
         StampedDocument { path, stamp, etag, fields, meta, faults, in_force, tried, unopened };
     Ok(Lazy::from_value(document))
@@ -228,7 +236,9 @@ async fn set_fields(
     visibility: &VisibilityFilter,
     request: SetFields,
 ) -> ApiResult<WriteOutcome> {
-    let (wait, timeout, secret) = (request.wait, request.timeout, request.secret);
+    let wait = request.wait;
+    let timeout = request.timeout;
+    let secret = request.secret;
     let edit = parse_edit(node, request).await?;
     let underlay = HostUnderlay(require_membership(node)?);
     let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
@@ -246,7 +256,8 @@ impl Agent {
     /// The write would be rejected.
     pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
         super::rights::authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        let (visibility, secret) = (self.visibility_filter(caller), request.secret);
+        let visibility = self.visibility_filter(caller);
+        let secret = request.secret;
         let edit = parse_edit(&self.node, request).await?;
         let validate = move |replica: &Replica| {
             let options = WriteOptions {
@@ -300,7 +311,8 @@ pub(super) fn parse_trial_duration(span: Span) -> ApiResult<Duration> {
 /// Returns a document's unconfirmed (trial) changes.
 fn unconfirmed_changes(document: &replica::Document, roster: &Roster) -> Vec<UnconfirmedChange> {
     let tried = |tried: replica::ActiveTrial| {
-        let (change, fields) = (tried.change, tried.fields);
+        let change = tried.change;
+        let fields = tried.fields;
         let trial = change.trial.as_ref()?;
         let before = trial.before.iter().filter(|(field, _)| fields.contains(field));
         Some(UnconfirmedChange {

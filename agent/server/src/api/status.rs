@@ -33,8 +33,8 @@ const TRANSITION_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Serve<GetStatus> for Agent {
     async fn serve(&self, caller: &Caller, _: GetStatus) -> ApiResult<Status> {
-        let (mut memberships, filter) =
-            (self.node.watch_membership(), self.visibility_filter(caller).notice_filter());
+        let mut memberships = self.node.watch_membership();
+        let filter = self.visibility_filter(caller).notice_filter();
         memberships.mark_unchanged();
         let status = collect_node_status(self, filter).await;
         // The replica stops before a membership that has ended is withdrawn.
@@ -154,7 +154,8 @@ impl Serve<Create> for Agent {
 
 impl Serve<CreateDataCenter> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateDataCenter) -> ApiResult<Created> {
-        let (node, actor) = (self.node.clone(), caller.actor());
+        let node = self.node.clone();
+        let actor = caller.actor();
         run_to_completion(async move { create_cluster(&node, actor, request).await }).await
     }
 }
@@ -318,7 +319,8 @@ async fn reset_identity(node: &Node, request: ResetIdentity) -> ApiResult<Identi
 
 impl Serve<Leave> for Agent {
     async fn serve(&self, caller: &Caller, request: Leave) -> ApiResult<Departure> {
-        let (node, visibility) = (self.node.clone(), self.visibility_filter(caller));
+        let node = self.node.clone();
+        let visibility = self.visibility_filter(caller);
         run_to_completion(async move { leave_cluster(&node, &visibility, request).await }).await
     }
 }

@@ -17,7 +17,8 @@ const SECTION: &str = "storage/";
 impl Serve<ListStorage> for Agent {
     async fn serve(&self, caller: &Caller, _: ListStorage) -> ApiResult<List<StorageStatus>> {
         let membership = require_membership(&self.node)?;
-        let (roster, me) = (membership.roster(), membership.me);
+        let roster = membership.roster();
+        let me = membership.me;
         let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
         let members = roster.clone();
         let read = move |replica: &Replica| {

@@ -56,7 +56,8 @@ impl Serve<FollowEvents> for Agent {
                 (event.id.clone(), Lazy::from_value(event_to_api(event.clone(), || filter)))
             })
             .collect();
-        let (agent, caller) = (self.clone(), caller.clone());
+        let agent = self.clone();
+        let caller = caller.clone();
         let steps = spawn_stream(past, subscription, move |FeedEntry { id, at_ms, thing }| {
             let event = event_to_api(StoredEvent::new(id, at_ms, thing), || {
                 agent.visibility_filter(&caller).notice_filter()

@@ -48,7 +48,8 @@ impl Serve<Detailed<ListTasks>> for Agent {
     ) -> ApiResult<TaskDetailsPage> {
         let limit =
             request.limit.map_or(DEFAULT_LIMIT, NonZeroU32::get).min(ListTasks::LIMIT_MAX) as usize;
-        let (filter, visibility) = (self.task_filter(&request)?, self.visibility_filter(caller));
+        let filter = self.task_filter(&request)?;
+        let visibility = self.visibility_filter(caller);
         let only = request.node.as_deref().map(|node| self.resolve_node_id(node)).transpose()?;
         let only = if matches!(caller, Caller::Forwarded(_)) {
             only.filter(|id| *id != self.node.id())
@@ -63,10 +64,12 @@ impl Serve<Detailed<ListTasks>> for Agent {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let node_timeout = if only.is_some() { SINGLE_NODE_TIMEOUT } else { NODE_TIMEOUT };
         let limits = FanOut { node_timeout, ..FanOut::new(CONCURRENCY, TOTAL_TIMEOUT) };
-        let (filter, visibility) = (&filter, &visibility);
+        let filter = &filter;
+        let visibility = &visibility;
         let read = |(member, answer): (Member, Result<TaskDetailsPage, MemberError>)| async move {
             let id: NodeId = member.id.parse().ok()?;
-            let (mut has_more, mut missing) = (false, None);
+            let mut has_more = false;
+            let mut missing = None;
             let records = if member.is_self {
                 self.search_own(filter.clone(), limit + 1, visibility).await
             } else if let Ok(page) = answer {
@@ -95,7 +98,8 @@ impl Serve<Detailed<ListTasks>> for Agent {
         });
         let answers = self.fan_out(caller, members, limits, |_| Detailed(request.clone()));
         let mut answers = answers.map(read).buffer_unordered(CONCURRENCY);
-        let (mut page, mut has_more) = (TaskDetailsPage::default(), false);
+        let mut page = TaskDetailsPage::default();
+        let mut has_more = false;
         while let Some(answer) = answers.next().await {
             let (tasks, node_has_more, missing) = answer.unwrap_or_default();
             page.tasks.extend(tasks);
@@ -118,7 +122,8 @@ impl Serve<GetTask> for Agent {
 
 impl Serve<Detailed<GetTask>> for Agent {
     async fn serve(&self, caller: &Caller, request: Detailed<GetTask>) -> ApiResult<TaskDetails> {
-        let (id, visibility) = (&request.0.id, self.visibility_filter(caller));
+        let id = &request.0.id;
+        let visibility = self.visibility_filter(caller);
         let member = self.node_of_task(id)?;
         let task = if member.is_self {
             self.node.tasks().find(id).await.map(|it| self.with_live_state(it, &visibility))
@@ -211,7 +216,8 @@ impl Agent {
         limit: usize,
         visibility: &VisibilityFilter,
     ) -> Vec<TaskEntry> {
-        let (reader, id) = (visibility.clone(), self.id());
+        let reader = visibility.clone();
+        let id = self.id();
         let tasks =
             self.node.tasks().search(filter, limit, move |task| reader.can_see_task(task, &id));
         tasks.await.into_iter().map(|task| self.with_live_state(task, visibility)).collect()
@@ -251,7 +257,8 @@ pub(super) fn to_task(
     let (time_ms, _) = TaskRecord::parse_id(&entry.id)
         .filter(|(_, node)| !node.is_empty() && member.id.starts_with(node))?;
     let TaskEntry { record, job, .. } = visibility.redact_task(entry);
-    let (node, node_id) = (member.name.clone(), member.id.clone());
+    let node = member.name.clone();
+    let node_id = member.id.clone();
     Some(TaskDetails { task: Task { time: rfc3339(time_ms), node, node_id, record }, job })
 }
 

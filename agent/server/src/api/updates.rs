@@ -29,7 +29,8 @@ impl Serve<Detailed<ListUpdates>> for Agent {
         Detailed(request): Detailed<ListUpdates>,
     ) -> ApiResult<List<UpdateDetails>> {
         require_membership(&self.node)?;
-        let (policy, mut members) = (self.sign_in.rights().policy(), list_members(&self.node));
+        let policy = self.sign_in.rights().policy();
+        let mut members = list_members(&self.node);
         members.retain(|it| {
             !it.state.is_gone()
                 && authorize(&policy, caller, GetUpdates::VERB.on(Resource::Node(&it.id))).is_ok()

@@ -97,7 +97,8 @@ pub(super) fn prepare_edits(
 /// Returns all documents that refer to `path`, directly or transitively.
 pub(super) fn transitive_referrers(replica: &Replica, path: &Path) -> BTreeSet<Path> {
     let referrers = referrers_by_path(replica, &FieldsAfterWrite::new());
-    let (mut all, mut new) = (BTreeSet::new(), vec![path]);
+    let mut all = BTreeSet::new();
+    let mut new = vec![path];
     while let Some(path) = new.pop() {
         for one in referrers.get(path.as_str()).into_iter().flatten() {
             if all.insert(one.clone()) {
@@ -280,7 +281,8 @@ fn check_usable(
         fields.extend(names.as_ref().map(|names| ("secret", names)));
         usability_problems(path.as_str(), &fields)
     };
-    let (known, mut problems) = (BTreeSet::from_iter(problems_of(before)), problems_of(now));
+    let known = BTreeSet::from_iter(problems_of(before));
+    let mut problems = problems_of(now);
     problems.retain(|problem| !known.contains(problem));
     if problems.is_empty() { Ok(()) } else { Err(validation_error(path, &problems)) }
 }
@@ -291,7 +293,8 @@ pub(super) fn stored_problems(path: &Path, document: &Document, roster: &Roster)
     let fields = document_fields(document);
     let former_member = |(place, id): (String, String)| {
         let id = id.parse::<NodeId>().ok().filter(|id| !roster.is_current(id))?;
-        let (name, short) = (roster.name_of(&id), id.short());
+        let name = roster.name_of(&id);
+        let short = id.short();
         let remedy = match roster.holder_of(&name) {
             Some(_) => "another node now has that name: set the field again to refer to that node",
             None => "replace it with a current member, or remove it from the field",

@@ -80,7 +80,8 @@ pub async fn serve(socket: Socket, router: Router, shutdown: CancellationToken) 
         };
         match limiter.try_acquire(client, 1) {
             Ok(permit) => {
-                let (router, shutdown) = (router.clone(), shutdown.clone());
+                let router = router.clone();
+                let shutdown = shutdown.clone();
                 connections.spawn(async move {
                     match Peer::from_unix_stream(&stream) {
                         Ok(peer) => serve_connection(stream, peer, router, shutdown).await,

@@ -83,7 +83,8 @@ impl DuplexRoutes {
     where
         Agent: Serve<O>,
     {
-        let (upgrade, stream) = (take_upgrade(&mut request), stream_key(&request));
+        let upgrade = take_upgrade(&mut request);
+        let stream = stream_key(&request);
         let RawRequest { requester, fields, .. } =
             read_request(request, Outline::of::<O>(), &self.limits.budget, self.agent.sign_in())
                 .await?;
@@ -151,12 +152,11 @@ impl DuplexRoutes {
         requester: RequestCaller,
         reply: DuplexReply,
     ) {
-        let (socket, credential) = (Arc::new(socket), Credential(Arc::new(Mutex::new(requester))));
-        let (ended, shutdown, name) = (
-            credential.clone().wait_for_end(),
-            self.limits.streams.shutdown_signal(),
-            self.agent.names().0,
-        );
+        let socket = Arc::new(socket);
+        let credential = Credential(Arc::new(Mutex::new(requester)));
+        let ended = credential.clone().wait_for_end();
+        let shutdown = self.limits.streams.shutdown_signal();
+        let name = self.agent.names().0;
         let interrupted = async move {
             tokio::select! {
                 () = ended => ApiError::new(ErrorCode::Unauthenticated, "your session or token has ended").hint("sign in again"),

@@ -180,10 +180,8 @@ impl LimiterPermit {
         let limiter = &self.limiter;
         let mut held = limiter.lock_usage();
         let has = held.by_client.get(&self.client).copied().unwrap_or(0);
-        let (before, after) = (
-            has.saturating_sub(limiter.reserved_units_for(self.client)),
-            (has + more).saturating_sub(limiter.reserved_units_for(self.client)),
-        );
+        let before = has.saturating_sub(limiter.reserved_units_for(self.client));
+        let after = (has + more).saturating_sub(limiter.reserved_units_for(self.client));
         let left_by_others = limiter.0.size.shared.saturating_sub(held.shared_in_use - before);
         if after > before && after.saturating_mul(SHARE) > left_by_others {
             return Err(LimitReachedError { held: has });

@@ -235,7 +235,8 @@ fn identity_validator(
     caller: &Arc<Caller>,
     sign_in: SignIn,
 ) -> impl Fn() -> bool + Clone + use<> {
-    let (caller, rights) = (caller.clone(), sign_in.rights().clone());
+    let caller = caller.clone();
+    let rights = sign_in.rights().clone();
     let identity = move || rights.policy_for(&caller).identity_to_forward(&caller);
     let forwarded = identity();
     move || context.is_still_valid(&sign_in) && identity() == forwarded
@@ -259,7 +260,8 @@ pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: Cancellatio
             arrived.decline_busy();
             continue;
         };
-        let (router, shutdown) = (router.clone(), shutdown.clone());
+        let router = router.clone();
+        let shutdown = shutdown.clone();
         spawn(async move {
             let Some(taken) = arrived.accept().await else { return };
             let peer = Peer::authenticated(LimiterKey::Member(taken.by), taken.caller);

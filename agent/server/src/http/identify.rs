@@ -113,7 +113,8 @@ fn authenticate(
     for ticket in tickets {
         match sign_in.by_ticket(ticket, &from, is_active) {
             Ok(recognised) => {
-                let (who, ticket) = (Ok(Arc::new(recognised.caller)), Some(ticket.into()));
+                let who = Ok(Arc::new(recognised.caller));
+                let ticket = Some(ticket.into());
                 return (RequestContext { who, from: Some(from), ticket }, recognised.renewed);
             }
             Err(error) => drop(first_error.get_or_insert(SignInError::Ticket(error))),

@@ -199,7 +199,8 @@ impl<T: Serialize + Send, F: Fn(&T) -> bool> ListWriter<T, F> {
         if self.state == ListProgress::Finished {
             return Ok(None);
         }
-        let (mut bytes, mut permit) = (Vec::new(), None::<LimiterPermit>);
+        let mut bytes = Vec::new();
+        let mut permit = None::<LimiterPermit>;
         let mut passed_over = 0;
         while let Some(lazy) = self.items.peek() {
             let more = lazy.bytes();

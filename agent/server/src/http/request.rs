@@ -107,7 +107,8 @@ pub(super) async fn read_request(
     let anywhere = outline.verb.on(Resource::Anywhere);
     api::authorize(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
     let from_url = url_fields(&mut parts).await?;
-    let (mut fields, mut permit) = (Map::new(), None);
+    let mut fields = Map::new();
+    let mut permit = None;
     if outline.method.has_body() {
         let (bytes, taken) =
             read_body_with_timeout(body, outline.body_bytes_max, budget, limiter_key).await?;

@@ -39,7 +39,8 @@ impl StreamLimiter {
     /// budget.
     pub(super) fn new(budget: MemoryBudget, shutdown: CancellationToken) -> Self {
         let limiter = |size| FairLimiter::new(size, agent_uid());
-        let (of_host, of_pages) = (limiter(LOCAL_STREAMS), limiter(REMOTE_STREAMS));
+        let of_host = limiter(LOCAL_STREAMS);
+        let of_pages = limiter(REMOTE_STREAMS);
         Self { local: of_host, remote: of_pages, budget, shutdown }
     }
 

@@ -126,9 +126,11 @@ pub async fn serve_web_with_proxy_networks(
             refused.record_refusal(client);
             continue;
         };
-        let (proxies, certificate) = (proxies.clone(), web.certificate.clone());
+        let proxies = proxies.clone();
+        let certificate = web.certificate.clone();
         let router = router.clone();
-        let (requests, shutdown) = (requests.clone(), shutdown.clone());
+        let requests = requests.clone();
+        let shutdown = shutdown.clone();
         connections.spawn(async move {
             let served =
                 serve_connection(stream, address, proxies, certificate, router, requests, shutdown);

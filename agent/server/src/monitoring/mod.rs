@@ -96,8 +96,8 @@ impl MonitoringState {
     async fn metrics_response(&self, context: &RequestContext) -> Result<Response, ApiError> {
         let mut visibility = None;
         if !self.is_open {
-            let (policy, caller) =
-                (self.agent.sign_in().rights().policy(), require_caller(context)?);
+            let policy = self.agent.sign_in().rights().policy();
+            let caller = require_caller(context)?;
             authorize(&policy, &caller, Verb::audit(Area::DataCenter).on(Resource::Root))?;
             visibility = Some(VisibilityFilter::new(policy, caller));
         }

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn link_is_single_use_and_expires() {
-        let (mut links, now) = (LoginLinks::default(), Duration::from_secs(7));
+        let mut links = LoginLinks::default();
+        let now = Duration::from_secs(7);
         let secret = links.create_link(root_process(), now);
         assert_eq!(links.redeem_link("other", now), None);
         assert_eq!(links.redeem_link(&secret, now), Some(root_process()));

@@ -19,7 +19,8 @@ impl SignIn {
         access: &'a Access,
         name: &'a str,
     ) -> Option<(&'a Arc<Realm>, UserQuery<'a>)> {
-        let (realms, account) = (access.realms(), access.account_of(name));
+        let realms = access.realms();
+        let account = access.account_of(name);
         let link = account.and_then(|it| realms.link(&it.id));
         if link.is_none()
             && account.is_some_and(|it| it.password.is_some() || it.password_contested)
@@ -50,7 +51,8 @@ impl SignIn {
         code: Option<&str>,
         client: &ClientInfo,
     ) -> Result<IssuedTicket, SignInError> {
-        let (state, source) = (self.realms().state(realm), Source::from(client.address));
+        let state = self.realms().state(realm);
+        let source = Source::from(client.address);
         // A login that ends in the realm's suffix has two spellings, which share one limit.
         let key = realm.login_in(name).filter(|it| realm.login_in(it).is_some()).unwrap_or(name);
         let attempt = lock_ignoring_poison(&state.attempts).begin(key, source, self.now().mono)?;

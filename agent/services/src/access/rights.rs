@@ -77,7 +77,8 @@ impl Rights {
         let membership = self.node.membership();
         let views = membership.map(|membership| membership.replica.views().borrow().clone());
         let (roster, access) = views.map(|views| (views.roster, views.access)).unwrap_or_default();
-        let (me, now_ms) = (self.node.id(), self.node.now().wall_ms);
+        let me = self.node.id();
+        let now_ms = self.node.now().wall_ms;
         Policy { host, me, roster, access, now_ms }
     }
 }

@@ -69,7 +69,8 @@ impl Sessions {
         if self.records.len() >= SESSIONS_MAX {
             self.evict_one();
         }
-        let (ticket, name) = (ticket.clone(), name.to_owned());
+        let ticket = ticket.clone();
+        let name = name.to_owned();
         self.records.insert(
             ticket.session,
             SessionRecord { ticket, name, from: truncate_user_agent(client), used_ms: now_ms },

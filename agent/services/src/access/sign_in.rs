@@ -140,7 +140,8 @@ impl SignIn {
         if let Some(directory) = Self::directory_for(&policy.access, name) {
             return self.by_directory(directory, name, &password, code, client).await;
         }
-        let (now, source) = (state.node.now(), Source::from(client.address));
+        let now = state.node.now();
+        let source = Source::from(client.address);
         let attempt = lock_ignoring_poison(&state.attempts).begin(name, source, now.mono)?;
         let account = policy.access.account_of(name);
         let hash = account.as_ref().and_then(|account| account.password.clone());
@@ -345,7 +346,8 @@ impl SignIn {
         let presented = ApiToken::read(text)?;
         let policy = self.0.rights.policy();
         let token = policy.access.token(&presented.id).filter(|token| {
-            let (one, other) = (token.hash.as_bytes(), presented.hash());
+            let one = token.hash.as_bytes();
+            let other = presented.hash();
             // Both values are hashes, so comparison timing reveals nothing about the secret.
             one == other.as_bytes() && token.is_valid_at(policy.now_ms)
         });

@@ -37,7 +37,8 @@ pub(super) async fn verify_and_consume_code(
              one is set again",
         ));
     };
-    let (replica, user) = (&membership.replica, account.id);
+    let replica = &membership.replica;
+    let user = account.id;
     let path = Subject::User(user).path();
     let unable = |error: &dyn std::fmt::Display| TotpError::Unavailable(error.to_string());
 
@@ -58,7 +59,8 @@ pub(super) async fn verify_and_consume_code(
     };
 
     let by = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 8]>());
-    let (claimed, text) = (matched.clone(), by.clone());
+    let claimed = matched.clone();
+    let text = by.clone();
     let claim = move |_: &Replica, views: &Views| {
         let account = views.access.account(&user);
         let codes = account.and_then(|account| account.codes.as_ref());

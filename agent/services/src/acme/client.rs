@@ -123,7 +123,8 @@ impl Client {
             answer.unwrap_or_else(|_| Err(format!("it did not respond for {RESPONSE_TIMEOUT:?}")));
         let reply = AcmeResponse(answer.map_err(AcmeError::Unanswered)?);
         self.nonce = reply.header("replay-nonce").map(str::to_owned).or(self.nonce.take());
-        let (status, retry_after) = (reply.0.status(), reply.retry_after());
+        let status = reply.0.status();
+        let retry_after = reply.retry_after();
         match status.is_success() {
             true => Ok(reply),
             false => {

@@ -34,7 +34,8 @@ impl AccountKey {
     /// Returns the public key as a JWK, with its members in the order that the thumbprint requires.
     pub(super) fn public_jwk(&self) -> Value {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (BASE64URL_NOPAD.encode(x), BASE64URL_NOPAD.encode(y));
+        let x = BASE64URL_NOPAD.encode(x);
+        let y = BASE64URL_NOPAD.encode(y);
         json!({"crv": "P-256", "kty": "EC", "x": x, "y": y})
     }
 
@@ -67,7 +68,8 @@ pub(super) fn build_jws<S: AsRef<[u8]>>(
         Value::Null => String::new(),
         value => BASE64URL_NOPAD.encode(value.to_string().as_bytes()),
     };
-    let (header, payload) = (encoded(header), encoded(payload));
+    let header = encoded(header);
+    let payload = encoded(payload);
     let signature = BASE64URL_NOPAD.encode(sign(format!("{header}.{payload}").as_bytes()).as_ref());
     json!({"protected": header, "payload": payload, "signature": signature})
 }

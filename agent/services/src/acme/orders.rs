@@ -124,7 +124,8 @@ impl Client {
         if let Some(profile) = profile {
             plain["profile"] = profile.into();
         }
-        let (url, mut payload) = (self.directory.new_order.clone(), plain.clone());
+        let url = self.directory.new_order.clone();
+        let mut payload = plain.clone();
         if let Some(replaces) = replaces.filter(|_| self.directory.renewal_info.is_some()) {
             payload["replaces"] = replaces.into();
         }
@@ -149,7 +150,8 @@ impl Client {
         mut order: Order,
         status: Status,
     ) -> Result<Order, AcmeError> {
-        let (begun, mut polls) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut polls = 0;
         while order.status == status {
             (order, polls) = (self.poll_order(&order, begun, polls).await?, polls + 1);
         }
@@ -167,7 +169,9 @@ impl Client {
         offers: &[OfferedChallenge],
         are_last: bool,
     ) -> Result<(Order, Option<Authorization>), AcmeError> {
-        let (begun, mut polls, mut first_error) = (Instant::now(), 0, None);
+        let begun = Instant::now();
+        let mut polls = 0;
+        let mut first_error = None;
         while order.status == Status::Pending {
             order = self.poll_order(&order, begun, polls).await?;
             polls += 1;

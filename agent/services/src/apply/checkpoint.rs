@@ -59,7 +59,8 @@ impl CheckpointStore {
 
     /// Saves a consumer's checkpoint.
     pub(super) async fn save(&self, consumer: &Path, checkpoint: &impl Serialize) {
-        let (file, records) = (self.checkpoint_path(consumer), self.clone());
+        let file = self.checkpoint_path(consumer);
+        let records = self.clone();
         let text = Arc::<[u8]>::from(serde_json::to_vec(checkpoint).unwrap_or_default());
         self.lock_unsaved().insert(file.clone(), text.clone());
         self.run_blocking(move || {
@@ -91,7 +92,8 @@ impl CheckpointStore {
 
     /// Removes a consumer's checkpoint.
     pub(super) async fn remove(&self, consumer: &Path) {
-        let (file, records) = (self.checkpoint_path(consumer), self.clone());
+        let file = self.checkpoint_path(consumer);
+        let records = self.clone();
         self.lock_unsaved().remove(&file);
         self.run_blocking(move || records.with_file_lock(&file, || remove_if_exists(&file))).await;
     }
@@ -169,8 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn unwritable_checkpoint_is_kept_in_memory_until_removed() {
-        let (records, hook) =
-            (CheckpointStore::new("/dev/null/none".into()), "hooks/a".parse().unwrap());
+        let records = CheckpointStore::new("/dev/null/none".into());
+        let hook = "hooks/a".parse().unwrap();
         records.save(&hook, &7).await;
         assert_eq!(records.load(&hook).await, Some(7));
         records.remove(&hook).await;
@@ -182,7 +184,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(folder.path().to_owned());
         let consumer: Path = "hooks/a".parse().unwrap();
-        let (file, aborted) = (store.checkpoint_path(&consumer), Arc::<[u8]>::from(&b"1"[..]));
+        let file = store.checkpoint_path(&consumer);
+        let aborted = Arc::<[u8]>::from(&b"1"[..]);
 
         store.lock_unsaved().insert(file.clone(), Arc::from(&b"2"[..]));
         store.write_if_latest(&file, &aborted).unwrap();

@@ -334,7 +334,9 @@ impl Consumer {
         context
             .secret_commands
             .add(template.filter(|it| it.has_secrets()).into_iter().flat_map(Template::commands));
-        let (mut failures, mut is_woken_by_group, mut last_error) = (0, false, None);
+        let mut failures = 0;
+        let mut is_woken_by_group = false;
+        let mut last_error = None;
         loop {
             let period = kind
                 .repeat_interval()

@@ -185,10 +185,12 @@ impl Consumers {
     /// `routes` whenever the notification routes might have changed.
     pub(super) async fn follow_settings(&self, node: &Node, sender: TargetSender, routes: &Notify) {
         let membership = sender.membership.clone();
-        let (feed, mut views) = (node.changes(), membership.replica.views());
+        let feed = node.changes();
+        let mut views = membership.replica.views();
         // Poll the feed's counter and read changes in batches. This runs on every node, so it
         // avoids the cost of a task that forwards them one by one.
-        let (mut grown, mut position) = (feed.watch_count(), feed.count());
+        let mut grown = feed.watch_count();
+        let mut position = feed.count();
         let context = Arc::new(ApplyContext {
             membership: membership.clone(),
             helper: sender.helper.clone(),
@@ -209,7 +211,8 @@ impl Consumers {
         allowlist_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut allowlist_times = modification_times(&context.helper);
         let mut seen = views.borrow_and_update().clone();
-        let (mut failing, mut units) = (BTreeSet::new(), self.units.subscribe());
+        let mut failing = BTreeSet::new();
+        let mut units = self.units.subscribe();
         let mut due = DirtyPaths { all: true, ..DirtyPaths::default() };
         loop {
             if due.touches_section(notify::SECTION) {
@@ -257,7 +260,8 @@ impl Consumers {
     /// Starts the consumers that the settings newly define, and stops or replaces those whose
     /// definition is gone or has changed. Returns `None` if the replica has stopped.
     async fn reconcile_consumers(&self, context: &Arc<ApplyContext>) -> Option<()> {
-        let (roster, me) = (context.membership.roster(), context.membership.me);
+        let roster = context.membership.roster();
+        let me = context.membership.me;
         let definitions = move |replica: &Replica| {
             let documents =
                 CONSUMER_SECTIONS.into_iter().flat_map(|below| replica.documents(below));
@@ -378,7 +382,8 @@ fn invalidates_consumers(now: &Views, before: &Views) -> bool {
     // change.
     let are_all_new =
         !Arc::ptr_eq(&now.roster, &before.roster) && !Arc::ptr_eq(&now.access, &before.access);
-    let (mut now, mut before) = (now.roster.current(), before.roster.current());
+    let mut now = now.roster.current();
+    let mut before = before.roster.current();
     let are_same =
         now.all(|now| before.next().is_some_and(|before| has_same_rendered_fields(now, before)));
     are_all_new || !are_same || before.next().is_some()

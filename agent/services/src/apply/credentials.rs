@@ -175,7 +175,9 @@ impl CredentialRequest {
     /// Parses `RANDOM/unit/UNIT/NAME`.
     fn parse(address: &str) -> Option<Self> {
         let mut parts = address.split('/').skip(1);
-        let (kind, unit, name) = (parts.next()?, parts.next()?, parts.next()?);
+        let kind = parts.next()?;
+        let unit = parts.next()?;
+        let name = parts.next()?;
         let is_whole = kind == "unit" && parts.next().is_none();
         is_whole.then(|| Self { unit: unit.to_owned(), name: name.to_owned() })
     }
@@ -189,7 +191,9 @@ impl CredentialRequest {
     async fn look_up_secret(&self, node: &Node) -> Result<(String, Stamp), String> {
         let membership = node.membership().ok_or("this node is not in a cluster")?;
         let path = Path::setting(&self.document_path()).map_err(|error| error.to_string())?;
-        let (roster, me, unit) = (membership.roster(), membership.me, self.unit.clone());
+        let roster = membership.roster();
+        let me = membership.me;
+        let unit = self.unit.clone();
         let look = move |replica: &Replica| {
             let document = replica.document(&path).filter(|document| document.exists());
             let document = document.ok_or("there is no such document")?;

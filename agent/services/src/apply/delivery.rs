@@ -91,7 +91,8 @@ impl TargetSender {
             return Err(format!("{why}, and asked to retry later"));
         }
         let target: metrics::Target = read_decrypted(&self.membership, to).await?;
-        let (payload, host) = (target.payload(&(self.metrics_source)().await?), &target.server);
+        let payload = target.payload(&(self.metrics_source)().await?);
+        let host = &target.server;
         with_timeout(target.timeout(), async {
             match &payload {
                 Payload::Datagrams(packets) => {
@@ -141,7 +142,8 @@ impl TargetSender {
         if !applies_to_node(&fields, &self.membership.roster(), &self.membership.me) {
             return Ok(());
         }
-        let (fields, message) = (Value::from_iter(fields), self.test_message(to, "", 0));
+        let fields = Value::from_iter(fields);
+        let message = self.test_message(to, "", 0);
         let connect = async {
             let request = match (ChatTarget::deserialize(&fields), Target::deserialize(&fields)) {
                 (Ok(chat), _) => chat.request(&message),
@@ -266,7 +268,8 @@ impl TargetSender {
         request: impl Fn(&NotificationMessage) -> Result<WebRequest, String>,
         result: &mut DeliveryResult,
     ) -> Result<(), DeliveryError> {
-        let (mut outcome, mut rejected) = (Ok(()), Vec::new());
+        let mut outcome = Ok(());
+        let mut rejected = Vec::new();
         let begun = Instant::now();
         for message in messages.iter().take_while(|_| begun.elapsed() < BATCH_TIME_MAX) {
             outcome = self.egress.deliver_request(&request(message)?).await;

@@ -101,14 +101,16 @@ impl RenderPermit {
         helper: &HelperClient,
         checkpoints: &CheckpointStore,
     ) -> Result<(), String> {
-        let (Self { group, guard }, (sender, result)) = (self, oneshot::channel());
+        let Self { group, guard } = self;
+        let (sender, result) = oneshot::channel();
         group.staged.lock().unwrap_or_else(PoisonError::into_inner).push((file, sender));
         drop(guard);
         let exclusive = group.rendering.clone().write_owned().await;
         let mut staged =
             mem::take(&mut *group.staged.lock().unwrap_or_else(PoisonError::into_inner));
         staged.retain(|(_, sender)| !sender.is_closed());
-        let (helper, checkpoints) = (helper.clone(), checkpoints.clone());
+        let helper = helper.clone();
+        let checkpoints = checkpoints.clone();
         // A task of its own, so that an edit of this template does not interrupt the others' files.
         spawn(async move {
             let (files, senders): (Vec<_>, Vec<_>) = staged.into_iter().unzip();
@@ -195,7 +197,9 @@ async fn install_batch(
 
 /// Splits files into runs that each fit into one request.
 fn split_by_size(files: &[StagedFile]) -> Vec<&[StagedFile]> {
-    let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (at, staged) in files.iter().enumerate() {
         let size = serde_json::to_vec(&staged.file).map_or(0, |json| json.len() + 1);
         if bytes + size > BATCH_BYTES_MAX && at > start {

@@ -93,7 +93,8 @@ impl MirrorDir {
                 _ => {}
             }
         }
-        let (closed, passed) = (BTreeSet::new(), BTreeMap::new());
+        let closed = BTreeSet::new();
+        let passed = BTreeMap::new();
         Ok(Self {
             root: root.to_owned(),
             with_secrets,

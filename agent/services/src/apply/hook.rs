@@ -99,8 +99,8 @@ impl Hook {
                 context.checkpoints.save(hook_path, &checkpoint).await;
             }
             let input: String = part.iter().map(|path| format!("{path}\n")).collect();
-            let (command, has_secrets) =
-                (self.run.clone(), context.secret_commands.contains(&self.run));
+            let command = self.run.clone();
+            let has_secrets = context.secret_commands.contains(&self.run);
             let task =
                 TaskRecord::new("hook.run", hook_path.as_str(), format!("settings/{hook_path}"));
             let is_retry = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).is_some();
@@ -152,7 +152,8 @@ impl Hook {
         };
         let named =
             query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
-        let (mut current, mut latest) = (DocumentTags::new(), None);
+        let mut current = DocumentTags::new();
+        let mut latest = None;
         for batch in named.chunks(READ_BATCH) {
             let batch = batch.to_vec();
             let look = move |replica: &Replica| {

@@ -110,7 +110,8 @@ impl Mirror {
     /// Returns the status of one document.
     pub(super) fn status_of(&self, path: &Path) -> MirroredDocument {
         let status = self.lock_status();
-        let (stamp, why) = (status.stamps.get(path), status.failed.get(path));
+        let stamp = status.stamps.get(path);
+        let why = status.failed.get(path);
         MirroredDocument {
             file: self.config.folder.join(path.as_str()),
             stamp: stamp.copied(),
@@ -163,7 +164,8 @@ impl Mirror {
 
     /// Follows the settings of one cluster until the membership ends.
     async fn follow_settings(&self, node: &Node, rights: &Rights, membership: &Membership) {
-        let (feed, mut views) = (node.changes(), membership.replica.views());
+        let feed = node.changes();
+        let mut views = membership.replica.views();
         let Ok(mut changes) = feed.follow(Some(&feed.latest()), true) else { return };
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -229,17 +231,20 @@ impl Mirror {
             paths = query_replica(membership, stored).await?;
             existing = Some(paths.clone());
         }
-        let (paths, secrets, mut is_new) = (Vec::from_iter(paths), self.config.secrets, false);
+        let paths = Vec::from_iter(paths);
+        let secrets = self.config.secrets;
+        let mut is_new = false;
         for (nth, batch) in paths.chunks(BATCH_MAX).enumerate() {
-            let (batch, roster) = (batch.to_vec(), membership.roster());
+            let batch = batch.to_vec();
+            let roster = membership.roster();
             let look = move |replica: &Replica| {
                 let look = |path: &Path| {
                     (path.clone(), DocumentSnapshot::from_replica(replica, path, &roster, secrets))
                 };
                 batch.iter().map(look).collect::<Vec<_>>()
             };
-            let (look, policy) =
-                (query_replica(membership, look).await?, current_policy(rights, membership));
+            let look = query_replica(membership, look).await?;
+            let policy = current_policy(rights, membership);
             let paths: Vec<Path> = look.iter().map(|(path, _)| path.clone()).collect();
             let put = move |folder: &mut MirrorDir| {
                 let put = |(path, snapshot): (Path, Result<Option<DocumentSnapshot>, String>)| {
@@ -291,7 +296,8 @@ impl Mirror {
         &self,
         work: impl FnOnce(&mut MirrorDir) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, bool), Arc<str>> {
-        let (mirror_config, folder) = (self.config.clone(), self.folder.clone());
+        let mirror_config = self.config.clone();
+        let folder = self.folder.clone();
         let done = spawn_blocking(move || {
             let mut folder = folder.lock().unwrap_or_else(PoisonError::into_inner);
             let is_new = !folder.as_ref().is_some_and(MirrorDir::exists);

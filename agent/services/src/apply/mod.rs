@@ -133,8 +133,9 @@ impl Programs {
         metrics_source: MetricsSource,
         mut dispatches: mpsc::Receiver<Message>,
     ) {
-        let (mut memberships, egress, mut from) =
-            (node.watch_membership(), Egress::default(), None);
+        let mut memberships = node.watch_membership();
+        let egress = Egress::default();
+        let mut from = None;
         loop {
             let sender = memberships.borrow_and_update().clone().map(|membership| TargetSender {
                 egress: egress.for_cluster(membership.replica.clone()),
@@ -146,7 +147,8 @@ impl Programs {
             self.sender.send_replace(sender.clone());
             let following = async {
                 if let Some(sender) = sender {
-                    let (outboxes, shown) = (self.outboxes.clone(), self.notifications.clone());
+                    let outboxes = self.outboxes.clone();
+                    let shown = self.notifications.clone();
                     let notifier = Notifier::new(node.clone(), sender.clone(), outboxes, shown);
                     let routes = Notify::new();
                     tokio::join!(

@@ -267,7 +267,8 @@ impl Notifier {
             }
         }
         // Match on a blocking thread, because the patterns come from the settings and can be slow.
-        let (routes, one) = (self.routes.clone(), seen.clone());
+        let routes = self.routes.clone();
+        let one = seen.clone();
         let targets = spawn_blocking(move || routes.targets_for(&one)).await.unwrap_or_default();
         for (target, queue) in &mut self.queues {
             // Skip the notice about failed notifications for a target that is itself failing. It
@@ -284,7 +285,8 @@ impl Notifier {
     }
 
     fn on_message(&mut self, Message { from, bytes }: &Message) {
-        let (now, roster) = (self.node.now(), self.delivery.membership.roster());
+        let now = self.node.now();
+        let roster = self.delivery.membership.roster();
         if self.queues.is_empty() || !roster.is_current(from) {
             return;
         }
@@ -309,7 +311,8 @@ impl Notifier {
         }
         let sends = |fields| applies_to_node(fields, &roster, &self.node.id());
         if !offered.is_empty() && self.routes.target_fields(target).is_some_and(sends) {
-            let (known, target) = (queue.outbox.accept_offer(*from, offered, now), target.clone());
+            let known = queue.outbox.accept_offer(*from, offered, now);
+            let target = target.clone();
             self.announce_sent([*from], &target, known);
         }
     }
@@ -317,8 +320,10 @@ impl Notifier {
     /// Does the work that is due for each target: delivers notifications, or asks another member to
     /// deliver them.
     fn send_due_notifications(&mut self) {
-        let (now, membership) = (self.node.now(), &self.delivery.membership);
-        let (roster, mut given_up) = (membership.roster(), 0);
+        let now = self.node.now();
+        let membership = &self.delivery.membership;
+        let roster = membership.roster();
+        let mut given_up = 0;
         let is_alone = || membership.members.alive().is_empty() && roster.count() > 2;
         for (target, queue) in &mut self.queues {
             let Some(fields) = self.routes.target_fields(target) else { continue };
@@ -379,7 +384,8 @@ impl Notifier {
     }
 
     fn on_delivery(&mut self, Attempt { target, only_to, batch, result }: Attempt) {
-        let (now, failure) = (self.node.now(), result.failure());
+        let now = self.node.now();
+        let failure = result.failure();
         let Some(queue) = self.queues.get_mut(&target) else { return };
         if let Some(why) = failure.as_ref().filter(|_| queue.failure != failure) {
             warn!("{target}: {why}");
@@ -447,7 +453,8 @@ impl Notifier {
     /// Saves the queued notifications to disk. If it is too early for that, returns when to call
     /// again.
     async fn save_queues(&mut self) -> Option<Duration> {
-        let (now, due) = (self.node.now().mono, self.next_save);
+        let now = self.node.now().mono;
+        let due = self.next_save;
         for (target, queue) in &mut self.queues {
             let waiting = queued_ids(&queue.outbox);
             if waiting == queue.saved {
@@ -466,7 +473,9 @@ impl Notifier {
 
     /// Publishes the status of each target and matcher to the API and to the other members.
     fn publish_status(&self) {
-        let (mut uses, mut failing, mut all) = (BTreeMap::new(), None, 0);
+        let mut uses = BTreeMap::new();
+        let mut failing = None;
+        let mut all = 0;
         for (path, (stamp, route)) in &self.routes.0 {
             let queue = self.queues.get(path);
             let waiting = queue.map_or(0, |queue| queue.outbox.waiting().len());

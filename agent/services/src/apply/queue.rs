@@ -81,7 +81,8 @@ pub(super) async fn read_decrypted<T: DeserializeOwned>(
     membership: &Membership,
     path: &Path,
 ) -> Result<T, String> {
-    let (roster, at) = (membership.roster(), path.clone());
+    let roster = membership.roster();
+    let at = path.clone();
     let snapshot = query_replica(membership, move |replica| {
         DocumentSnapshot::from_replica(replica, &at, &roster, true)
     })

@@ -138,7 +138,8 @@ pub(super) async fn render_in_subprocess(job: &RenderJob) -> io::Result<RenderOu
 }
 
 async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOutcome> {
-    let (mut command, request) = (Command::new("/proc/self/exe"), serde_json::to_vec(job)?);
+    let mut command = Command::new("/proc/self/exe");
+    let request = serde_json::to_vec(job)?;
     command.arg(RENDER).env_clear();
     let runner =
         Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
@@ -180,7 +181,8 @@ fn compile_in_process(templates: &[(String, String)]) -> RenderOutcome {
         let compiled =
             jinja::environment().and_then(|it| it.template_from_named_str(name, text).map(drop));
         if let Err(error) = compiled {
-            let (line, detail) = (error.line().unwrap_or(1), error.detail().unwrap_or_default());
+            let line = error.line().unwrap_or(1);
+            let detail = error.detail().unwrap_or_default();
             return RenderOutcome::Wrong(format!(
                 "{name}: line {line} of text: {}: {detail}",
                 error.kind()

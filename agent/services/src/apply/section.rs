@@ -20,7 +20,8 @@ const HOST_KEY: &str = "/etc/ssh/ssh_host_ed25519_key.pub";
 /// Returns the path that identifies the task which applies this section: the section's own path, or
 /// an unused path below it.
 pub(super) fn consumer_path(kind: HostConfigKind) -> Path {
-    let (section, name) = (kind.section(), kind.name());
+    let section = kind.section();
+    let name = kind.name();
     let path = if section == name { name.to_owned() } else { format!("{section}/{name}") };
     path.parse().expect("these words are a path")
 }
@@ -37,10 +38,13 @@ pub(super) async fn apply_section(
     checkpoint_key: &Path,
     context: &ApplyContext,
 ) -> Result<ConsumerStatus, String> {
-    let (roster, node) = (context.membership.roster(), context.membership.me);
+    let roster = context.membership.roster();
+    let node = context.membership.me;
     let members = roster.clone();
     let look = move |replica: &Replica| {
-        let (mut latest, mut fields, mut legacy) = (None, BTreeMap::new(), BTreeSet::new());
+        let mut latest = None;
+        let mut fields = BTreeMap::new();
+        let mut legacy = BTreeSet::new();
         let own = replica.stored_documents(kind.section());
         for (path, document) in own.filter(|(path, _)| section_contains(kind, path)) {
             latest = latest.max(document.stamp());
@@ -75,7 +79,8 @@ pub(super) async fn apply_section(
         // that the host could still have files to remove.
         context.checkpoints.save(checkpoint_key, &String::new()).await;
     }
-    let (section, table) = (kind.name().to_owned(), format!("follow.{}", kind.name()));
+    let section = kind.name().to_owned();
+    let table = format!("follow.{}", kind.name());
     match context
         .helper
         .request_if_enabled(&Request::Follow { section, texts, is_known }, &table)
@@ -108,7 +113,8 @@ async fn publish_host_key(membership: &Membership) -> Result<(), String> {
     let key = tokio::fs::read_to_string(HOST_KEY).await.ok().and_then(|line| HostKey::read(&line));
     let published = membership.roster().member(&membership.me).and_then(|member| member.host_key);
     let Some(key) = key.filter(|key| published != Some(*key)) else { return Ok(()) };
-    let (record, edit) = (member_path(&membership.me), key.publish_edit(rand::random()));
+    let record = member_path(&membership.me);
+    let edit = key.publish_edit(rand::random());
     let written = membership.replica.write(record, edit, Actor::agent(), false).await;
     written
         .map(drop)

@@ -137,7 +137,9 @@ impl StorageConsumer {
         if context.checkpoints.load::<bool>(&sweep).await.is_none() {
             context.checkpoints.save(&sweep, &true).await;
         }
-        let (id, libvirt, mut server) = (storage_id(path), self.libvirt, None);
+        let id = storage_id(path);
+        let libvirt = self.libvirt;
+        let mut server = None;
         let request = if Volume::TYPES.contains(&type_name.as_str()) {
             let mut volume: Box<Volume> = read_decrypted(&context.membership, path).await?;
             if let (Volume::Rbd { pool, .. }, Some(data_pool)) = (&mut *volume, &self.data_pool) {
@@ -193,7 +195,8 @@ pub(super) async fn unmount_removed_storages(
     if context.checkpoints.load::<bool>(&unmount_task_path()).await.is_none() {
         return Ok(ConsumerStatus::Off(None));
     }
-    let (roster, me) = (context.membership.roster(), context.membership.me);
+    let roster = context.membership.roster();
+    let me = context.membership.me;
     let look = move |replica: &Replica| {
         let folder = |one: ConsumerDescription| Some(one.fields.get("path")?.as_str()?.to_owned());
         let storages = storages_for_node(replica, &roster, &me).take(STORAGES_MAX + 1);

@@ -109,7 +109,8 @@ impl Template {
         };
         let (text, latest) = self.render_text(template_path, needs, context).await?;
         self.has_failed.store(false, Relaxed);
-        let (spec, has_secrets) = (&self.spec, !self.spec.secrets.is_empty());
+        let spec = &self.spec;
+        let has_secrets = !self.spec.secrets.is_empty();
         let mode =
             spec.mode.as_deref().unwrap_or(if has_secrets { MODE_WITH_SECRETS } else { MODE });
         let file = NewFile {
@@ -259,10 +260,14 @@ impl Template {
         };
         let named =
             query_replica(&context.membership, named).await.ok_or("the agent is stopping")?;
-        let (mut documents, mut latest, mut bytes) = (TemplateInputs::new(), None, 0);
+        let mut documents = TemplateInputs::new();
+        let mut latest = None;
+        let mut bytes = 0;
         for batch in Vec::from_iter(named).chunks(BATCH_MAX) {
-            let (batch, roster) = (batch.to_vec(), context.membership.roster());
-            let (spec, template_path) = (self.spec.clone(), template_path.clone());
+            let batch = batch.to_vec();
+            let roster = context.membership.roster();
+            let spec = self.spec.clone();
+            let template_path = template_path.clone();
             let look = move |replica: &Replica| {
                 let secrets = &spec.secrets;
                 if !secrets.is_empty() {

@@ -65,7 +65,8 @@ impl CertContext {
         account: &Account,
         key: AccountKey,
     ) -> Result<Client, OrderError> {
-        let (own, expected) = (name.to_owned(), account.clone());
+        let own = name.to_owned();
+        let expected = account.clone();
         let is_current =
             move |now: &Catalog| now.account(&own).is_ok_and(|now| has_same_ca(now, &expected));
         crate::approval::check_secret_destination(
@@ -106,7 +107,8 @@ impl CertContext {
     ) -> Result<(), String> {
         let OrderError::Ca(error) = error else { return Ok(()) };
         let Some(wait) = error.retry_delay() else { return Ok(()) };
-        let (name, message) = (name.to_owned(), error.to_string());
+        let name = name.to_owned();
+        let message = error.to_string();
         self.commit_edits(move |_, fleet| {
             Some(vec![fleet.pause_edit(&name, kind, wait, &message)?])
         })
@@ -207,7 +209,8 @@ impl CertContext {
 
     /// Waits until all online members have stored the new key.
     async fn replicate_next_key(&self, name: &str) -> Result<(), String> {
-        let (path, members) = (Path::setting(&account_path(name)).ok(), &self.membership.members);
+        let path = Path::setting(&account_path(name)).ok();
+        let members = &self.membership.members;
         let asked = self.membership.replica.transact(Actor::agent(), true, move |replica, _| {
             let again = || {
                 let value = replica.document(path.as_ref()?)?.value("next-key")?.clone();
@@ -236,7 +239,8 @@ impl CertContext {
         expected: &Account,
         fields: [(&'static str, Option<String>); N],
     ) -> Result<(), String> {
-        let (name, expected) = (name.to_owned(), expected.clone());
+        let name = name.to_owned();
+        let expected = expected.clone();
         let written = self.commit_edits(move |replica, fleet| {
             let now = fleet.catalog.account(&name).ok()?;
             if (&now.key, &now.next_key, &now.url)
@@ -245,8 +249,10 @@ impl CertContext {
             {
                 return None;
             }
-            let (path, mut edit) = (Path::setting(&account_path(&name)).ok()?, Edit::default());
-            let (mut sealer, mut supplied) = (Sealer::new(replica, &fleet.roster), BTreeSet::new());
+            let path = Path::setting(&account_path(&name)).ok()?;
+            let mut edit = Edit::default();
+            let mut sealer = Sealer::new(replica, &fleet.roster);
+            let mut supplied = BTreeSet::new();
             for (field, text) in fields {
                 let field = Field::named(field).ok()?;
                 let Some(mut value) = text.map(Value::from) else {

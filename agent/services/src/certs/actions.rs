@@ -94,8 +94,8 @@ impl CertContext {
             Some(sealed) => self.decrypt_secret(AUTHORITY, "next-key", Some(sealed)).await?,
             None => self.decrypt_secret(AUTHORITY, "key", Some(&authority.key)).await?,
         };
-        let (key, names) =
-            (self.vault.generate_key(case.spec.key_type).await?, case.names.as_ref()?);
+        let key = self.vault.generate_key(case.spec.key_type).await?;
+        let names = case.names.as_ref()?;
         let chain =
             ca::sign_leaf_certificate((authority, &ca_key), &key, names, self.now_ms(), lifetime)?;
         self.commit_issued_certificate(case, Chain::checked(&chain, &key)?, key).await
@@ -160,7 +160,8 @@ impl CertContext {
     /// Fetches the CA's renewal window and returns the delay until the next check. If the request
     /// fails, the last window stays in effect.
     pub(super) async fn fetch_renewal_window(&self, case: &CertCase<'_>) -> Option<Duration> {
-        let (leaf, account) = (&case.record.issued.as_ref()?.leaf, issuing_account(case)?);
+        let leaf = &case.record.issued.as_ref()?.leaf;
+        let account = issuing_account(case)?;
         let id = leaf.renewal_id.as_ref()?;
         let least = WINDOW_CHECK_MIN.min(Duration::from_millis(leaf.life_ms() / 100));
         let paused = || Some(self.fleet().pause_of(account, CaRequestKind::Window)?.0);

@@ -65,7 +65,8 @@ impl CertContext {
 
     /// Returns a snapshot of the cluster's certificate state and membership.
     pub fn fleet(&self) -> Fleet {
-        let (now, statuses) = (self.node.now(), self.membership.members.statuses());
+        let now = self.node.now();
+        let statuses = self.membership.members.statuses();
         let wall_ms =
             |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
         let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
@@ -106,7 +107,8 @@ impl CertContext {
     ) -> Result<String, String> {
         let place = Path::setting(path).ok().zip(Field::named(field).ok()).zip(sealed.cloned());
         let place = place.ok_or_else(|| format!("{path} has no {field} yet"))?;
-        let (replica, deadline) = (&self.membership.replica, Instant::now() + KEY_WAIT_TIMEOUT);
+        let replica = &self.membership.replica;
+        let deadline = Instant::now() + KEY_WAIT_TIMEOUT;
         let mut views = replica.views();
         loop {
             views.mark_unchanged();

@@ -33,7 +33,8 @@ impl CertContext {
             self.write_record(&own, vec![Entry::Renew(asked_ms)]).await?;
         }
         let outcome = self.install_and_verify(case).await;
-        let (fault, serial) = (outcome.clone().err(), &issued.leaf.serial);
+        let fault = outcome.clone().err();
+        let serial = &issued.leaf.serial;
         // Compare only success or failure, not the error text. A failing command's message can
         // differ each time, which must not cause a commit each time.
         if case
@@ -59,8 +60,11 @@ impl CertContext {
         case: &CertCase<'_>,
         key_id: &str,
     ) -> Result<(), String> {
-        let (slot, spec, key_id) = (case.slot.clone(), case.spec.clone(), key_id.to_owned());
-        let (path, records) = (format!("{CERTS}{}", slot.name), vec![slot.path()]);
+        let slot = case.slot.clone();
+        let spec = case.spec.clone();
+        let key_id = key_id.to_owned();
+        let path = format!("{CERTS}{}", slot.name);
+        let records = vec![slot.path()];
         let is_current = move |now: &Catalog| {
             now.spec(&slot.name) == Ok(&spec)
                 && now.record(&slot).issued.as_ref().is_some_and(|it| it.key.id == key_id)

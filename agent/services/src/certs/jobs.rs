@@ -69,7 +69,8 @@ impl CertJobPool {
     ) where
         W: Future<Output = CertJobResult> + Send + 'static,
     {
-        let (mut failures, mut fault) = (0, None);
+        let mut failures = 0;
+        let mut fault = None;
         if let Some(state) = self.states.get_mut(&job) {
             state.is_offered = true;
             let is_same = state.input_hash == input_hash;

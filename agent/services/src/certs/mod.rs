@@ -52,7 +52,8 @@ impl Certs {
         web: WebCertificate,
         mut sessions: mpsc::Receiver<Session>,
     ) -> Self {
-        let (certs, vault) = (Self::default(), data.join(VAULT_DIR));
+        let certs = Self::default();
+        let vault = data.join(VAULT_DIR);
         let context_tx = certs.0.clone();
         spawn(async move {
             let mut memberships = node.watch_membership();

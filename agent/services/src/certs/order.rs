@@ -52,7 +52,8 @@ impl CertContext {
                 .write_record(&case.slot, vec![Entry::Next(None, Default::default())])
                 .await;
         };
-        let (account, number) = (case.fleet.catalog.account(name)?, order.attempt);
+        let account = case.fleet.catalog.account(name)?;
+        let number = order.attempt;
         let mut attempt = OrderAttempt {
             context: self,
             case,
@@ -107,7 +108,8 @@ impl OrderAttempt<'_> {
         profile: Option<&str>,
         key: &str,
     ) -> Result<Chain, OrderError> {
-        let (mut client, names) = (self.context.client(account).await?, self.case.names.clone()?);
+        let mut client = self.context.client(account).await?;
+        let names = self.case.names.clone()?;
         let claim = Claim {
             plugin: plugin.to_owned(),
             names: names.clone(),
@@ -211,7 +213,8 @@ impl OrderAttempt<'_> {
         order: &acme::Order,
         names: &[String],
     ) -> Result<Vec<(Challenge, OfferedChallenge)>, OrderError> {
-        let (kind, mut open) = (self.plugin.challenge_type(), Vec::new());
+        let kind = self.plugin.challenge_type();
+        let mut open = Vec::new();
         let all = client.authorizations(order).await?;
         for authorization in all.iter().filter(|it| it.status == Status::Pending) {
             let name = authorization.name();
@@ -330,8 +333,9 @@ impl OrderAttempt<'_> {
     /// Ends the attempt, and commits its error and the time of the next attempt.
     async fn record_failure(self, failure: &OrderError) -> Result<(), String> {
         let Self { context, case, mut order, limits_consumed: wasted, directory, .. } = self;
-        let (now_ms, number, directory) =
-            (context.now_ms(), order.attempt.take(), directory.to_owned());
+        let now_ms = context.now_ms();
+        let number = order.attempt.take();
+        let directory = directory.to_owned();
         let pause_ms = match failure {
             OrderError::Ca(error)
                 if error.is_transient() || error.is_problem("accountDoesNotExist") =>

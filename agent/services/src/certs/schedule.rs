@@ -63,14 +63,16 @@ impl CertScheduler {
         let mut statuses = self.context.membership.members.watch_statuses();
         loop {
             views.mark_unchanged();
-            let (pass_start, fleet) = (Instant::now(), Arc::new(self.context.fleet()));
+            let pass_start = Instant::now();
+            let fleet = Arc::new(self.context.fleet());
             let wake = self.start_due_jobs(&fleet, pass_start);
             // With many certificates a pass takes milliseconds, so sleep to leave most of the time
             // to other work.
             if pass_start.elapsed() > Duration::from_millis(1) {
                 sleep((4 * pass_start.elapsed()).min(SECOND)).await;
             }
-            let (context, is_used) = (&self.context, *fleet.catalog != Default::default());
+            let context = &self.context;
+            let is_used = *fleet.catalog != Default::default();
             let others_are_away = async {
                 while statuses.changed().await.is_ok() {
                     if !context.fleet().away.keys().eq(fleet.away.keys()) {
@@ -124,11 +126,12 @@ impl CertScheduler {
     }
 
     fn reconcile_accounts(&mut self, fleet: &Fleet) -> OrderBlockers {
-        let (mut blockers, before) =
-            (OrderBlockers::new(), std::mem::take(&mut self.awaiting_permit));
+        let mut blockers = OrderBlockers::new();
+        let before = std::mem::take(&mut self.awaiting_permit);
         for (name, setting) in &fleet.catalog.accounts {
             if fleet.account_setup_due_ms(name).is_some_and(|at_ms| self.is_due(fleet, at_ms)) {
-                let (context, name) = (self.context.clone(), name.to_string());
+                let context = self.context.clone();
+                let name = name.to_string();
                 self.jobs.start_if_due(
                     CertJob::Account(name.clone()),
                     setting.changed_ms,
@@ -138,7 +141,8 @@ impl CertScheduler {
                     },
                 );
             }
-            let (rank, mut due) = (fleet.rank(name), BTreeSet::new());
+            let rank = fleet.rank(name);
+            let mut due = BTreeSet::new();
             for turn in fleet.queue(name) {
                 if let Some(hold) = turn.hold {
                     self.is_due(fleet, hold.until_ms().unwrap_or(u64::MAX));
@@ -153,7 +157,8 @@ impl CertScheduler {
                 }
             }
             if !due.is_empty() {
-                let (job, subject) = (CertJob::Permits(name.to_string()), digest(&due));
+                let job = CertJob::Permits(name.to_string());
+                let subject = digest(&due);
                 self.jobs.start_if_due(job, subject, || {
                     grant_permits(self.context.clone(), name.clone(), due)
                 });
@@ -163,7 +168,8 @@ impl CertScheduler {
     }
 
     fn reconcile_certificate(&mut self, fleet: &Arc<Fleet>, case: &CertCase) {
-        let (slot, action) = (&case.slot, case.next_action());
+        let slot = &case.slot;
+        let action = case.next_action();
         let subject =
             || digest(&(format!("{action:?}"), case.record.changed_ms, case.retry_trigger_hash()));
         match action {
@@ -287,7 +293,8 @@ async fn install_in_web_ui(
     fleet: Arc<Fleet>,
     slots: Vec<Slot>,
 ) -> CertJobResult {
-    let (mut pairs, mut done) = (Vec::new(), Ok(DAY));
+    let mut pairs = Vec::new();
+    let mut done = Ok(DAY);
     for slot in slots {
         let Some(case) = fleet.case(&slot) else { continue };
         match context.current_certificate(&case).await {

@@ -58,7 +58,8 @@ impl Vault {
         case: &CertCase<'_>,
         pair: KeyAndChain,
     ) -> Result<(Key, Material), String> {
-        let (id, kind) = (x509::key_id(&pair.key)?, Some(case.spec.key_type));
+        let id = x509::key_id(&pair.key)?;
+        let kind = Some(case.spec.key_type);
         let key = Key { id, kind, nodes: case.recipients() };
         if case.slot.node.is_some() {
             let id = key.id.clone();
@@ -71,8 +72,9 @@ impl Vault {
             true => Some((*node, own)),
             false => Some((*node, case.fleet.roster.member(node)?.sealing?)),
         });
-        let (nodes, path, KeyAndChain { key: text, chain }) =
-            (Vec::from_iter(nodes), case.slot.path(), pair);
+        let nodes = Vec::from_iter(nodes);
+        let path = case.slot.path();
+        let KeyAndChain { key: text, chain } = pair;
         let sealed = spawn_blocking(move || {
             Envelope::seal(
                 Material::key_location(datacenter, &path),
@@ -91,7 +93,8 @@ impl Vault {
         slot: &Slot,
         key: &Key,
     ) -> Result<Option<KeyAndChain>, String> {
-        let (id, path) = (key.id.clone(), slot.path());
+        let id = key.id.clone();
+        let path = slot.path();
         if slot.node.is_some() {
             return self.run_blocking(move |folder| read_key_file(folder, &id)).await;
         }

@@ -371,7 +371,8 @@ fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, Cert
 /// Builds the TLS configuration for these certificates. The first is the default.
 fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, CertificateError> {
     let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
-    let (first, mut all) = (first.unwrap_or_default(), Vec::new());
+    let first = first.unwrap_or_default();
+    let mut all = Vec::new();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     for (chain, key) in pairs {
         let leaf = chain.first().and_then(|leaf| x509::leaf(leaf).ok()).unwrap_or_default();
@@ -462,7 +463,8 @@ mod tests {
     #[tokio::test]
     async fn certificate_files_are_reloaded_unless_broken() {
         let folder = tempfile::tempdir().unwrap();
-        let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let certificate = folder.path().join("cert.pem");
+        let key = folder.path().join("key.pem");
         let write = |name: &str| {
             let stored = generate_self_signed(&[name.to_owned()], 1_800_000_000_000).unwrap();
             fs::write(&certificate, encode_pem("CERTIFICATE", &stored.certificate)).unwrap();

@@ -105,7 +105,8 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
 /// Parses the relevant fields of a DER certificate.
 pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
     let certificate = parse_der_certificate(der)?;
-    let (mut names, mut renewal_id) = (BTreeSet::new(), None);
+    let mut names = BTreeSet::new();
+    let mut renewal_id = None;
     for extension in certificate.extensions() {
         match extension.parsed_extension() {
             ParsedExtension::SubjectAlternativeName(all) => {

@@ -197,7 +197,8 @@ async fn query_any_server(
     name: &Name,
     kind: RecordType,
 ) -> Result<Message, DnsError> {
-    let (mut remaining, mut in_flight) = (servers.iter(), FuturesUnordered::new());
+    let mut remaining = servers.iter();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         in_flight.extend(remaining.next().map(|server| query_server(*server, name, kind)));
         let Ok(reply) = timeout(NEXT_SERVER_AFTER, in_flight.next()).await else { continue };

@@ -156,7 +156,9 @@ fn host_and_port(url: &Uri) -> (&str, u16) {
 
 /// Resolves a `Location` header against a URL. Returns `None` unless the result is http or https.
 pub(super) fn resolve_redirect(from: &Uri, location: &str) -> Option<Uri> {
-    let (scheme, authority, path) = (from.scheme_str()?, from.authority()?, from.path());
+    let scheme = from.scheme_str()?;
+    let authority = from.authority()?;
+    let path = from.path();
     let url = match location {
         _ if location.starts_with("//") => format!("{scheme}:{location}"),
         _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),

@@ -110,7 +110,8 @@ impl Leases {
             {
                 table.listeners.insert(endpoint.clone(), listener);
             }
-            let (leased_hosts, files) = (Arc::new(leased_hosts), BTreeSet::new());
+            let leased_hosts = Arc::new(leased_hosts);
+            let files = BTreeSet::new();
             table.leases.push(Lease {
                 id,
                 endpoint,

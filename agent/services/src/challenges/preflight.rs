@@ -111,7 +111,8 @@ impl PreflightChecker<'_> {
         if let Some(alias) = &self.plugin.alias
             && challenge_name(alias)? != record_name
         {
-            let (name, alias) = (display_name(&name), display_name(&challenge_name(alias)?));
+            let name = display_name(&name);
+            let alias = display_name(&challenge_name(alias)?);
             return Err(format!(
                 "{name} does not point to the alias: add a CNAME record to {alias}"
             ));

@@ -78,7 +78,9 @@ impl Proof {
         }
         let records =
             TxtRecords::for_plugin(&prover.membership, &prover.helper, &plugin, &claim).await?;
-        let (id, opened, replies) = (rand::random(), Instant::now(), Mutex::default());
+        let id = rand::random();
+        let opened = Instant::now();
+        let replies = Mutex::default();
         let proof = Self { prover, plugin, claim, id, opened, replies, records };
         if proof.records.is_none()
             && let Err(why) = proof.request_leases(&[]).await
@@ -115,7 +117,8 @@ impl Proof {
     /// could fix. No round starts after the time limit; the last one may end up to 16 seconds
     /// later.
     pub async fn check(&self, challenges: &[Challenge], time_limit: Duration) -> Vec<Finding> {
-        let (deadline, mut round) = (Instant::now() + time_limit, 0);
+        let deadline = Instant::now() + time_limit;
+        let mut round = 0;
         let mut peers = self.select_check_peers().await;
         loop {
             let observations = self.run_check_round(&mut peers, challenges).await;
@@ -210,12 +213,14 @@ impl Proof {
         peers: &mut Vec<NodeId>,
         challenges: &[Challenge],
     ) -> Vec<(String, ChallengeObservation)> {
-        let (membership, request) = (&self.prover.membership, self.build_check_request(challenges));
+        let membership = &self.prover.membership;
+        let request = self.build_check_request(challenges);
         let (own, replies) = tokio::join!(
             check_all_challenges(&self.plugin, &self.claim, challenges),
             self.send_to_nodes(peers, &request, CHECK_TIMEOUT + SHORT_TIMEOUT),
         );
-        let (roster, mut observations) = (membership.roster(), Vec::new());
+        let roster = membership.roster();
+        let mut observations = Vec::new();
         for (node, reply) in
             [(membership.me, Reply::Seen(own).bounded())].into_iter().chain(replies)
         {

@@ -73,7 +73,8 @@ impl TxtRecords {
         claim: &Claim,
     ) -> Result<Option<Self>, String> {
         if plugin.is_dns() {
-            let (name, method) = (claim.plugin.clone(), plugin.method.clone());
+            let name = claim.plugin.clone();
+            let method = plugin.method.clone();
             let path = format!("{PLUGINS}{name}");
             let is_current =
                 move |now: &Catalog| now.plugin(&name).is_ok_and(|it| it.method == method);
@@ -108,7 +109,8 @@ impl TxtRecords {
             }
             Method::Standalone | Method::Webroot { .. } | Method::Proxy { .. } => return Ok(None),
         };
-        let (alias, thumbprint) = (plugin.alias.clone(), claim.thumbprint.clone());
+        let alias = plugin.alias.clone();
+        let thumbprint = claim.thumbprint.clone();
         Ok(Some(Self {
             writer,
             dns,
@@ -195,8 +197,8 @@ impl TxtRecords {
                 primary.update_txt_record(fqdn_name, value, is_added).await
             }
             TxtWriter::Hook { helper, hook, environment, built_in } => {
-                let ((domain, token), fqdn) =
-                    (domain_and_token(challenge), display_name(fqdn_name));
+                let (domain, token) = domain_and_token(challenge);
+                let fqdn = display_name(fqdn_name);
                 let request = Request::Dns(DnsChange {
                     hook: hook.clone(),
                     is_added,
@@ -213,8 +215,8 @@ impl TxtRecords {
                     return Ok(());
                 }
                 let change = if is_added { TxtChange::Add } else { TxtChange::Remove };
-                let (session, now) =
-                    (&mut egress.session(None).allowing_plain_http(), SystemTime::now());
+                let session = &mut egress.session(None).allowing_plain_http();
+                let now = SystemTime::now();
                 let changing =
                     change_txt_record(*provider, environment, session, change, &fqdn, &value, now);
                 // Boxed, because the future holds the state of every provider.

@@ -19,8 +19,8 @@ use super::listener::{CONNECTIONS_MAX, Http01Listener, LeasedHosts};
 #[tokio::test]
 async fn listener_serves_any_token_only_for_leased_hosts() {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, listener) =
-        (socket.local_addr().unwrap(), Http01Listener::spawn_on_socket(socket, false));
+    let address = socket.local_addr().unwrap();
+    let listener = Http01Listener::spawn_on_socket(socket, false);
     listener
         .set_leases(vec![leased_hosts("a.test", "one").into(), leased_hosts("::1", "one").into()]);
     for host in ["a.test", "A.test.:80", "[0::1]:80"] {
@@ -74,7 +74,8 @@ async fn lease_is_refused_if_its_close_arrived_first() {
 
 #[tokio::test]
 async fn one_member_or_idle_clients_cannot_lock_others_out() {
-    let (proxy, mut idle) = (ProxyFixture::new(), Vec::new());
+    let proxy = ProxyFixture::new();
+    let mut idle = Vec::new();
     for id in 0..=LEASES_EACH_MAX {
         assert_eq!(proxy.grant_lease(1, id as u64, "one").await.is_ok(), id < LEASES_EACH_MAX);
     }
@@ -143,7 +144,8 @@ fn leased_hosts(host: &str, thumbprint: &str) -> LeasedHosts {
 
 /// Returns the body that the listener serves for a token.
 async fn fetch_token(address: SocketAddr, host: &str, token: &str) -> String {
-    let (mut stream, mut reply) = (TcpStream::connect(address).await.unwrap(), String::new());
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let mut reply = String::new();
     let request = format!("GET {WELL_KNOWN}{token} HTTP/1.1\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_to_string(&mut reply).await.unwrap();

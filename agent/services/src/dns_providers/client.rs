@@ -112,7 +112,8 @@ impl<'a, T: Transport> Client<'a, T> {
         transport: &'a mut T,
         dialect: &'static Dialect,
     ) -> Self {
-        let (headers, created) = (Vec::new(), Instant::now());
+        let headers = Vec::new();
+        let created = Instant::now();
         let backoff_left = MAX_BACKOFF;
         Self { update, transport, dialect, headers, authenticator: None, created, backoff_left }
     }

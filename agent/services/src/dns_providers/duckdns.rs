@@ -21,7 +21,8 @@ pub(super) async fn apply(
     let labels = update.fqdn.strip_suffix(".duckdns.org");
     let domain = labels.and_then(|labels| labels.rsplit('.').next());
     let domain = domain.ok_or_else(|| update.no_zone())?;
-    let (token, value) = (encode(update.required("DuckDNS_Token")), encode(update.value));
+    let token = encode(update.required("DuckDNS_Token"));
+    let value = encode(update.value);
     // Without `txt`, `clear` would erase the domain's IP addresses instead.
     let clear = if update.change == TxtChange::Remove { "&clear=true" } else { "" };
     let path = format!("/update?domains={domain}&token={token}&txt={value}{clear}");

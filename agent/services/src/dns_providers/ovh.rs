@@ -87,7 +87,8 @@ pub(super) async fn apply(
 }
 
 fn sign(request: &mut WebRequest, update: &TxtUpdate<'_>, timestamp: u64) {
-    let (secret, consumer) = (update.required("OVH_AS"), update.required("OVH_CK"));
+    let secret = update.required("OVH_AS");
+    let consumer = update.required("OVH_CK");
     let WebRequest { method, url, body, .. } = &*request;
     let signed = format!("{secret}+{consumer}+{method}+{url}+{body}+{timestamp}");
     let hash = HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, signed.as_bytes()).as_ref());

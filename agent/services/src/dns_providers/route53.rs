@@ -113,7 +113,8 @@ async fn find_zone_id(
 /// Returns the raw content of each element with this name. A scan suffices, because the elements
 /// that are read have no attributes and do not nest within themselves.
 pub(super) fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
+    let open = format!("<{name}>");
+    let close = format!("</{name}>");
     xml.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect()
 }
 

@@ -60,7 +60,8 @@ fn canonical_request(request: &WebRequest) -> (String, String) {
     headers.extend(request.headers.iter().map(|(name, value)| (name.as_str(), value.trim())));
     let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
     let names = headers.into_keys().collect::<Vec<_>>().join(";");
-    let (method, body_hash) = (&request.method, sha256(&request.body));
+    let method = &request.method;
+    let body_hash = sha256(&request.body);
     (format!("{method}\n/{path}\n{query}\n{lines}\n{names}\n{body_hash}"), names)
 }
 

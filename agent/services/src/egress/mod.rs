@@ -214,7 +214,8 @@ impl Egress {
         if let Ok(ip) = host.parse() {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        let (permit, host) = (self.lookups.clone().acquire_owned().await, host.to_owned());
+        let permit = self.lookups.clone().acquire_owned().await;
+        let host = host.to_owned();
         let found = spawn_blocking(move || {
             let _permit = permit;
             (host, port).to_socket_addrs()

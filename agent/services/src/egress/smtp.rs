@@ -80,7 +80,8 @@ impl Egress {
     /// Connects, encrypts as configured, and sends `EHLO`.
     async fn open_smtp(&self, to: &Smtp) -> Result<AsyncSmtpConnection, DeliveryError> {
         let mut stream = self.connect_tcp(&to.server, to.port()).await?;
-        let (own, peer) = (stream.local_addr()?, stream.peer_addr()?);
+        let own = stream.local_addr()?;
+        let peer = stream.peer_addr()?;
         let hello = hello_name(own.ip());
         if to.mode != Security::Tls
             && timeout(GREETING_TIMEOUT, stream.peek(&mut [0])).await.is_err()
@@ -152,7 +153,8 @@ async fn send_to_recipients(
     connection: &mut AsyncSmtpConnection,
     mail: &Message,
 ) -> Result<Vec<RefusedRecipient>, DeliveryError> {
-    let (envelope, text) = (mail.envelope(), mail.formatted());
+    let envelope = mail.envelope();
+    let text = mail.formatted();
     // Non-ASCII text can only come from an address, since everything else is encoded. It requires
     // SMTPUTF8 (RFC 6531).
     let options = match text.is_ascii() {

@@ -133,7 +133,8 @@ fn verify_trusted_certificate(
 ) -> Result<(), Error> {
     let (_, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|_| CertificateError::BadEncoding)?;
-    let (validity, now) = (certificate.validity(), now.as_secs().cast_signed());
+    let validity = certificate.validity();
+    let now = now.as_secs().cast_signed();
     if now < validity.not_before.timestamp() {
         return Err(CertificateError::NotValidYet.into());
     }
@@ -167,7 +168,8 @@ impl ServerCertVerifier for Verifier {
             Some(roots) => {
                 let is_self_signed = x509_parser::parse_x509_certificate(leaf)
                     .is_ok_and(|(_, it)| it.subject() == it.issuer());
-                let (parsed, all) = (ParsedCertificate::try_from(leaf)?, self.algorithms.all);
+                let parsed = ParsedCertificate::try_from(leaf)?;
+                let all = self.algorithms.all;
                 verify_server_cert_signed_by_trust_anchor(
                     &parsed,
                     &roots.anchors,
@@ -226,9 +228,10 @@ mod tests {
 
     #[test]
     fn self_signed_certificate_is_accepted_only_if_trusted_valid_and_named() {
-        let (named, bare) = (self_signed(&["san.test"], 2999), self_signed(&[], 2999));
-        let (expired, untrusted) =
-            (self_signed(&["san.test"], 2001), self_signed(&["san.test"], 2999));
+        let named = self_signed(&["san.test"], 2999);
+        let bare = self_signed(&[], 2999);
+        let expired = self_signed(&["san.test"], 2001);
+        let untrusted = self_signed(&["san.test"], 2999);
         let verifier = Verifier {
             roots: Some(TrustStore::new(vec![named.clone(), bare.clone(), expired.clone()]).into()),
             algorithms: ring::default_provider().signature_verification_algorithms,

@@ -58,7 +58,8 @@ pub(super) async fn poll_guest_agents(
         let running = inventory.guests.iter().filter(|it| {
             site.is_some() && it.engine == Engine::Libvirt && it.state == State::Running
         });
-        let (now, mut ended) = (Instant::now(), std::mem::take(&mut vms));
+        let now = Instant::now();
+        let mut ended = std::mem::take(&mut vms);
         for guest in running {
             let is_same = ended.get(&guest.id).is_some_and(|it| it.pid == guest.pid);
             let known = is_same.then(|| ended.remove(&guest.id)).flatten();

@@ -79,8 +79,8 @@ pub(super) fn spawn_collector(
         sample: rand::random::<u32>().into(),
         ..LocalGuests::default()
     });
-    let ((reports, report_rx), (requests, request_rx)) =
-        (mpsc::channel(REPORTS_MAX), mpsc::channel(REPORTS_MAX));
+    let (reports, report_rx) = mpsc::channel(REPORTS_MAX);
+    let (requests, request_rx) = mpsc::channel(REPORTS_MAX);
     spawn(async move {
         let units = cache.read_items(UNITS).await;
         spawn(save_guests_on_change(local_guests.subscribe(), cache.clone(), history.clone()));
@@ -185,8 +185,11 @@ impl CollectorTask {
         let start = Instant::now();
         // The times of the next engine scan and the next load sample. Each is `None` while that job
         // is running.
-        let (mut find_at, mut sample_at) = (Some(start), None);
-        let (mut finds, mut is_sampling, mut sampled_all) = (0, false, start);
+        let mut find_at = Some(start);
+        let mut sample_at = None;
+        let mut finds = 0;
+        let mut is_sampling = false;
+        let mut sampled_all = start;
         loop {
             let is_starting = self.local_guests.borrow().stage == InventoryStage::Starting;
             let changed = tokio::select! {
@@ -296,8 +299,8 @@ impl CollectorTask {
     }
 
     fn start_scan(&mut self, reads_identity: bool) {
-        let (engine_paths, before) =
-            (self.engine_paths.clone(), self.host.clone().unwrap_or_default());
+        let engine_paths = self.engine_paths.clone();
+        let before = self.host.clone().unwrap_or_default();
         let inventory = self.local_guests.borrow().inventory.clone();
         // Check only rootful containers: a rootless container's unit file is in a home directory,
         // which the agent cannot read.
@@ -366,8 +369,8 @@ impl CollectorTask {
     }
 
     fn start_sampling(&mut self, covers_all: bool) {
-        let (samples, inventory) =
-            (self.samples.clone(), self.local_guests.borrow().inventory.clone());
+        let samples = self.samples.clone();
+        let inventory = self.local_guests.borrow().inventory.clone();
         self.jobs.spawn(async move {
             let next = spawn_blocking(move || samples.resample(&inventory, covers_all));
             CollectorJobResult::Sampled(next.await.unwrap_or_default(), covers_all)
@@ -442,7 +445,8 @@ impl CollectorTask {
     fn save_units(&mut self) {
         if self.collector.units().ne(&self.saved_units) {
             self.saved_units = self.collector.units().cloned().collect();
-            let (cache, units) = (self.cache.clone(), self.saved_units.clone());
+            let cache = self.cache.clone();
+            let units = self.saved_units.clone();
             spawn(async move { cache.write_items(UNITS, units).await });
         }
     }

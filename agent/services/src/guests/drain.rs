@@ -128,7 +128,8 @@ impl Drains {
 
     /// Returns an engine that has stopped guests and does not answer, as it may not after a boot.
     pub(crate) fn awaited_engine(&self, membership: &Membership) -> Option<Source> {
-        let (marks, inventory) = (membership.marks(), self.local_guests.borrow().inventory.clone());
+        let marks = membership.marks();
+        let inventory = self.local_guests.borrow().inventory.clone();
         let stopped = marks.stopped(&membership.me).iter();
         let mut sources = stopped.map(|it| Source { engine: it.guest.engine, user: it.user });
         sources.find(|it| inventory.status(*it).is_none_or(|it| it.health != Health::Ok))
@@ -208,7 +209,8 @@ impl Drains {
         migrating: Option<&Guests>,
         job: &JobContext,
     ) -> Result<DrainReport, ApiError> {
-        let (membership, DrainReport { mut steps, .. }) = (&drain.membership, plan);
+        let membership = &drain.membership;
+        let DrainReport { mut steps, .. } = plan;
         job.report(&drain.reason);
         let mut evacuation = migrating.and_then(|guests| self.evacuation(guests, membership));
         if let Some(evacuation) = &mut evacuation {
@@ -222,8 +224,8 @@ impl Drains {
         let total = planned.len() as u64;
         for (number, step) in (1..).zip(planned) {
             job.set_progress(number - 1, total);
-            let (marks, guest) =
-                (membership.marks(), GuestKey { engine: step.engine, key: step.key.clone() });
+            let marks = membership.marks();
+            let guest = GuestKey { engine: step.engine, key: step.key.clone() };
             let now = self
                 .local_guests
                 .borrow()
@@ -366,7 +368,8 @@ impl Drains {
     ) -> Result<DrainReport, ApiError> {
         job.report(&drain.reason);
         let _guard = self.wait_to_resume(job).await?;
-        let (membership, mut steps) = (&drain.membership, Vec::new());
+        let membership = &drain.membership;
+        let mut steps = Vec::new();
         if membership.marks().maintenance(&membership.me).is_none() {
             return Ok(self.build_report(membership, steps, Vec::new()));
         }

@@ -164,7 +164,8 @@ impl Evacuation<'_> {
         guest: &Guest,
         is_stopped: StopCheck<'_>,
     ) -> Departure {
-        let (mut failed, mut failure) = (Vec::new(), None);
+        let mut failed = Vec::new();
+        let mut failure = None;
         while failed.len() < ATTEMPTS_MAX && !is_stopped() {
             let target = match self.migrator.choose_target(guest, &self.assigned, &failed).await {
                 _ if is_stopped() => break,
@@ -213,7 +214,8 @@ impl Evacuation<'_> {
     /// Returns the guests that the drain has migrated and that are still away, each with its node.
     /// A later migration may have moved it on.
     async fn absent_guests(&self) -> Vec<(MovedGuest, NodeId)> {
-        let (me, mut absent) = (self.membership.me, Vec::new());
+        let me = self.membership.me;
+        let mut absent = Vec::new();
         let access = self.membership.replica.views().borrow().access.clone();
         let moved =
             self.membership.replica.read(move |replica| MovedGuest::all(replica, &me)).await;
@@ -263,7 +265,9 @@ impl Evacuation<'_> {
         job: &JobContext,
         on_failure: StepOutcome,
     ) -> Vec<DrainStep> {
-        let (absent, mut steps, by) = (self.absent_guests().await, Vec::new(), by(drain));
+        let absent = self.absent_guests().await;
+        let mut steps = Vec::new();
+        let by = by(drain);
         let total = absent.len() as u64;
         for (number, (MovedGuest { moved, name, .. }, host)) in (1..).zip(absent) {
             job.set_progress(number - 1, total);

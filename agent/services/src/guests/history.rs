@@ -115,8 +115,8 @@ impl GuestHistory {
     }
 
     fn record_change(&self, guest: &Guest, state: &str, text: &str) {
-        let (mut event, now) =
-            (self.add_entry("guest", guest, &format!("it {text}")), self.node.now());
+        let mut event = self.add_entry("guest", guest, &format!("it {text}"));
+        let now = self.node.now();
         event.message = format!("{} {text}", self.qualified_name(guest));
         event.data["state"] = json!(state);
         if state != "gone" && guest.is_halted_by_error() {

@@ -91,11 +91,9 @@ impl Guests {
         data: &Path,
         sessions: mpsc::Receiver<Session>,
     ) -> Self {
-        let (cache, history, change_count) = (
-            FileCache::new(data.join(STATE_DIR)),
-            GuestHistory::new(node.clone()),
-            watch::Sender::new(0),
-        );
+        let cache = FileCache::new(data.join(STATE_DIR));
+        let history = GuestHistory::new(node.clone());
+        let change_count = watch::Sender::new(0);
         let (own, collector) = collector::spawn_collector(
             engine_paths,
             helper.clone(),
@@ -112,7 +110,8 @@ impl Guests {
     /// Creates a service without guests or tasks, for a node without a real host, such as a
     /// simulated one.
     pub fn disabled(node: Arc<Node>, helper: HelperClient, data: &Path) -> Self {
-        let (own, collector) = (watch::channel(LocalGuests::default()).1, mpsc::channel(1).0);
+        let own = watch::channel(LocalGuests::default()).1;
+        let collector = mpsc::channel(1).0;
         Self::from_parts(
             own,
             collector,

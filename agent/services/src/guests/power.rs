@@ -172,8 +172,8 @@ impl Power {
     ) -> Result<JobWaiter<Powered>, ApiError> {
         // An earlier operation has a result even if its guest is gone.
         let guest = self.find_guest(&request.guest).await;
-        let (key, at_ms) =
-            ((request.guest.clone(), request.operation.clone()), self.history.node.now().wall_ms);
+        let key = (request.guest.clone(), request.operation.clone());
+        let at_ms = self.history.node.now().wall_ms;
         let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
         let has_ended = |operation: &PowerOperation| operation.job.has_ended();
         operations.retain(|_, it| !has_ended(it) || at_ms.saturating_sub(it.at_ms) < REMEMBERED_MS);
@@ -207,7 +207,8 @@ impl Power {
         {
             operations.remove(&oldest);
         }
-        let (guest, action) = (guest?, request.action);
+        let guest = guest?;
+        let action = request.action;
         let task = TaskRecord::new(
             &format!("guest.{action}"),
             &self.history.qualified_name(&guest),
@@ -242,8 +243,10 @@ impl Power {
         job: JobContext,
         permit: OwnedSemaphorePermit,
     ) -> Result<Completion<Powered>, ApiError> {
-        let (name, action) = (self.history.qualified_name(&guest), request.action);
-        let (cancelled, (on_send, sent)) = (job.cancelled(), oneshot::channel());
+        let name = self.history.qualified_name(&guest);
+        let action = request.action;
+        let cancelled = job.cancelled();
+        let (on_send, sent) = oneshot::channel();
         let operation = spawn(async move {
             let _permit = permit;
             self.run_operation(&guest, &request, &job, on_send).await
@@ -318,7 +321,8 @@ impl Power {
             ));
         }
         self.persist_operation(request).await?;
-        let (action, engine) = (request.action, guest.engine);
+        let action = request.action;
+        let engine = guest.engine;
         let need = |local_guests: &LocalGuests| {
             let now = local_guests
                 .inventory
@@ -350,7 +354,8 @@ impl Power {
         let _ = on_send.send(());
         job.report(&format!("waiting for {engine} to {action} the guest"));
         let order = PowerOrder::new(before, action, request.timeout);
-        let (allowed, given) = (order.response_timeout(), HumanDuration(order.deadline()));
+        let allowed = order.response_timeout();
+        let given = HumanDuration(order.deadline());
         // Proxmox VE carries these out in the background, and the timeout covers only the shutdown.
         let is_deferred =
             before.is_ha_managed() || (engine == Engine::Pve && action == Action::Restart);

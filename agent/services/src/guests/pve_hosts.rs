@@ -25,7 +25,8 @@ pub(super) async fn record_hosted_guests(
     node: &Node,
     membership: &Membership,
 ) {
-    let (mut views, mut done) = (membership.replica.views(), None);
+    let mut views = membership.replica.views();
+    let mut done = None;
     loop {
         let inventory = local_guests.borrow_and_update().inventory.clone();
         let access = views.borrow_and_update().access.clone();

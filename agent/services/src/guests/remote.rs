@@ -128,8 +128,8 @@ impl RemoteInventories {
 
     /// Watches these nodes, and waits until each has responded once or timed out.
     pub(super) async fn wait_for_first_responses(self: &Arc<Self>, nodes: &[NodeId]) {
-        let (mut settling, latest) =
-            (self.first_attempt_done.subscribe(), Instant::now() + FIRST_RESPONSE_WAIT);
+        let mut settling = self.first_attempt_done.subscribe();
+        let latest = Instant::now() + FIRST_RESPONSE_WAIT;
         self.watch_nodes(nodes);
         loop {
             let until = {
@@ -151,7 +151,8 @@ impl RemoteInventories {
         self.watch_nodes(nodes);
         let (vitals, statuses) =
             (self.membership.vitals.all().borrow().clone(), self.membership.members.statuses());
-        let (entries, now) = (self.lock_entries(), self.node.now());
+        let entries = self.lock_entries();
+        let now = self.node.now();
         let seen = |node: &NodeId| {
             let entry = entries.get(node)?;
             let copy = entry.copy.clone()?;
@@ -217,10 +218,11 @@ impl RemoteInventories {
             }
             let _ = timeout(EXPIRY_INTERVAL, statuses.changed()).await;
             sleep(PAUSE).await;
-            let (statuses, roster) =
-                (statuses.borrow_and_update().clone(), self.membership.roster());
+            let statuses = statuses.borrow_and_update().clone();
+            let roster = self.membership.roster();
             self.lock_entries().retain(|node, entry| {
-                let (status, idle) = (statuses.get(node), entry.last_query.elapsed());
+                let status = statuses.get(node);
+                let idle = entry.last_query.elapsed();
                 if idle >= LEASE {
                     self.mark_stale(entry, status);
                     entry.task = None;
@@ -242,7 +244,8 @@ impl RemoteInventories {
     }
 
     fn watch_nodes(self: &Arc<Self>, nodes: &[NodeId]) {
-        let (statuses, now) = (self.membership.members.statuses(), Instant::now());
+        let statuses = self.membership.members.statuses();
+        let now = Instant::now();
         let mut entries = self.lock_entries();
         for node in nodes.iter().filter(|node| **node != self.membership.me) {
             let blank = RemoteNodeEntry {
@@ -313,8 +316,8 @@ impl RemoteInventories {
     /// Polls a node once. Returns the size of the response in bytes.
     async fn poll_once(&self, node: NodeId, is_long_poll: bool) -> Option<usize> {
         let before = self.lock_entries().get(&node)?.copy.clone();
-        let (digest, sample) =
-            (before.as_ref().map(|it| it.digest), before.as_ref().map_or(0, |it| it.sample));
+        let digest = before.as_ref().map(|it| it.digest);
+        let sample = before.as_ref().map_or(0, |it| it.sample);
         let rpc_request = GuestRpcRequest::Look { digest, sample, waits: is_long_poll };
         let mut pending_response = std::pin::pin!(self.send_request(
             node,
@@ -363,7 +366,8 @@ impl RemoteInventories {
     /// Fetches a node's inventory from the other nodes that store copies of it, and caches the
     /// newest copy with a valid signature.
     async fn fetch_from_replicas(&self, node: NodeId) -> Option<()> {
-        let (rpc_request, me) = (GuestRpcRequest::Recall(node), self.membership.me);
+        let rpc_request = GuestRpcRequest::Recall(node);
+        let me = self.membership.me;
         let others = replica_holders(
             node,
             self.membership.members.alive().into_iter().chain([me]),
@@ -396,7 +400,8 @@ impl RemoteInventories {
             Some(copy) if copy.current_at_ms >= signed.at_ms => {}
             copy => {
                 self.notify_change(&inventory);
-                let (inventory, digest) = (Arc::new(inventory), signed.digest);
+                let inventory = Arc::new(inventory);
+                let digest = signed.digest;
                 *copy = Some(CachedInventory {
                     inventory,
                     digest,

@@ -100,8 +100,8 @@ impl InventoryReplicator {
         {
             return false;
         }
-        let (true_ms, has_guests) =
-            (self.node.now().wall_ms.saturating_sub(age_ms), !opened.guests.is_empty());
+        let true_ms = self.node.now().wall_ms.saturating_sub(age_ms);
+        let has_guests = !opened.guests.is_empty();
         let digest = inventory.digest;
         let old = stored.insert(node, StoredInventory { inventory, true_ms, has_guests });
         if old.map_or(has_guests, |old| {
@@ -188,18 +188,21 @@ impl InventoryReplicator {
     }
 
     async fn run_replication_rounds(self: &Arc<Self>) {
-        let (me, mut own) = (self.membership.me, self.local_guests.clone());
+        let me = self.membership.me;
+        let mut own = self.local_guests.clone();
         let wait = first_wait(self.membership.roster().others(me).count(), &mut rand::rng());
         sleep(wait).await;
         // Watch the event counter to learn when a member goes online or offline: each such change
         // produces an event.
         let mut events = self.node.events().watch_count();
-        let (mut keeping, mut in_flight) = (InventoryPlacement::new(me), JoinSet::new());
+        let mut keeping = InventoryPlacement::new(me);
+        let mut in_flight = JoinSet::new();
         let mut joins = JoinDebounce::default();
         loop {
             // The replicas change as nodes join.
             joins.begin_round(&self.membership.members).await;
-            let (now, alive) = (self.node.now().mono, self.online_members());
+            let now = self.node.now().mono;
+            let alive = self.online_members();
             self.prune_inventories(&alive);
             let of_own = |own: &LocalGuests| {
                 (own.stage == InventoryStage::Complete)
@@ -262,7 +265,8 @@ impl InventoryReplicator {
     }
 
     fn sign_own_inventory(&self) -> Box<SignedInventory> {
-        let (now, inventory) = (self.node.now(), self.local_guests.borrow().inventory.clone());
+        let now = self.node.now();
+        let inventory = self.local_guests.borrow().inventory.clone();
         let edition = (self.node.boot(), now.mono.as_micros() as u64);
         Box::new(SignedInventory::new(
             self.node.key(),
@@ -276,7 +280,8 @@ impl InventoryReplicator {
     /// Drops the stored inventories of former members, and of online nodes for which this node is
     /// no longer a replica.
     fn prune_inventories(&self, alive: &BTreeMap<NodeId, u64>) {
-        let (roster, me) = (self.membership.roster(), self.membership.me);
+        let roster = self.membership.roster();
+        let me = self.membership.me;
         self.lock_stored().retain(|node, stored| {
             let is_keeper = || {
                 replica_holders(*node, alive.keys().copied().chain([me]), QUERY_FANOUT)
@@ -294,7 +299,8 @@ impl InventoryReplicator {
     /// suspected of failure are included, because a suspicion resolves within seconds and should
     /// not change where inventories are replicated.
     fn online_members(&self) -> BTreeMap<NodeId, u64> {
-        let (standings, roster) = (self.membership.members.statuses(), self.membership.roster());
+        let standings = self.membership.members.statuses();
+        let roster = self.membership.roster();
         let alive =
             standings.iter().filter(|(_, it)| matches!(it.state, State::Alive | State::Suspect));
         alive

@@ -50,8 +50,8 @@ pub(super) async fn serve_guest_requests(
     history: &GuestHistory,
     replicator: &Arc<InventoryReplicator>,
 ) {
-    let (mut limits_by_peer, mut in_flight) =
-        (BTreeMap::<NodeId, Arc<GuestRpcLimits>>::new(), JoinSet::new());
+    let mut limits_by_peer = BTreeMap::<NodeId, Arc<GuestRpcLimits>>::new();
+    let mut in_flight = JoinSet::new();
     while let Some(session) = sessions.recv().await {
         while in_flight.try_join_next().is_some() {}
         let now = history.node.now().mono;
@@ -69,8 +69,10 @@ pub(super) async fn serve_guest_requests(
             session.refuse_as_busy();
             continue;
         };
-        let (limits, local_guests, history, replicator) =
-            (limits.clone(), local_guests.clone(), history.clone(), replicator.clone());
+        let limits = limits.clone();
+        let local_guests = local_guests.clone();
+        let history = history.clone();
+        let replicator = replicator.clone();
         in_flight.spawn(async move {
             handle_session(session, &limits, local_guests, &history, &replicator).await;
             drop(permit);

@@ -71,8 +71,8 @@ impl Samples {
 
 impl Sample {
     fn measure(guest: &Guest, before: Option<Self>, neighbours: &Neighbours) -> Self {
-        let (at, usage) =
-            (Instant::now(), guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default());
+        let at = Instant::now();
+        let usage = guest.pid.map(|pid| usage_of(pid, guest.kind)).unwrap_or_default();
         let cpu = before.as_ref().and_then(|before| {
             let used = usage.cpu?.checked_sub(before.usage.cpu?)?;
             Some((used.div_duration_f64(at - before.at) * 1000.0).round() as u32)

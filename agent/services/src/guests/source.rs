@@ -47,7 +47,8 @@ async fn watch_with_fallback(
     let changed = || paths.iter().map(modified).collect::<Vec<_>>();
     let mut refusals = 0;
     loop {
-        let (denied, files) = (engines::watch(site, reports).await?, changed());
+        let denied = engines::watch(site, reports).await?;
+        let files = changed();
         match helper.watch_guests(site.source, site.is_configured.then(|| site.place.clone())).await
         {
             Ok(mut helper_reports) => {

@@ -82,7 +82,8 @@ impl Images {
         source: impl ImageSource + 'static,
     ) -> Result<JobWaiter<StoredImage>, ApiError> {
         let UploadImage { storage, name, size, sha256, .. } = request;
-        let (permit, storage) = (self.acquire_permit()?, self.find_storage(&storage).await?);
+        let permit = self.acquire_permit()?;
+        let storage = self.find_storage(&storage).await?;
         let image = storage.image(&name)?;
         let spec = job_spec("image.upload", &image, user, TRANSFER_CANCELLATION);
         let request = VmRequest::AddImage { image, size, sha256 };
@@ -107,9 +108,11 @@ impl Images {
         let url = DownloadUrl::parse(&url).map_err(bad_request)?;
         let name = name.map_or_else(|| url.file_name().parse(), Ok);
         let name = name.map_err(|error| bad_request(error).hint("choose a name for the image"))?;
-        let (permit, storage) = (self.acquire_permit()?, self.find_storage(&storage).await?);
-        let (image, location, has_checksum) =
-            (storage.image(&name)?, storage.location.clone(), sha256.is_some());
+        let permit = self.acquire_permit()?;
+        let storage = self.find_storage(&storage).await?;
+        let image = storage.image(&name)?;
+        let location = storage.location.clone();
+        let has_checksum = sha256.is_some();
         let spec = job_spec("image.download", &image, user, TRANSFER_CANCELLATION);
         let request =
             move |size| VmRequest::AddImage { image: image.clone(), size, sha256: sha256.clone() };
@@ -120,7 +123,8 @@ impl Images {
         let rules = DownloadRules { allows_local: check.allows_local_downloads, has_checksum };
         let _ = check.cancel().await;
 
-        let (vms, egress) = (self.vms.clone(), self.egress.for_cluster(replica));
+        let vms = self.vms.clone();
+        let egress = self.egress.for_cluster(replica);
         let waiter = self.jobs.start(spec, |job| async move {
             let _permit = permit;
             job.report(&format!("the node is downloading {url}"));
@@ -147,8 +151,9 @@ impl Images {
         user: &str,
     ) -> Result<ImageTask, ApiError> {
         let storage = self.find_storage(id).await?;
-        let (image, location, vms) =
-            (storage.image(&name)?, storage.location.clone(), self.vms.clone());
+        let image = storage.image(&name)?;
+        let location = storage.location.clone();
+        let vms = self.vms.clone();
         let spec = job_spec(
             "image.remove",
             &image,
@@ -170,7 +175,8 @@ impl Images {
 
     async fn find_storage(&self, id: &StorageId) -> Result<ActiveStorage, ApiError> {
         let settings = self.vms.settled(&[id.path().to_owned()]).await?;
-        let (shared, context) = (settings.storage(id.as_str())?.is_shared, settings.context());
+        let shared = settings.storage(id.as_str())?.is_shared;
+        let context = settings.context();
         let location =
             ImageLocation { storage: id.as_str().to_owned(), node: context.node.clone(), shared };
         Ok(ActiveStorage { location, context })
@@ -193,8 +199,8 @@ impl ActiveStorage {
     }
 
     fn addition(self, image: Image) -> Completion<StoredImage> {
-        let (ImageLocation { storage, node, shared }, Image { name, size, .. }) =
-            (&self.location, &image);
+        let ImageLocation { storage, node, shared } = &self.location;
+        let Image { name, size, .. } = &image;
         let summary = match shared {
             true => format!("added the image {storage}/{name} ({size})"),
             false => format!(

@@ -89,7 +89,8 @@ impl Provider {
         state: Arc<RealmState>,
         now_ms: u64,
     ) -> Result<Self, Finding> {
-        let (stored, name) = (realm.clone(), &realm.name);
+        let stored = realm.clone();
+        let name = &realm.name;
         let read = membership
             .replica
             .read(move |replica| (open_secret(replica, &stored), RealmTrust::in_settings(replica)));

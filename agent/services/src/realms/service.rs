@@ -84,7 +84,8 @@ impl RealmService {
         let actor = Actor { who: format!("realm:{}", realm.name), via: "agent".into() };
         let stamp =
             AuditStamp { by: membership.me, actor: actor.clone(), at_ms: self.node.now().wall_ms };
-        let (realm, generation) = (realm.clone(), format!("{:016x}", rand::random::<u64>()));
+        let realm = realm.clone();
+        let generation = format!("{:016x}", rand::random::<u64>());
         let transaction = move |replica: &Replica, views: &Views| {
             views.access.realms().named(&realm.name).filter(|it| **it == realm).ok_or(())?;
             let (result, edits) = decide(RealmUsers {

@@ -34,7 +34,8 @@ const RETRYING_NODES_MAX: usize = 8;
 impl RealmService {
     /// Keeps one task running for each directory, and the notice about realms current.
     pub async fn run_syncs(self) {
-        let (mut memberships, mut tasks) = (self.node.watch_membership(), BTreeMap::new());
+        let mut memberships = self.node.watch_membership();
+        let mut tasks = BTreeMap::new();
         let mut shown = None;
         loop {
             let mut views = memberships.borrow_and_update().as_ref().map(|it| it.replica.views());
@@ -103,8 +104,8 @@ impl RealmService {
             while !time_left().is_zero() {
                 sleep(time_left().min(SLEEP_MAX)).await;
             }
-            let (before, online) =
-                (status(), self.node.membership().map(|it| it.members.alive()).unwrap_or_default());
+            let before = status();
+            let online = self.node.membership().map(|it| it.members.alive()).unwrap_or_default();
             let retry_delay =
                 interval.min(RETRY_DELAY) * (1 + online.len() / RETRYING_NODES_MAX) as u32;
             sleep(before.takeover_delay(self.node.id(), online)).await;

@@ -75,8 +75,10 @@ impl Resources {
     }
 
     pub(super) async fn update_alerts(&self, measurement: &Measurement) {
-        let (mut options, storages) = (Default::default(), self.storages());
-        let (mut reported_elsewhere, mut configured) = (BTreeSet::new(), Some(BTreeSet::new()));
+        let mut options = Default::default();
+        let storages = self.storages();
+        let mut reported_elsewhere = BTreeSet::new();
+        let mut configured = Some(BTreeSet::new());
         if let Some(membership) = self.0.node.membership() {
             let roster = membership.roster();
             let read = membership.replica.read(move |replica: &Replica| {
@@ -116,7 +118,8 @@ impl Resources {
         membership: &Membership,
         storages: &[StorageUsage],
     ) -> BTreeSet<String> {
-        let (alive, records) = (membership.members.alive(), self.records());
+        let alive = membership.members.alive();
+        let records = self.records();
         let lower = records.range(..membership.me).filter(|(node, _)| alive.contains(node));
         let reported = Vec::from_iter(lower.flat_map(|(_, record)| &record.shared_storage));
         // A record that shows it much emptier is stale or false, and must not silence the alert.
@@ -134,7 +137,8 @@ impl Resources {
     }
 
     fn publish_notice(&self, store: &mut AlertStore, announced: Vec<String>) {
-        let (notices, message) = (self.0.node.notices(), active_messages(&store.alerts).join("; "));
+        let notices = self.0.node.notices();
+        let message = active_messages(&store.alerts).join("; ");
         let was_active = std::mem::replace(&mut store.has_notice, !message.is_empty());
         notices
             .set(NoticeKind::Resources, store.has_notice.then(|| NoticeText::new(message, HINT)));

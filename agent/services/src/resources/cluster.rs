@@ -46,7 +46,8 @@ impl Resources {
     }
 
     async fn gossip_in(&self, membership: Arc<Membership>, messages: &mut mpsc::Receiver<Message>) {
-        let (node, cluster) = (self.0.node.clone(), membership.clone());
+        let node = self.0.node.clone();
+        let cluster = membership.clone();
         let send = Arc::new(move |prefix, bytes: Vec<u8>| {
             if let Some(peer) =
                 cluster.roster().current().find(|member| node_prefix(&member.id) == prefix)
@@ -55,8 +56,11 @@ impl Resources {
             }
         });
         let mut gossip = Gossip::start(membership.me, membership.datacenter, send).await;
-        let (mut samples, mut views) = (self.0.sampled.subscribe(), membership.replica.views());
-        let (mut members, mut schedule, mut published) = (BTreeSet::new(), Schedule::new(), None);
+        let mut samples = self.0.sampled.subscribe();
+        let mut views = membership.replica.views();
+        let mut members = BTreeSet::new();
+        let mut schedule = Schedule::new();
+        let mut published = None;
         views.mark_changed();
         samples.mark_changed();
         loop {
@@ -163,7 +167,8 @@ impl Resources {
                 continue;
             }
             let record = signed.to_record();
-            let (before_s, time_s) = (u64::from(known.record.time_s), u64::from(record.time_s));
+            let before_s = u64::from(known.record.time_s);
+            let time_s = u64::from(record.time_s);
             let has_kept_running = time_s.abs_diff(before_s) <= GAP_S_MAX
                 && record.boot_s.abs_diff(known.record.boot_s) < 10;
             let skipped = (before_s + 60..time_s).step_by(60).take_while(|_| has_kept_running);

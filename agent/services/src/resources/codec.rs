@@ -47,7 +47,8 @@ pub(super) fn to_chitchat(message: &Message) -> Result<ChitchatMessage> {
         u16::try_from(message.versions.len())?.serialize(&mut bytes);
         for (prefix, version) in &message.versions {
             chitchat_id(*prefix).serialize(&mut bytes);
-            let (heartbeat, last_gc_version) = (0, 0);
+            let heartbeat = 0;
+            let last_gc_version = 0;
             bytes.extend(
                 [heartbeat, last_gc_version, u64::from(*version)].map(u64::to_le_bytes).concat(),
             );
@@ -60,7 +61,8 @@ pub(super) fn to_chitchat(message: &Message) -> Result<ChitchatMessage> {
         for record in message.records.values() {
             let mut operations = vec![OP_NODE];
             chitchat_id(record.prefix).serialize(&mut operations);
-            let (last_gc_version, from_version) = (0, 0);
+            let last_gc_version = 0;
+            let from_version = 0;
             operations.extend([last_gc_version, from_version].map(u64::to_le_bytes).concat());
             operations.push(OP_KEY_VALUE);
             KEY.to_owned().serialize(&mut operations);
@@ -108,12 +110,14 @@ fn read_delta(rest: &mut &[u8]) -> Result<BTreeMap<u64, SignedRecord>> {
             _ => operations.extend(block),
         }
     }
-    let (rest, mut records) = (&mut &operations[..], BTreeMap::new());
+    let rest = &mut &operations[..];
+    let mut records = BTreeMap::new();
     while !rest.is_empty() {
         match u8::deserialize(rest)? {
             OP_NODE => drop((ChitchatId::deserialize(rest)?, <[u8; 16]>::deserialize(rest)?)),
             OP_KEY_VALUE => {
-                let (_key, value) = (String::deserialize(rest)?, String::deserialize(rest)?);
+                let _key = String::deserialize(rest)?;
+                let value = String::deserialize(rest)?;
                 let _version_and_status = <[u8; 9]>::deserialize(rest)?;
                 let record = SignedRecord::parse(&BASE64_NOPAD.decode(value.as_bytes())?);
                 records.extend(record.map(|it| (it.prefix, it)));

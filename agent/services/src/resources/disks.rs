@@ -138,7 +138,8 @@ impl DiskState {
             match found {
                 Some(found) if found.health != Health::Unknown => {
                     let model = if found.model.is_empty() { &disk.model } else { &found.model };
-                    let (model, kind) = (model.clone(), disk.kind.clone());
+                    let model = model.clone();
+                    let kind = disk.kind.clone();
                     *disk = Disk { model, kind, size: disk.size, ..found.clone() };
                     self.silent.remove(&disk.device);
                 }
@@ -194,8 +195,8 @@ impl DiskState {
     fn to_devices(&self) -> Vec<Device> {
         let counters = |name: &String| self.counters.get(name).cloned().unwrap_or_default();
         let of_disk = |disk: &Disk| {
-            let (identity, is_silent) =
-                (self.identities.get(&disk.device)?, self.silent.contains(&disk.device));
+            let identity = self.identities.get(&disk.device)?;
+            let is_silent = self.silent.contains(&disk.device);
             Some(Device {
                 kind: AlertKind::Disk,
                 identity: identity.id.clone(),
@@ -262,7 +263,8 @@ fn list_from_kernel() -> Vec<(Disk, Identity)> {
             _ => "ssd",
         };
         let size = attribute("size").parse::<u64>().unwrap_or_default().saturating_mul(512);
-        let (device, model) = (format!("/dev/{name}"), attribute("device/model"));
+        let device = format!("/dev/{name}");
+        let model = attribute("device/model");
         // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
         let wwids = ["wwid", "device/wwid"].map(attribute).into_iter();
         let mut wwids = wwids.map(|it| Vec::from_iter(it.split_whitespace()).join("_"));
@@ -297,7 +299,8 @@ mod tests {
 
     #[test]
     fn only_a_sleeping_disk_keeps_its_last_health() {
-        let (state, silent) = (&mut DiskState::default(), Some(sda(Health::Unknown, false)));
+        let state = &mut DiskState::default();
+        let silent = Some(sda(Health::Unknown, false));
         assert_eq!(check(state, "a", Some(sda(Health::Ok, false))), Health::Ok);
         assert_eq!(check(state, "a", Some(sda(Health::Unknown, true))), Health::Ok);
         assert_eq!(check(state, "a", silent.clone()), Health::Warning);

@@ -20,9 +20,11 @@ pub(super) struct FileSystems {
 
 impl FileSystems {
     pub(super) async fn measure(disks: &DiskReport) -> Self {
-        let (mountinfo, mut found) = (read_mountinfo(), Self::default());
+        let mountinfo = read_mountinfo();
+        let mut found = Self::default();
         for mount in local_mounts(&mountinfo) {
-            let (path, is_read_only) = (mount.path.clone(), mount.is_read_only);
+            let path = mount.path.clone();
+            let is_read_only = mount.is_read_only;
             let pool = pool_name(&mount.type_name, &mount.device);
             let datasets = pool.map(|pool| dataset_mounts(&mountinfo, pool)).unwrap_or_default();
             match with_mount(mount, move |mount| read_with_datasets(mount, datasets)).await {

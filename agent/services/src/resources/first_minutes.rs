@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn graph_has_no_gaps_and_ends_after_the_first_minutes() {
-        let (cluster, mut first) = (DataCenterId([1; 16]), FirstMinutes::default());
+        let cluster = DataCenterId([1; 16]);
+        let mut first = FirstMinutes::default();
         assert!(first.history(cluster, 100).is_none());
         for (time_s, cpus) in [(100, 1.0), (105, 2.0), (100 + SPAN_S, 3.0)] {
             let mut figures = Figures::default();

@@ -202,9 +202,11 @@ mod tests {
     impl Network {
         async fn new(count: u8) -> Self {
             let keys = Vec::from_iter((1..=count).map(|seed| Keypair::from_seed([seed; 32])));
-            let ((sender, sent), mut nodes) = (mpsc::unbounded_channel(), Vec::new());
+            let (sender, sent) = mpsc::unbounded_channel();
+            let mut nodes = Vec::new();
             for key in &keys {
-                let (me, sender) = (key.node_id(), sender.clone());
+                let me = key.node_id();
+                let sender = sender.clone();
                 let mut node = Gossip::start(
                     me,
                     DATACENTER,
@@ -258,7 +260,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn claimed_versions_and_replays_neither_freeze_nor_erase_a_record() {
         let mut network = Network::new(3).await;
-        let (victim, attacker) = (network.keys[0].node_id(), network.keys[2].node_id());
+        let victim = network.keys[0].node_id();
+        let attacker = network.keys[2].node_id();
         let old = network.nodes[0].table.record_of(&victim).unwrap().clone();
         for time_s in [200, 300] {
             network.nodes[0].publish(&network.keys[0], &record(time_s)).await;

@@ -249,7 +249,8 @@ impl Resources {
     }
 
     async fn measure(&self, earlier: Option<Arc<Measurement>>) -> Option<Arc<Measurement>> {
-        let (time_s, found) = (self.now_s(), FileSystems::measure(&self.disks()).await);
+        let time_s = self.now_s();
+        let found = FileSystems::measure(&self.disks()).await;
         let measurement = Arc::new(
             spawn_blocking(move || Measurement::take(time_s, earlier.as_deref(), found))
                 .await

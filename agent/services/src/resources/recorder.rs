@@ -50,7 +50,8 @@ impl Resources {
         };
         let pool_changed = Notify::new();
         let checking_disks = async {
-            let (mut delay, mut due_at) = (FIRST_DISK_CHECK_DELAY, Instant::now());
+            let mut delay = FIRST_DISK_CHECK_DELAY;
+            let mut due_at = Instant::now();
             loop {
                 let has_changed = timeout(delay, pool_changed.notified()).await.is_ok();
                 // The check that has failed may have been one that a user or a rollout asked for.
@@ -88,8 +89,9 @@ impl Resources {
 
     /// Adds up the online hosts. A member that is reached on loopback is on this host, as in a demo.
     fn cluster_total(&self, membership: &Membership, own: &Measurement) -> Figures {
-        let (alive, roster, records) =
-            (membership.members.alive(), membership.roster(), self.records());
+        let alive = membership.members.alive();
+        let roster = membership.roster();
+        let records = self.records();
         let elsewhere = roster.current().filter(|member| {
             member.id != membership.me
                 && alive.contains(&member.id)
@@ -102,7 +104,8 @@ impl Resources {
 
     pub(super) fn add_to_first_minutes(&self, measurement: &Measurement) {
         let Some(membership) = self.0.node.membership() else { return };
-        let (cluster, time_s) = (membership.datacenter, measurement.time_s);
+        let cluster = membership.datacenter;
+        let time_s = measurement.time_s;
         if self.state().first_minutes.is_open(cluster, time_s) {
             let total = self.cluster_total(&membership, measurement);
             self.state().first_minutes.add(cluster, time_s, total);
@@ -122,7 +125,8 @@ impl Resources {
     }
 
     fn add_to_history(&self, measurement: &Measurement) {
-        let (storages, guests) = (self.storages(), self.0.guests.local_loads());
+        let storages = self.storages();
+        let guests = self.0.guests.local_loads();
         let cluster = self
             .0
             .node

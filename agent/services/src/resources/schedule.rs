@@ -35,7 +35,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new() -> Self {
-        let (now, debounce) = (Instant::now(), JoinDebounce::default());
+        let now = Instant::now();
+        let debounce = JoinDebounce::default();
         Self {
             members: 0,
             fast_left: 0,
@@ -67,7 +68,8 @@ impl Schedule {
 
     /// Schedules the next exchange, and returns whether to start the one that is due.
     pub(super) fn begin_exchange(&mut self, lacks_record: bool, has_absent_members: bool) -> bool {
-        let (may_run, normal) = (self.debounce.try_begin_round(), exchange_interval(self.members));
+        let may_run = self.debounce.try_begin_round();
+        let normal = exchange_interval(self.members);
         let interval = if !may_run {
             self.fast_interval()
         } else if self.fast_left > 0 && (lacks_record || has_absent_members) {

@@ -40,7 +40,8 @@ impl<'a, H: RolloutHost> Jobs<'a, H> {
     }
 
     fn start_request(&self, command: &str, allow_removals: bool) -> HostRequest {
-        let (id, command) = (self.id_of(command), command.to_owned());
+        let id = self.id_of(command);
+        let command = command.to_owned();
         match allow_removals {
             true => HostRequest::StartJobWithRemovals { id, command },
             false => HostRequest::StartJob { id, command },

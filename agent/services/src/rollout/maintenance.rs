@@ -44,7 +44,8 @@ impl RolloutMaintenance<'_> {
     }
 
     pub(super) async fn drain(&self) -> Result<(), String> {
-        let (drains, drain) = (&self.guests.drains, self.request());
+        let drains = &self.guests.drains;
+        let drain = self.request();
         let guests = drains.plan_drain(self.membership).await;
         let guard = drains.begin(&drain).await.map_err(|error| error.message)?;
         let report = drains
@@ -72,14 +73,16 @@ impl RolloutMaintenance<'_> {
     /// Returns the edit that changes the mark of a shutdown, which hides a crash for good, into that
     /// of a rollout.
     pub(super) fn powered_on_edit(&self) -> Option<(Path, Edit)> {
-        let (marks, me) = (self.membership.marks(), &self.membership.me);
+        let marks = self.membership.marks();
+        let me = &self.membership.me;
         let mark = marks.maintenance(me).filter(|it| it.reason == Maintenance::SHUT_DOWN)?;
         Some(Maintenance { reason: REASON.to_owned(), ..mark.clone() }.edit(me))
     }
 
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
     pub(super) async fn end(&self) -> Result<(), String> {
-        let (marks, me) = (self.membership.marks(), &self.membership.me);
+        let marks = self.membership.marks();
+        let me = &self.membership.me;
         if marks.maintenance(me).is_none_or(|it| !is_of_rollout(it))
             || !self.plan.drain && !marks.stopped(me).is_empty()
         {

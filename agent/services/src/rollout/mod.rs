@@ -80,7 +80,8 @@ impl Rollouts {
 
 /// Publishes the records whenever they change.
 async fn publish_records(membership: &Membership, records: watch::Sender<Arc<RolloutRecords>>) {
-    let (mut commits, mut known) = (membership.replica.progress(), Arc::new(Vec::new()));
+    let mut commits = membership.replica.progress();
+    let mut known = Arc::new(Vec::new());
     loop {
         commits.mark_unchanged();
         let before = known.clone();
@@ -120,8 +121,10 @@ async fn take_turns(
 
     sleep(CATCH_UP_DELAY).await;
     loop {
-        let (current, roster) = (records.borrow_and_update().clone(), membership.roster());
-        let (is_member, now_ms) = (|node: &_| roster.is_current(node), node.now().wall_ms);
+        let current = records.borrow_and_update().clone();
+        let roster = membership.roster();
+        let is_member = |node: &_| roster.is_current(node);
+        let now_ms = node.now().wall_ms;
         let mut taken = None;
         if current.last_step(&me).is_some_and(|step| step.is_shut_down) {
             end_shutdown(node, membership, guests, host).await;
@@ -166,7 +169,8 @@ async fn end_shutdown(
         by: by.unwrap_or_default(),
         ..Plan::default()
     };
-    let (rollout, jobs) = (&Rollout { plan, ..Rollout::default() }, Jobs::of(step, host));
+    let rollout = &Rollout { plan, ..Rollout::default() };
+    let jobs = Jobs::of(step, host);
     let recorder = &StepRecorder::of(node, membership, step.clone());
     StepRunner { node, membership, guests, host, rollout, recorder, jobs }.end_shutdown().await;
 }
@@ -180,12 +184,14 @@ fn is_unfinished(progress: Option<&Progress>) -> bool {
 async fn report_failure(node: &Node, membership: &Membership, mut records: Records) {
     sleep(CATCH_UP_DELAY).await;
     loop {
-        let (current, roster) = (records.borrow_and_update().clone(), membership.roster());
+        let current = records.borrow_and_update().clone();
+        let roster = membership.roster();
         let progress = current.progress(|node| roster.is_current(node), node.now().wall_ms);
         let polls = is_unfinished(progress.as_ref());
         let failure = progress.filter(|it| it.state == RolloutState::Failed).and_then(|progress| {
-            let (failed, marks, metadata) =
-                (progress.current?, membership.marks(), membership.vitals.all());
+            let failed = progress.current?;
+            let marks = membership.marks();
+            let metadata = membership.vitals.all();
             let is_old = |node: &_| {
                 metadata
                     .borrow()

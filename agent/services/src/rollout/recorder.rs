@@ -52,7 +52,8 @@ impl<'a> StepRecorder<'a> {
         node: &'a Node,
         membership: &'a Membership,
     ) -> Option<(Self, Rollout)> {
-        let (me, now_ms) = (membership.me, node.now().wall_ms);
+        let me = membership.me;
+        let now_ms = node.now().wall_ms;
         let had_peers = !membership.members.alive().is_empty();
         let was_in_maintenance = membership.marks().maintenance(&me).is_some();
         let claim = move |replica: &Replica, views: &Views| {
@@ -83,8 +84,8 @@ impl<'a> StepRecorder<'a> {
         let ((rollout, step, earlier), write) =
             membership.replica.transact(Actor::agent(), true, claim).await.ok()?;
         let recorder = Self { node, membership, step: Mutex::new(step), earlier };
-        let (is_witnessed, roster) =
-            (recorder.wait_for_members(write, REPLICATION_TIMEOUT).await, membership.roster());
+        let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
+        let roster = membership.roster();
         let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
         if (is_witnessed || !needs_witness(&rollout, &roster, me))
             && records.upholds_claim(&rollout, &me, |node| roster.is_current(node), now_ms)
@@ -252,7 +253,8 @@ impl<'a> StepRecorder<'a> {
     /// Gives the members that are alive some time to store a write. Returns whether any has.
     async fn wait_for_members(&self, write: AcknowledgedWrite, timeout: Duration) -> bool {
         let Some(receipts) = write.receipts.filter(|it| !it.is_empty()) else { return false };
-        let (alive, deadline) = (self.membership.members.alive(), Instant::now() + timeout);
+        let alive = self.membership.members.alive();
+        let deadline = Instant::now() + timeout;
         let stored =
             receipts.wait_for_confirmations(deadline, |nodes| alive.is_subset(nodes)).await;
         stored.iter().any(|node| *node != self.membership.me)

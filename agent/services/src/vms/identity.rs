@@ -36,7 +36,8 @@ impl Vms {
         vm: &VmId,
         peer: NodeId,
     ) -> Result<(), ApiError> {
-        let (vm, me) = (vm.clone(), membership.me);
+        let vm = vm.clone();
+        let me = membership.me;
         let decide = move |_: &Replica, views: &Views| {
             views
                 .access
@@ -65,7 +66,8 @@ impl Vms {
             self.0.resources.remove_guest_history(guest);
         }
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
-        let (me, at_ms) = (membership.me, self.0.node.now().wall_ms);
+        let me = membership.me;
+        let at_ms = self.0.node.now().wall_ms;
         // After a conflict, an operator removes one of two copies.
         let access = membership.replica.views().borrow().access.clone();
         for guest in removed.clone() {

@@ -62,10 +62,9 @@ impl Vms {
         let vm = into_vm(outcome?)?;
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
-        let (key, is_removal) = (
-            guest_key(&vm.id),
-            matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..)),
-        );
+        let key = guest_key(&vm.id);
+        let is_removal =
+            matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..));
         self.0
             .guests
             .wait_for_listing(Engine::Libvirt, |inventory| match inventory.guest(&key) {

@@ -61,7 +61,9 @@ impl Vms {
 
     /// `is_needed` says whether work is known to be unfinished.
     async fn recover(&self, mut is_needed: bool) {
-        let (mut attempts, mut failures, mut reported) = (0_u32, 0_u32, Vec::new());
+        let mut attempts = 0_u32;
+        let mut failures = 0_u32;
+        let mut reported = Vec::new();
         loop {
             let mut attempt = pin!(self.attempt_recovery());
             let result = match timeout(SLOW_ATTEMPT, &mut attempt).await {
@@ -100,7 +102,8 @@ impl Vms {
     /// Returns the problems, and whether another worker is still at work.
     async fn attempt_recovery(&self) -> Result<(Vec<String>, bool), VmError> {
         let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
-        let (helper, context) = (self.0.guests.helper(), settings.context_with(|_| true));
+        let helper = self.0.guests.helper();
+        let context = settings.context_with(|_| true);
         let (events, _input) = helper.start_vm_worker(VmRequest::Recover, context).await?;
         let VmOutcome::Recovered { removed, mut problems, is_busy, has_migrations } =
             wait_for_result(events).await?

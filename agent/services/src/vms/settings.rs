@@ -63,7 +63,9 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Ok(settings) };
         (settings.node_id, settings.cluster) =
             (membership.me.to_string(), membership.datacenter.to_string());
-        let (roster, me, programs) = (membership.roster(), membership.me, self.0.programs.clone());
+        let roster = membership.roster();
+        let me = membership.me;
+        let programs = self.0.programs.clone();
         let read = membership.replica.read(move |replica: &Replica| {
             let options = read_options(replica, &roster).unwrap_or_default();
             settings.mac_prefix = options["mac_prefix"].as_str().map(str::to_owned);
@@ -143,7 +145,8 @@ impl VmSettings {
     /// # Errors
     /// It does not exist, or is not active.
     pub fn storage(&self, id: &str) -> Result<&VmStorage, ApiError> {
-        let (storage, node) = (self.defined_storage(id)?, &self.node);
+        let storage = self.defined_storage(id)?;
+        let node = &self.node;
         let status = &self.storages[id].status;
         let message = match (status.state, &status.reason) {
             (StorageState::Active, _) => return Ok(storage),
@@ -213,8 +216,8 @@ fn read_storages(
     programs: &Programs,
 ) -> BTreeMap<String, StorageEntry> {
     let entries = replica.documents(STORAGES).filter_map(|(path, document)| {
-        let (id, fields) =
-            (path.as_str().strip_prefix(STORAGES)?, effective_fields(path, document, roster));
+        let id = path.as_str().strip_prefix(STORAGES)?;
+        let fields = effective_fields(path, document, roster);
         let status = match applies_to_node(&fields, roster, me) {
             true => programs.storage_status(path.as_str(), roster.name_of(me)),
             false => StorageOnNode::new(roster.name_of(me), StorageState::Disabled, None),
@@ -231,8 +234,8 @@ fn read_networks(
     me: &NodeId,
     programs: &Programs,
 ) -> Vec<VmNetwork> {
-    let (documents, host) =
-        (read_documents(replica, roster), roster.member(me).map(Host::from_member));
+    let documents = read_documents(replica, roster);
+    let host = roster.member(me).map(Host::from_member);
     let nodes = nodes_by_document(&documents);
     let networks = bridge_names(&documents).into_iter().filter_map(|(id, bridge)| {
         host.as_ref()?.is_among(nodes.get(id.as_str())?.as_deref()).then_some(())?;

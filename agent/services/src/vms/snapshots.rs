@@ -76,7 +76,8 @@ impl Vms {
             Some(id) => _ = self.plan_snapshot_change(id, change.clone()).await?,
             None => self.list_snapshots(&guest).await?.check(&change).map_err(vm_error)?,
         }
-        let (Guest { engine, name, .. }, snapshot) = (&guest, change.name());
+        let Guest { engine, name, .. } = &guest;
+        let snapshot = change.name();
         let (action, summary) = match &change {
             SnapshotChange::Add { description, .. }
                 if *engine == Engine::Incus && !description.is_empty() =>
@@ -99,8 +100,8 @@ impl Vms {
         let target = format!("{}/{engine}:{name}", self.0.node.name());
         let task =
             TaskRecord::new(action, &target, format!("guest/{engine}/{}", guest.key())).by(user);
-        let (vms, spec) =
-            (self.clone(), JobSpec::uncancellable(task, Verb::GUEST_SNAPSHOT, CANCEL_REMEDY));
+        let vms = self.clone();
+        let spec = JobSpec::uncancellable(task, Verb::GUEST_SNAPSHOT, CANCEL_REMEDY);
         let job = self.0.guests.jobs().start(spec, |job| async move {
             vms.run_snapshot_job(&guest, change, &job).await?;
             vms.0.guests.add_history(&guest.full_key(), summary.clone());
@@ -115,8 +116,8 @@ impl Vms {
         change: SnapshotChange,
         job: &JobContext,
     ) -> Result<(), ApiError> {
-        let (mut is_running, is_rollback) =
-            (!guest.state.is_off(), matches!(change, SnapshotChange::Rollback(_)));
+        let mut is_running = !guest.state.is_off();
+        let is_rollback = matches!(change, SnapshotChange::Rollback(_));
         if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             is_running =

@@ -78,7 +78,8 @@ impl Vms {
             self.finish(result.await.map_err(|_| unexpected_outcome())?)
         };
         timeout(limit, query).await.unwrap_or_else(|_| {
-            let (node, limit) = (self.0.node.name(), HumanDuration(limit));
+            let node = self.0.node.name();
+            let limit = HumanDuration(limit);
             let message = format!("libvirt or a storage on {node} has not answered within {limit}, and nothing was changed");
             Err(ApiError::new(ErrorCode::Failed, message).hint("`peerage storage list` shows the state of each storage"))
         })

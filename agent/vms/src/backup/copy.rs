@@ -45,9 +45,10 @@ pub(super) fn copy_disk(
     backing: Option<String>,
     mut on_progress: impl FnMut(u64) -> Result<()>,
 ) -> Result<BackupFile> {
-    let (mut image, mut output) =
-        (Qcow2Builder::new(client.size, backing), Output::create(target)?);
-    let ((filled, batches), (emptied, buffers)) = (sync_channel(BUFFERS), sync_channel(BUFFERS));
+    let mut image = Qcow2Builder::new(client.size, backing);
+    let mut output = Output::create(target)?;
+    let (filled, batches) = sync_channel(BUFFERS);
+    let (emptied, buffers) = sync_channel(BUFFERS);
     (0..BUFFERS).for_each(|_| _ = emptied.send(vec![0; BUFFER_CLUSTERS * CLUSTER_BYTES]));
     let reader = thread::spawn(move || read_batches(client, &buffers, &filled));
     let append = &mut |bytes: &[u8]| output.append(bytes);
@@ -94,16 +95,15 @@ fn read_batches(
 ) -> io::Result<()> {
     let mut offset = 0;
     while offset < client.size {
-        let (all, mut count) = (client.states(offset, STATUS_CLUSTERS)?, 0);
+        let all = client.states(offset, STATUS_CLUSTERS)?;
+        let mut count = 0;
         let fills_buffer = |state: &ClusterState| {
             count += usize::from(*state == ClusterState::Data);
             *state == ClusterState::Data && count.is_multiple_of(BUFFER_CLUSTERS)
         };
         for states in all.split_inclusive(fills_buffer) {
-            let (mut buffer, ranges) = (
-                buffers.recv().map_err(io::Error::other)?,
-                data_ranges(offset, states, client.size),
-            );
+            let mut buffer = buffers.recv().map_err(io::Error::other)?;
+            let ranges = data_ranges(offset, states, client.size);
             client.read(&ranges, &mut buffer)?;
             // The disk can end within its last cluster.
             let length = ranges.iter().map(|it| (it.end - it.start) as usize).sum::<usize>();

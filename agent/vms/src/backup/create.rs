@@ -83,7 +83,8 @@ fn back_up(
     catalog: &Catalog,
 ) -> Result<BackupName> {
     let (name, mut manifest) = draft_manifest(worker, vm, order, storage)?;
-    let (spec, editor) = (manifest.spec.clone(), DiskEditor::new(worker, &order.vm)?);
+    let spec = manifest.spec.clone();
+    let editor = DiskEditor::new(worker, &order.vm)?;
     let metadata = spec.disks.iter().map(|it| editor.inspect(it)).collect::<Result<Vec<_>>>()?;
     let base = find_base(catalog, &manifest, &metadata);
     if let Some(why) = base.as_ref().err().filter(|_| !order.is_full) {
@@ -115,7 +116,9 @@ fn back_up(
         worker.libvirt.disconnect();
         copy_files(worker, &export, storage, &name, &manifest)
     });
-    let (ended, new_bitmap, own) = (export.end(), manifest.bitmap.clone(), name.clone());
+    let ended = export.end();
+    let new_bitmap = manifest.bitmap.clone();
+    let own = name.clone();
     let committed = copied.and_then(|files| {
         manifest.files = files;
         storage.run(move |it| {
@@ -141,7 +144,8 @@ fn draft_manifest(
     order: &BackupOrder,
     storage: &StorageThread,
 ) -> Result<(BackupName, Manifest)> {
-    let (spec, context) = (vm.used_spec()?, worker.context.clone());
+    let spec = vm.used_spec()?;
+    let context = worker.context.clone();
     for disk in vm.spec.disks.iter().filter(|it| spec.disk_at(&it.path()).is_none()) {
         worker
             .channel
@@ -152,13 +156,15 @@ fn draft_manifest(
             "the backup lacks the changes that were made outside of peerage ({edits})"
         ));
     }
-    let (taken, mut time_ms) = (storage.run(|it| it.names())?, now_ms());
+    let taken = storage.run(|it| it.names())?;
+    let mut time_ms = now_ms();
     while taken.contains(&backup_name(&context.cluster, time_ms)?) {
         worker.channel.check_cancelled()?;
         thread::sleep(Duration::from_millis(1000 - time_ms % 1000));
         time_ms = now_ms();
     }
-    let (name, job) = (backup_name(&context.cluster, time_ms)?, order.job.as_ref());
+    let name = backup_name(&context.cluster, time_ms)?;
+    let job = order.job.as_ref();
     let manifest = Manifest {
         format: MANIFEST_FORMAT,
         origin: BackupOrigin {
@@ -226,8 +232,8 @@ fn copy_files(
     name: &BackupName,
     manifest: &Manifest,
 ) -> Result<BTreeMap<String, BackupFile>> {
-    let (firmware, own) =
-        (StateFiles::read_firmware(&worker.state, &manifest.spec)?.into_named(), name.clone());
+    let firmware = StateFiles::read_firmware(&worker.state, &manifest.spec)?.into_named();
+    let own = name.clone();
     let check = || export.check_scratch_space();
     let mut files: BTreeMap<_, _> = storage.run_while(check, move |repository| {
         repository.begin(&own)?;
@@ -236,10 +242,13 @@ fn copy_files(
             .map(|(file, bytes)| Ok((file.to_owned(), repository.write(&own, file, &bytes)?)))
             .collect()
     })?;
-    let (total, mut done) = (manifest.spec.disks.iter().map(|it| it.chain.size.0).sum(), 0);
+    let total = manifest.spec.disks.iter().map(|it| it.chain.size.0).sum();
+    let mut done = 0;
     for disk in &manifest.spec.disks {
         worker.channel.report(format_args!("backing up {} ({})", disk.name(), disk.chain.size));
-        let (name, parent, source) = (name.clone(), manifest.origin.parent.clone(), disk.clone());
+        let name = name.clone();
+        let parent = manifest.origin.parent.clone();
+        let source = disk.clone();
         let copied = export.read_disk(disk, |stream, bitmap| {
             storage.run_while(check, move |repository| {
                 let client = NbdClient::open(stream, &source.name(), bitmap.as_deref())
@@ -281,7 +290,8 @@ fn maintain(repository: &mut Repository, job: &JobOrder, new: &BackupName) -> Re
             }
         })
     });
-    let (due, before) = (Vec::from_iter(due), catalog.0.clone());
+    let due = Vec::from_iter(due);
+    let before = catalog.0.clone();
     repository.verify(&mut catalog, &due)?;
     // Damage is reported once.
     let mut unknown =

@@ -126,7 +126,8 @@ impl NbdClient {
 
     /// Reads the ranges concurrently, one after the other into `buffer`.
     pub(super) fn read(&mut self, ranges: &[Range<u64>], mut buffer: &mut [u8]) -> io::Result<()> {
-        let (mut requests, mut unfilled) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut unfilled = Vec::new();
         for (range, cookie) in ranges.iter().zip(0..) {
             requests.extend(request(READ, cookie, range.clone()));
             unfilled.push(buffer.split_off_mut(..(range.end - range.start) as usize));
@@ -200,7 +201,8 @@ impl NbdClient {
 
 /// Returns, for each cluster that the extents cover whole, whether `is_marked` holds for any part.
 fn mark_clusters(extents: &[u8], length: usize, is_marked: impl Fn(u64) -> bool) -> Vec<bool> {
-    let (mut marks, mut start) = (vec![false; length.div_ceil(CLUSTER_BYTES)], 0_usize);
+    let mut marks = vec![false; length.div_ceil(CLUSTER_BYTES)];
+    let mut start = 0_usize;
     for extent in extents.as_chunks::<8>().0 {
         let end = length.min(start.saturating_add(number(&extent[..4]) as usize));
         if is_marked(number(&extent[4..])) {

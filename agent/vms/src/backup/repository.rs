@@ -140,10 +140,8 @@ impl Repository {
 
     pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
         let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
-        let (value, path) = (
-            serde_json::from_slice::<Value>(&bytes).unwrap_or_default(),
-            self.file(name, MANIFEST).path(),
-        );
+        let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
+        let path = self.file(name, MANIFEST).path();
         if value["format"].as_u64() > Some(MANIFEST_FORMAT.into()) {
             fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
         }
@@ -183,7 +181,8 @@ impl Repository {
 
     /// Reads a file that is not a disk.
     pub(super) fn read(&self, backup: &BackupName, name: &str) -> Result<Vec<u8>> {
-        let (file, mut bytes) = (self.file(backup, name), Vec::new());
+        let file = self.file(backup, name);
+        let mut bytes = Vec::new();
         files::open(&file, OFlags::RDONLY)?
             .take(FILE_BYTES_MAX)
             .read_to_end(&mut bytes)

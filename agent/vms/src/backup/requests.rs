@@ -35,8 +35,9 @@ pub(crate) fn serve(worker: &Worker, request: BackupRequest) -> Result<VmOutcome
 
 /// The agent's timeout ends this worker if the storage hangs.
 fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport> {
-    let (root, begun, mut report) =
-        (root_dir(worker, storage)?, Instant::now(), BackupReport::default());
+    let root = root_dir(worker, storage)?;
+    let begun = Instant::now();
+    let mut report = BackupReport::default();
     let (ids, name) = match vm.and_then(|it| it.to_ascii_lowercase().parse::<VmId>().ok()) {
         Some(id) => (vec![id], None),
         None => (

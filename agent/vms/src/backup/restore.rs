@@ -43,7 +43,8 @@ pub(super) fn restore(
 ) -> Result<VmDetails> {
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
     let locked = options.in_place.then(|| lock_original(worker, id)).transpose()?;
-    let (name, verifies) = (id.backup.clone(), !worker.context.is_dry_run);
+    let name = id.backup.clone();
+    let verifies = !worker.context.is_dry_run;
     worker.libvirt.disconnect();
     let Contents { spec, chains, mut firmware } =
         storage.run(move |it| read_contents(it, &name, verifies))?;
@@ -138,8 +139,9 @@ fn read_contents(
     if verifies {
         repository.verify_chain(&mut catalog, name)?;
     }
-    let (manifest, format, mut chains) =
-        (catalog.check(name)?, ImageFormat::Qcow2, BTreeMap::new());
+    let manifest = catalog.check(name)?;
+    let format = ImageFormat::Qcow2;
+    let mut chains = BTreeMap::new();
     for disk in &manifest.spec.disks {
         let bases = catalog.lineage(name).skip(1).map(|it| {
             let file = repository.layer(it, &disk_file(disk));

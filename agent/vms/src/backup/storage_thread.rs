@@ -33,8 +33,8 @@ pub(super) struct StorageThread {
 impl StorageThread {
     /// Starts the thread for the backups of one VM.
     pub(super) fn start(worker: &Worker, storage: &str, vm: &VmId) -> Result<Self> {
-        let (mut repository, (tasks, queue)) =
-            (Repository::new(worker, storage, vm)?, channel::<Task>());
+        let mut repository = Repository::new(worker, storage, vm)?;
+        let (tasks, queue) = channel::<Task>();
         let has_progressed = repository.has_progressed.clone();
         thread::spawn(move || queue.into_iter().for_each(|task| task(&mut repository)));
         Ok(Self {
@@ -80,7 +80,8 @@ impl StorageThread {
         check: &dyn Fn() -> Result<()>,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let ((sender, result), mut since) = (channel(), Instant::now());
+        let (sender, result) = channel();
+        let mut since = Instant::now();
         let _ = self.tasks.send(Box::new(move |repository| _ = sender.send(task(repository))));
         loop {
             match result.recv_timeout(POLL_INTERVAL) {

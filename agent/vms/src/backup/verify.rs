@@ -29,7 +29,8 @@ impl Repository {
     pub(super) fn verify(&self, catalog: &mut Catalog, names: &[BackupName]) -> Result<()> {
         let files =
             names.iter().filter_map(|it| catalog.manifest(it)).flat_map(|it| it.files.values());
-        let (total, mut done) = (files.fold(0, |sum, it| it.bytes.saturating_add(sum)), 0);
+        let total = files.fold(0, |sum, it| it.bytes.saturating_add(sum));
+        let mut done = 0;
         for (name, entry) in catalog.0.iter_mut().filter(|it| names.contains(it.0)) {
             let Some(manifest) = &entry.manifest else { continue };
             self.channel.report(format_args!("verifying the backup {name}"));
@@ -82,7 +83,8 @@ impl Repository {
                 .parent
                 .as_ref()
                 .map(|it| own.backing_name(&self.layer(it, &disk_file(disk))));
-            let (file, path) = (files::open(&own, OFlags::RDONLY)?, own.path());
+            let file = files::open(&own, OFlags::RDONLY)?;
+            let path = own.path();
             match check_qcow2(&read_header(&file, &path)?.0, backing.as_deref()) {
                 Ok(size) if size == disk.chain.size.0 => {}
                 Ok(_) => fail!(Failed, "{} is damaged", path),
@@ -100,10 +102,12 @@ impl Repository {
     }
 
     fn checksum(&self, file: &FileRef, on_read: &mut dyn FnMut(u64)) -> Result<String> {
-        let (mut opened, path) = (files::open(file, OFlags::RDONLY)?, file.path());
+        let mut opened = files::open(file, OFlags::RDONLY)?;
+        let path = file.path();
         // The bytes must come from the storage, and not from this host's cache.
         let _ = fadvise(&opened, 0, None, Advice::DontNeed);
-        let (mut hasher, mut buffer) = (blake3::Hasher::new(), vec![0; BUFFER_BYTES]);
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = vec![0; BUFFER_BYTES];
         while let length @ 1.. = opened.read(&mut buffer).at(&path)? {
             hasher.update(&buffer[..length]);
             on_read(length as u64);

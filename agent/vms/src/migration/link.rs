@@ -63,7 +63,8 @@ impl Link {
         frames: Receiver<Vec<u8>>,
         connect: impl Fn(DataChannel) + Send + 'static,
     ) -> Self {
-        let ((sender, messages), reader) = (sync_channel(MESSAGES_MAX), channel.clone());
+        let (sender, messages) = sync_channel(MESSAGES_MAX);
+        let reader = channel.clone();
         thread::spawn(move || {
             while let Some(input) = read_input(&frames) {
                 let message = match input {

@@ -36,8 +36,11 @@ pub(super) fn watch<T>(
 }
 
 fn run(channel: &Channel, id: &VmId, is_running: bool, ended: &Receiver<()>) -> Option<VmError> {
-    let (libvirt, start) = (Libvirt::new().ok()?, Instant::now());
-    let (mut convergence, mut reason, mut reported) = (Convergence::default(), None, (start, 0));
+    let libvirt = Libvirt::new().ok()?;
+    let start = Instant::now();
+    let mut convergence = Convergence::default();
+    let mut reason = None;
+    let mut reported = (start, 0);
     while ended.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         reason = reason.or_else(|| channel.check_cancelled().err());
         if reason.is_some() {
@@ -53,7 +56,8 @@ fn run(channel: &Channel, id: &VmId, is_running: bool, ended: &Receiver<()>) -> 
             continue;
         };
         let number = |name: &str| numbers.get(name).copied().unwrap_or_default();
-        let (sent, remaining) = (number("data_processed"), number("data_remaining"));
+        let sent = number("data_processed");
+        let remaining = number("data_remaining");
         let sample = Sample {
             disk_backlog: number("disk_remaining"),
             passes: number("memory_iteration"),

@@ -152,7 +152,8 @@ impl<'a> Side<'a> {
 
     fn resolve(&mut self, resolution: Resolution) -> Result<()> {
         use MigrationPhase::{Aborting, Activating, Deleting, Discarding, Ready, Released};
-        let (name, phase) = (self.journal.state.name.clone(), self.phase());
+        let name = self.journal.state.name.clone();
+        let phase = self.phase();
         self.is_forced = true;
         match (resolution, phase) {
             (_, None) => {}
@@ -201,7 +202,8 @@ impl<'a> Side<'a> {
     }
 
     fn restore(&mut self) -> Result<()> {
-        let (libvirt, id) = (&self.worker.libvirt, &self.journal.state.vm);
+        let libvirt = &self.worker.libvirt;
+        let id = &self.journal.state.vm;
         // libvirt ends a job between its phases when their connection closes.
         self.performed = None;
         libvirt.disconnect();
@@ -322,7 +324,8 @@ impl<'a> Side<'a> {
     }
 
     fn delete_from_storages(&self, spec: &VmSpec) -> Result<()> {
-        let (worker, Journal { shared, state, .. }) = (self.worker, &self.journal);
+        let worker = self.worker;
+        let Journal { shared, state, .. } = &self.journal;
         let is_shared = |storage: Option<&str>| storage.is_some_and(|it| shared.contains(it));
         let mut remaining = spec.clone();
         remaining.disks.retain(|it| is_shared(it.chain.volume.storage()));
@@ -363,7 +366,8 @@ impl Participant for Side<'_> {
     }
 
     fn store(&mut self, phase: Option<MigrationPhase>) -> Result<()> {
-        let (state, channel) = (&self.worker.state, &self.worker.channel);
+        let state = &self.worker.state;
+        let channel = &self.worker.channel;
         let mut next = self.journal.clone();
         let stored = match phase {
             Some(phase) => {

@@ -116,7 +116,8 @@ fn begin_exclusively<'a>(worker: &'a Worker, link: &'a Link, journal: Journal) -
 }
 
 fn check_vm(worker: &Worker, vm: &Vm) -> Result<Vec<MigrationCheck>> {
-    let (spec, name) = (&vm.spec, &vm.spec.name);
+    let spec = &vm.spec;
+    let name = &vm.spec.name;
     let check_state = || {
         vm.check_unchanged(false)?;
         let Some(live) = &vm.live else {
@@ -191,7 +192,8 @@ fn check_copied(worker: &Worker, spec: &VmSpec, copied: &BTreeSet<u8>) -> Result
 }
 
 fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer> {
-    let (mut spec, mut allocated) = (vm.spec.clone(), BTreeMap::new());
+    let mut spec = vm.spec.clone();
+    let mut allocated = BTreeMap::new();
     for disk in &mut spec.disks {
         disk.chain.size = chain::observed_size(&disk.chain)?;
         allocated.insert(disk.index, allocated_bytes(&disk.chain)?);
@@ -229,7 +231,9 @@ fn transfer(
     sockets: &Sockets,
     side: &mut Side<'_>,
 ) -> Result<Option<Instant>> {
-    let (spec, mut sent, copied) = (&offer.spec, SentFiles::default(), side.journal.copied.clone());
+    let spec = &offer.spec;
+    let mut sent = SentFiles::default();
+    let copied = side.journal.copied.clone();
     side.write_marks(spec)?;
     link.send(&Message::Start(sent.read_changes(&worker.state, spec)?));
     expect_report(link.receive()?, MigrationPhase::Receiving)?;
@@ -239,7 +243,8 @@ fn transfer(
             message => return Err(message.into_error()),
         }
     }
-    let (mut cookie, mut paused_at) = (None, None);
+    let mut cookie = None;
+    let mut paused_at = None;
     if let Some(running) = &offer.running {
         let parameters =
             sockets.parameters(&worker.state, running, |index| copied.contains(&index));

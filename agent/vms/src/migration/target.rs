@@ -41,7 +41,8 @@ pub(crate) fn receive(
     frames: Receiver<Vec<u8>>,
 ) -> Result<MigrationChecks> {
     let _worker_lock = journal::lock_as_worker(&worker.state)?;
-    let (sockets, channel) = (Arc::new(OnceLock::<Sockets>::new()), worker.channel.clone());
+    let sockets = Arc::new(OnceLock::<Sockets>::new());
+    let channel = worker.channel.clone();
     let listening = sockets.clone();
     let link = Link::start(&worker.channel, frames, move |kind| {
         match listening.get().and_then(|it| it.connect(kind)) {
@@ -61,7 +62,8 @@ pub(crate) fn receive(
     let disks = offer.spec.disks.iter().filter_map(|it| it.chain.volume.storage());
     let storages = disks.chain(offer.spec.cd.iter().filter_map(|it| it.dir.storage.as_deref()));
     let shared = BTreeSet::from_iter(storages.filter(|it| host.sees_probe(it)).map(str::to_owned));
-    let (checks, copied) = (arrival.checks.clone(), arrival.copied.clone());
+    let checks = arrival.checks.clone();
+    let copied = arrival.copied.clone();
     link.send(&Message::Answer {
         checks: checks.clone(),
         copied: copied.clone(),
@@ -74,7 +76,8 @@ pub(crate) fn receive(
     };
 
     hook_script::install(&worker.state)?;
-    let (spec, qemu_user) = (&arrival.spec, host.qemu_user());
+    let spec = &arrival.spec;
+    let qemu_user = host.qemu_user();
     let _lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let names = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
     let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
@@ -128,7 +131,8 @@ pub(crate) fn receive(
 
 /// Checks that this host has nothing of the VM, nor another one of its name.
 fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let (domains, name) = (worker.libvirt.call(async |it| it.list().await)?, &spec.name);
+    let domains = worker.libvirt.call(async |it| it.list().await)?;
+    let name = &spec.name;
     if domains.iter().any(|(id, _)| *id == spec.id)
         || worker.state.read(&spec.id)?.is_some()
         || journal::find_lock(&worker.state, &spec.id)?.is_some()
@@ -168,15 +172,16 @@ struct Transfer<'a> {
 impl Transfer<'_> {
     /// Returns once all of the VM is on this host's disks.
     fn run(&mut self, files: &StateFiles) -> Result<()> {
-        let (worker, link) = (self.worker, self.link);
+        let worker = self.worker;
+        let link = self.link;
         self.create_vm(files)?;
         link.send(&Message::Report(Some(MigrationPhase::Receiving)));
         let Arrival { spec, running, copied, .. } = &self.arrival;
         self.sockets.create_dir()?;
         for disk in idle_disks(spec, running.as_ref(), copied) {
             link.send(&Message::Listening);
-            let (layers, socket) =
-                (chain::open_verified(&disk.chain)?, self.sockets.path(DataChannel::Copy));
+            let layers = chain::open_verified(&disk.chain)?;
+            let socket = self.sockets.path(DataChannel::Copy);
             QemuImg::new(&worker.channel, &disk.path())?.receive(
                 &layers,
                 &socket,
@@ -226,7 +231,8 @@ impl Transfer<'_> {
     /// Creates the volumes and the files, and defines the domain. libvirt would delete the TPM's
     /// state if the QEMU of a transient domain ended.
     fn create_vm(&mut self, files: &StateFiles) -> Result<()> {
-        let (worker, Arrival { spec, running, copied, .. }) = (self.worker, &mut self.arrival);
+        let worker = self.worker;
+        let Arrival { spec, running, copied, .. } = &mut self.arrival;
         worker.libvirt.disconnect();
         for disk in spec.disks.iter_mut().filter(|it| copied.contains(&it.index)) {
             volumes::create(worker, disk, &Fill::Empty, self.qemu_user)?;

@@ -32,8 +32,8 @@ impl<'a> TargetHost<'a> {
                     free_memory.0.saturating_sub(spec.map_or(0, |it| it.platform.memory.0));
             }
         }
-        let (host, qemu_version) =
-            (Host::new(worker)?, worker.libvirt.call(async |it| it.qemu_version().await)?);
+        let host = Host::new(worker)?;
+        let qemu_version = worker.libvirt.call(async |it| it.qemu_version().await)?;
         Ok(Self { worker, host, offer, qemu_version, free_memory })
     }
 

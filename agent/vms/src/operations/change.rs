@@ -22,7 +22,8 @@ use crate::worker::Worker;
 pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
     let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     vm.check_unchanged(changes.force)?;
-    let (mut old, live) = (vm.spec, vm.live.as_ref());
+    let mut old = vm.spec;
+    let live = vm.live.as_ref();
     let is_named = |disk: &Disk| changes.grow_disks.iter().any(|it| it.disk == disk.name());
     // Someone may have grown it with virsh, and the recorded size would then shrink it.
     for disk in old.disks.iter_mut().filter(|it| is_named(it)) {

@@ -65,7 +65,8 @@ pub(crate) fn build(
     last_step: impl FnOnce(&VmSpec) -> Result<()>,
     starts: bool,
 ) -> Result<VmDetails> {
-    let (id, name) = (plan.spec.id.clone(), plan.spec.name.clone());
+    let id = plan.spec.id.clone();
+    let name = plan.spec.name.clone();
     let domains = worker.libvirt.call(async |it| it.list().await)?;
     check_room(worker, &name, &domains)?;
     space::check_plan(worker, &mut plan, None)?;
@@ -95,8 +96,8 @@ pub(crate) fn build(
 
 /// Checks that the name is free, also among the VMs that are being created, and the number of VMs.
 pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]) -> Result<()> {
-    let (ids, limit) =
-        (worker.state.list(RECORD_EXTENSION)?, worker.policy.vms.max_vms.unwrap_or(VMS_MAX));
+    let ids = worker.state.list(RECORD_EXTENSION)?;
+    let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
     if domains.iter().any(|(_, it)| it.eq_ignore_ascii_case(name)) {
         fail!(Exists, "this node already has a VM named {name}: choose another name");
     }

@@ -19,7 +19,9 @@ use crate::{freeze, snapshots};
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
-    let (state, mut problems, mut is_busy) = (&worker.state, Vec::new(), false);
+    let state = &worker.state;
+    let mut problems = Vec::new();
+    let mut is_busy = false;
     let ids = [state.list(RECORD_EXTENSION)?, state.list(UPLOAD)?, state.list(LOCK)?].concat();
     for id in BTreeSet::from_iter(ids) {
         let results = [

@@ -33,12 +33,14 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
             vm.spec.name
         );
     }
-    let (all, name) = (list(worker, &vm)?, change.name());
+    let all = list(worker, &vm)?;
+    let name = change.name();
     all.check(change)?;
     vm.check_own_disks()?;
     match change.clone() {
         SnapshotChange::Add { description, memory, .. } => {
-            let (name, parent) = (name.to_owned(), all.current);
+            let name = name.to_owned();
+            let parent = all.current;
             add(
                 worker,
                 &vm,
@@ -56,7 +58,9 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
 }
 
 fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
-    let (spec, id, name) = (vm.used_spec()?, &vm.spec.id, &snapshot.name);
+    let spec = vm.used_spec()?;
+    let id = &vm.spec.id;
+    let name = &snapshot.name;
     let editor = DiskEditor::new(worker, id)?;
     // An undo would delete it.
     for disk in &vm.spec.disks {
@@ -125,10 +129,13 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
 fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetails> {
     let id = &vm.spec.id;
     vm.check_unchanged(false)?;
-    let (saved, editor, host) =
-        (SavedVm::read(worker, id, name)?.spec, DiskEditor::new(worker, id)?, Host::new(worker)?);
+    let saved = SavedVm::read(worker, id, name)?.spec;
+    let editor = DiskEditor::new(worker, id)?;
+    let host = Host::new(worker)?;
     let spec = rolled_back_spec(&vm.spec, &saved)?;
-    let (limits, now, then) = (host.limits(), &vm.spec.platform, &spec.platform);
+    let limits = host.limits();
+    let now = &vm.spec.platform;
+    let then = &spec.platform;
     if then.memory > limits.memory.max(now.memory) || then.cores > limits.cores.max(now.cores) {
         fail!(
             Refused,

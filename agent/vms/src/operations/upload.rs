@@ -48,7 +48,8 @@ pub(crate) fn receive(
              used"
         );
     }
-    let (file, id) = (locations::image_file(worker, image)?, VmId::from_random(rand::random()));
+    let file = locations::image_file(worker, image)?;
+    let id = VmId::from_random(rand::random());
     let upload = Upload { worker, image, partial: partial_file(&file, &id), size };
     upload.check_name_is_free(&file)?;
     upload.check_limit(size.unwrap_or_default())?;
@@ -80,7 +81,8 @@ pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
     let journal = worker.state.path(id, UPLOAD);
     if let Some(bytes) = optional(fs::read(&journal).at(&journal))? {
         let file = serde_json::from_slice(&bytes).at(&journal)?;
-        let (partial, checksum) = (partial_file(&file, id), image_files::checksum_file(&file));
+        let partial = partial_file(&file, id);
+        let checksum = image_files::checksum_file(&file);
         if files::exists(&partial)? {
             files::remove(&partial)?;
         }
@@ -94,12 +96,15 @@ pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
 impl Upload<'_> {
     /// Writes the frames, and returns their checksum.
     fn write(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
-        let (channel, image) = (&self.worker.channel, self.image);
+        let channel = &self.worker.channel;
+        let image = self.image;
         let file = files::open(&self.partial, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
         channel.send(&VmEvent::Ready {
             allows_local_downloads: self.worker.policy.vms.local_downloads,
         });
-        let (mut hash, mut length, mut flushed) = (Context::new(&SHA256), 0, 0);
+        let mut hash = Context::new(&SHA256);
+        let mut length = 0;
+        let mut flushed = 0;
         while let Some(frame) =
             Some(frames.recv().map_err(|_| cancelled())?).filter(|it| !it.is_empty())
         {

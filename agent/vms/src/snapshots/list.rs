@@ -57,7 +57,8 @@ pub(crate) fn read_records(worker: &Worker, id: &VmId) -> Result<Vec<(Snapshot, 
 }
 
 pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
-    let (id, name) = (&vm.spec.id, &vm.spec.name);
+    let id = &vm.spec.id;
+    let name = &vm.spec.name;
     let snapshots = Vec::from_iter(read_records(worker, id)?.into_iter().map(|(it, _)| Snapshot {
         problem: (!worker.state.has(id, &SavedVm::extension(&it))).then(|| FOREIGN.to_owned()),
         ..it

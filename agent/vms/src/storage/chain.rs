@@ -58,7 +58,8 @@ pub(crate) fn open_verified(chain: &Chain) -> Result<Vec<Layer>> {
     for (volume, format, expected) in
         [(chain.volume.clone(), chain.format, None)].into_iter().chain(bases)
     {
-        let (file, path) = (open_volume(&volume, OFlags::RDONLY)?, volume.path());
+        let file = open_volume(&volume, OFlags::RDONLY)?;
+        let path = volume.path();
         let (header, mut size) = read_header(&file, &path)?;
         if expected.is_some() && expected != Some(fingerprint(&file, &path, format)?) {
             fail!(

@@ -42,7 +42,8 @@ impl CleanupMark {
 /// Checks that no migration has yet to delete the file at which a disk would be created.
 pub(crate) fn check_unmarked(volume: &Volume, vm: &VmId, index: u8) -> Result<()> {
     let Some(FileRef { dir, .. }) = on_storage(volume) else { return Ok(()) };
-    let (names, prefix) = (files::list(dir, DIR)?, prefix(vm, index));
+    let names = files::list(dir, DIR)?;
+    let prefix = prefix(vm, index);
     if let Some(name) = names.iter().find(|it| it.starts_with(&prefix) && it.ends_with(EXTENSION)) {
         fail!(
             Exists,

@@ -45,7 +45,8 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<O
 
 /// Opens a regular file. With `O_CREAT`, its directory is created too.
 pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
-    let ((below, name), path) = (file.split(), file.path());
+    let (below, name) = file.split();
+    let path = file.path();
     let dir = open_dir(&file.dir, below, flags.contains(OFlags::CREATE))?;
     // Opening a FIFO would block.
     let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -106,7 +107,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
 
 /// Replaces a record, unless it is unchanged.
 pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
-    let ((below, name), value) = (file.split(), serde_json::json!(value));
+    let (below, name) = file.split();
+    let value = serde_json::json!(value);
     if read_json(file).as_ref() == Ok(&value) {
         return Ok(());
     }

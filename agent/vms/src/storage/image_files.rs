@@ -51,8 +51,8 @@ pub(crate) fn describe(file: &FileRef, name: &ImageName) -> Result<Option<Image>
 /// Inspects a file as the image `name`.
 pub(crate) fn read(file: &FileRef, name: &ImageName) -> Result<Image> {
     let opened = files::open(file, OFlags::RDONLY)?;
-    let ((header, length), metadata) =
-        (read_header(&opened, &file.path())?, opened.metadata().at(file.path())?);
+    let (header, length) = read_header(&opened, &file.path())?;
+    let metadata = opened.metadata().at(file.path())?;
     let inspected = inspect(name, &header, length);
     Ok(Image {
         name: name.clone(),

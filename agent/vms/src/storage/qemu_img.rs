@@ -85,7 +85,8 @@ impl QemuImg {
         size: ByteSize,
         backing: Option<(&str, ImageFormat)>,
     ) -> Result<()> {
-        let (path, size) = (self.pass(file, true)?, size.0.to_string());
+        let path = self.pass(file, true)?;
+        let size = size.0.to_string();
         let mut arguments = vec!["create", "-q", "-f", "qcow2"];
         arguments.extend(
             backing
@@ -103,9 +104,10 @@ impl QemuImg {
         is_direct: bool,
         stall_timeout: Duration,
     ) -> Result<()> {
-        let (from, to) = (self.describe(source, false)?, self.describe(target, true)?);
-        let (format, cache) =
-            (target[0].format.as_str(), if is_direct { "none" } else { "writeback" });
+        let from = self.describe(source, false)?;
+        let to = self.describe(target, true)?;
+        let format = target[0].format.as_str();
+        let cache = if is_direct { "none" } else { "writeback" };
         self.total = source[0].size.0;
         self.stall_timeout =
             stall_timeout + Duration::from_secs(self.total / 100 / COPY_BYTES_PER_S_MIN);
@@ -161,8 +163,8 @@ impl QemuImg {
         export: &str,
         is_direct: bool,
     ) -> Result<()> {
-        let (image, cache) =
-            (self.describe(target, true)?, if is_direct { "none" } else { "writeback" });
+        let image = self.describe(target, true)?;
+        let cache = if is_direct { "none" } else { "writeback" };
         (self.total, self.socket_dir) =
             (target[0].size.0, Path::new(socket).parent().map(Into::into));
         self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
@@ -177,8 +179,8 @@ impl QemuImg {
         bitmap: Option<&str>,
         is_direct: bool,
     ) -> Result<()> {
-        let (image, cache) =
-            (self.describe(layers, false)?, if is_direct { "none" } else { "writeback" });
+        let image = self.describe(layers, false)?;
+        let cache = if is_direct { "none" } else { "writeback" };
         (self.total, self.socket_dir) =
             (layers[0].size.0, Path::new(socket).parent().map(Into::into));
         let mut arguments = vec![
@@ -320,7 +322,9 @@ impl QemuImg {
             clean_command(if self.socket_dir.is_some() { "qemu-nbd" } else { "qemu-img" });
         command.args(arguments);
         let output = Arc::new(Mutex::new(String::new()));
-        let (text, channel, total) = (output.clone(), self.channel.clone(), self.total);
+        let text = output.clone();
+        let channel = self.channel.clone();
+        let total = self.total;
         let (has_printed, mut prints) = watch::channel(());
         let printed = has_printed.clone();
         let running = Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {

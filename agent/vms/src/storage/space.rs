@@ -25,7 +25,8 @@ pub(crate) fn free_bytes(dir: &StorageDir) -> Result<u64> {
 }
 
 pub(crate) fn require(storage: &str, free: u64, needed: u64) -> Result<()> {
-    let (free, needed) = (ByteSize(free), ByteSize(needed));
+    let free = ByteSize(free);
+    let needed = ByteSize(needed);
     if needed > free {
         fail!(
             Refused,
@@ -57,7 +58,8 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
         *total = total.saturating_add(needed);
         require(storage, free, *total)?;
         if growth > free {
-            let (disk, free) = (disk.name(), ByteSize(free));
+            let disk = disk.name();
+            let free = ByteSize(free);
             plan.warnings.push(format!(
                 "{disk} can grow to {size}, but {storage} has only {free} \
                 free: the VM pauses if the storage fills up"

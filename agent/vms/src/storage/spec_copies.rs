@@ -35,8 +35,8 @@ pub(crate) fn take_over(worker: &Worker, spec: &VmSpec) -> Result<()> {
             if lvm::find(&volume.group, &volume.name)?.is_none() {
                 lvm::create(volume, VOLUME_SIZE)?;
             }
-            let (mut device, mut bytes) =
-                (open_volume(&place, OFlags::WRONLY)?, format!("{copy:#}\n").into_bytes());
+            let mut device = open_volume(&place, OFlags::WRONLY)?;
+            let mut bytes = format!("{copy:#}\n").into_bytes();
             bytes.resize(VOLUME_SIZE.0 as usize, 0);
             device.write_all(&bytes).and_then(|()| device.sync_all()).at(path)
         }

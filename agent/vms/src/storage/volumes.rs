@@ -29,7 +29,8 @@ pub(crate) fn create(
     fill: &Fill,
     qemu_user: (u32, u32),
 ) -> Result<()> {
-    let (path, chain) = (disk.path(), &disk.chain);
+    let path = disk.path();
+    let chain = &disk.chain;
     worker.channel.report(format_args!("creating {} ({}) at {path}", disk.name(), chain.size));
     disk.is_direct = true;
     match (&chain.volume, fill) {
@@ -104,7 +105,8 @@ pub(crate) fn zero_from(
     if !is_thick(volume) {
         return Ok(());
     }
-    let (mut device, path) = (open_volume(volume, OFlags::RDWR)?, volume.path());
+    let mut device = open_volume(volume, OFlags::RDWR)?;
+    let path = volume.path();
     let end = device.seek(SeekFrom::End(0)).at(&path)?;
     worker.channel.report(format_args!("zeroing the new space of {path}"));
     for offset in (start..end).step_by(ZERO_BYTES as usize) {

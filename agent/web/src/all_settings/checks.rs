@@ -46,7 +46,8 @@ async fn render_checks_page(view: &View, verified: Option<ApiResult<Verified>>) 
 }
 
 fn render_lag_table(view: &View, members: &[Lag]) -> Markup {
-    let (labels, settings) = (&view.messages().all_settings, &view.messages().settings);
+    let labels = &view.messages().all_settings;
+    let settings = &view.messages().settings;
     html! {
         table.cards {
             thead { tr { @for heading in [settings.node, settings.held_there, labels.behind, labels.since, labels.why] { th { (heading) } } } }

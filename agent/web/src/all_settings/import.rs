@@ -61,7 +61,8 @@ fn render_import_page(
     text: &str,
     dry_run_result: Option<ApiResult<Applied>>,
 ) -> Response {
-    let (labels, settings) = (&view.messages().all_settings, &view.messages().settings);
+    let labels = &view.messages().all_settings;
+    let settings = &view.messages().settings;
     let error =
         dry_run_result.as_ref().and_then(|dry_run_result| dry_run_result.as_ref().err()).cloned();
     let difference =

@@ -98,10 +98,8 @@ async fn render_rollback_preview(
 ) -> Markup {
     let first =
         &dry_run_outcome.documents[..dry_run_outcome.documents.len().min(PREVIEW_DOCUMENTS_MAX)];
-    let (mut now, mut then) = (
-        fetch_reverted_field_values(view, None, first).await,
-        fetch_reverted_field_values(view, Some(at), first).await,
-    );
+    let mut now = fetch_reverted_field_values(view, None, first).await;
+    let mut then = fetch_reverted_field_values(view, Some(at), first).await;
     let difference = |RevertedDocument { path, .. }: &RevertedDocument| Difference {
         path: path.clone(),
         before: now.remove(path).unwrap_or_default(),

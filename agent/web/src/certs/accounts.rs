@@ -142,8 +142,8 @@ pub(super) async fn show_action_confirmation(
 }
 
 async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response {
-    let (mut accounts, labels) =
-        (view.visible_items(ListAccounts {}).await, &view.messages().certs);
+    let mut accounts = view.visible_items(ListAccounts {}).await;
+    let labels = &view.messages().certs;
     view.sort_rows(&mut accounts, |it, column| {
         Some(SortKey::text(if column == "directory" { &it.directory } else { &it.name }))
     });
@@ -200,7 +200,8 @@ fn render_account_state(view: &View, account: &AcmeAccount) -> Markup {
 }
 
 fn render_account_panel(view: &View, account: &AcmeAccount) -> Markup {
-    let (labels, path) = (&view.messages().certs, item_path(ACCOUNTS, &account.name));
+    let labels = &view.messages().certs;
+    let path = item_path(ACCOUNTS, &account.name);
     let contact = account.contact.join(", ");
     let facts = [
         (labels.directory, Some(&account.directory)),

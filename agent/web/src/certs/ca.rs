@@ -78,7 +78,8 @@ pub(super) async fn download_root_certificates(view: View) -> Response {
 /// Renders a prompt to start or finish a rotation of the CA's root, if one is needed. Shown in the
 /// health list and on the CA page.
 pub(super) fn render_rotation_prompt(view: &View, ca: &Ca) -> Option<Markup> {
-    let (labels, is_rotating) = (&view.messages().certs, ca.awaits_finish());
+    let labels = &view.messages().certs;
+    let is_rotating = ca.awaits_finish();
     let state = match ca.known_to.as_slice() {
         [] if is_rotating => labels.rotating.to_owned(),
         [] => return None,
@@ -105,8 +106,8 @@ async fn render_ca_page(view: &View, submitted: &CaForm, error: Option<&ApiError
 }
 
 fn render_create_ca_form(view: &View, submitted: &CaForm) -> Markup {
-    let (labels, may_not) =
-        (&view.messages().certs, view.render_denied_notice(modify_privilege("")));
+    let labels = &view.messages().certs;
+    let may_not = view.render_denied_notice(modify_privilege(""));
     html! {
         form.panel.page-narrow method="post" action=(CA) {
             header { h2 { (labels.no_ca) } }
@@ -145,8 +146,8 @@ fn render_roots_panel(view: &View, ca: &Ca) -> Markup {
 }
 
 fn render_rotation_form(view: &View, ca: &Ca, submitted: &CaForm) -> Markup {
-    let (labels, may_not) =
-        (&view.messages().certs, view.render_denied_notice(modify_privilege("")));
+    let labels = &view.messages().certs;
+    let may_not = view.render_denied_notice(modify_privilege(""));
     let is_rotating = ca.awaits_finish();
     html! {
         form.panel.w5 method="post" action=(CA) {

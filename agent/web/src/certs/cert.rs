@@ -58,7 +58,8 @@ pub(super) async fn run_cert_action(
     Path((cert, cert_action)): Path<(String, CertAction)>,
     Form(chosen): Form<CertParams>,
 ) -> Response {
-    let (name, on) = (cert.clone(), Some(chosen.on.clone()).filter(|on| !on.is_empty()));
+    let name = cert.clone();
+    let on = Some(chosen.on.clone()).filter(|on| !on.is_empty());
     let error = match cert_action {
         CertAction::Order | CertAction::Renew => {
             view.call(OrderCert { name, on, renew: cert_action == CertAction::Renew }).await.err()
@@ -81,7 +82,8 @@ pub(super) async fn show_action_confirmation(
         Ok(cert) => cert,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, back) = (&view.messages().certs, &item_path(CERTS, &cert.name));
+    let labels = &view.messages().certs;
+    let back = &item_path(CERTS, &cert.name);
     let (title, means) = match cert_action {
         CertAction::Order | CertAction::Renew => return Redirect::to(back).into_response(),
         CertAction::Revoke => (labels.revoke_named, render_revocation_fields(&view, &cert)),
@@ -127,10 +129,8 @@ async fn render_cert_page(
         Err(missing) => return view.render_error_page(error.unwrap_or(&missing)),
     };
     let chosen = cert.instances.iter().find(|instance| instance.node.as_deref() == Some(on));
-    let (shown, may_not) = (
-        chosen.or(cert.instances.first()),
-        view.render_denied_notice(modify_privilege(&cert.name)),
-    );
+    let shown = chosen.or(cert.instances.first());
+    let may_not = view.render_denied_notice(modify_privilege(&cert.name));
     let is_shown_at_step =
         shown.is_some_and(|one| one.why == cert.why && one.step < Some(Step::Deployed));
     let content = html! {
@@ -160,7 +160,8 @@ async fn render_cert_page(
 }
 
 fn render_action_buttons(view: &View, cert: &Cert) -> Markup {
-    let (labels, path) = (&view.messages().certs, item_path(CERTS, &cert.name));
+    let labels = &view.messages().certs;
+    let path = item_path(CERTS, &cert.name);
     html! {
         div.acts {
             @if cert.state <= CertState::Waiting {

@@ -42,7 +42,8 @@ pub(super) async fn handle_cert_form(
     Form(pairs): Form<Vec<(String, String)>>,
 ) -> Response {
     let (mut draft, button) = read_form(ROOT, pairs, Button::Review);
-    let (page, name) = (form_page(&view, &draft).await, draft.id.clone());
+    let page = form_page(&view, &draft).await;
+    let name = draft.id.clone();
     let current =
         view.call(GetCert { name: name.clone() }).await.map(|cert| cert.fields).unwrap_or_default();
     let changes = draft.changes(&current);
@@ -53,7 +54,8 @@ pub(super) async fn handle_cert_form(
     if button == Button::Edit || !errors.is_empty() {
         return page.render(&view, &draft, &errors).await;
     }
-    let (mut fields, unset) = (changes.set.clone(), changes.unset.clone());
+    let mut fields = changes.set.clone();
+    let unset = changes.unset.clone();
     let outcome = if button == Button::Save && !draft.has_overtaken(&changes, &current) {
         view.call(SetCert { name, fields, unset })
             .await
@@ -73,7 +75,8 @@ pub(super) async fn handle_cert_form(
 
 /// Returns the page of the form, with a notice if something else must be added first.
 async fn form_page(view: &View, draft: &Draft) -> FormPage {
-    let (labels, mut page) = (&view.messages().certs, FormPage::new(Page::Certs, PATH, CERTS));
+    let labels = &view.messages().certs;
+    let mut page = FormPage::new(Page::Certs, PATH, CERTS);
     let lacking = match draft.type_name {
         _ if view.denial_reason(modify_privilege("")).is_some() => None,
         Some("acme") if view.visible_items(ListAccounts {}).await.is_empty() => {
@@ -94,7 +97,8 @@ async fn form_page(view: &View, draft: &Draft) -> FormPage {
 }
 
 fn render_plan_panel(view: &View, changes: &Markup, plan: &Plan) -> Markup {
-    let (labels, is_slow) = (&view.messages().certs, plan.seconds > 0);
+    let labels = &view.messages().certs;
+    let is_slow = plan.seconds > 0;
     html! {
         form.panel method="post" action=(PATH) {
             header { h2 { (labels.plan) } span.tag { (labels.nothing_sent) } }

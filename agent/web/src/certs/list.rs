@@ -58,7 +58,8 @@ impl CertAlerts {
     pub(crate) async fn collect_alerts(view: &View, certs: &[Cert]) -> Self {
         let task =
             view.call(GetCa {}).await.ok().and_then(|ca| ca::render_rotation_prompt(view, &ca));
-        let (labels, look_at) = (&view.messages().certs, view.messages().summary.look_at);
+        let labels = &view.messages().certs;
+        let look_at = view.messages().summary.look_at;
         let is_urgent = |cert: &&Cert| cert.state.needs_attention() || cert.ends_soon;
         let mut urgent: Vec<_> = certs.iter().filter(is_urgent).collect();
         urgent.sort_by_key(|cert| cert.state);
@@ -98,7 +99,8 @@ impl CertAlerts {
 }
 
 pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery>) -> Response {
-    let (certs, labels) = (view.visible_items(ListCerts {}).await, &view.messages().certs);
+    let certs = view.visible_items(ListCerts {}).await;
+    let labels = &view.messages().certs;
     let inbox = CertAlerts::collect_alerts(&view, &certs).await;
     let may_not = view.render_denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
     let add = html! { @if may_not.is_none() { (render_add_menu(&view, &render_type_links(&view, section_of(ROOT), ""))) } };
@@ -125,7 +127,8 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
 }
 
 fn render_paginated_table(view: &View, certs: &[Cert], query: &CertListQuery) -> Markup {
-    let (labels, of_lists) = (&view.messages().certs, &view.messages().nodes);
+    let labels = &view.messages().certs;
+    let of_lists = &view.messages().nodes;
     let filter = Filter::parse(&query.q, &KEYS);
     let mut matching: Vec<_> = certs.iter().filter(|cert| matches_filter(&filter, cert)).collect();
     view.sort_rows(&mut matching, |cert, column| {

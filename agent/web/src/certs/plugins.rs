@@ -34,7 +34,8 @@ pub(super) async fn test_plugin(
     Path(name): Path<String>,
     Form(submitted): Form<TestPlugin>,
 ) -> Response {
-    let (labels, domain) = (&view.messages().certs, submitted.domain.trim());
+    let labels = &view.messages().certs;
+    let domain = submitted.domain.trim();
     let test = view.call(TestPlugin { name: name.clone(), domain: domain.to_owned() }).await;
     let result = html! {
         @if let Ok(test) = &test {
@@ -50,7 +51,8 @@ pub(super) async fn test_plugin(
 }
 
 pub(super) async fn show_plugin_form(view: View, Query(subject): Query<CertEditQuery>) -> Response {
-    let (section, page) = (section_of(ROOT), FormPage::new(Page::Certs, FORM, PLUGINS));
+    let section = section_of(ROOT);
+    let page = FormPage::new(Page::Certs, FORM, PLUGINS);
     let draft = match &subject.name {
         None => Draft::blank(section, subject.kind.as_deref(), &[]),
         Some(name) => match find_plugin(&view, name).await {
@@ -79,8 +81,8 @@ fn render_plugin_types(view: &View) -> Markup {
 }
 
 pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, String)>>) -> Response {
-    let ((mut draft, button), page) =
-        (read_form(ROOT, pairs, Button::Save), FormPage::new(Page::Certs, FORM, PLUGINS));
+    let (mut draft, button) = read_form(ROOT, pairs, Button::Save);
+    let page = FormPage::new(Page::Certs, FORM, PLUGINS);
     if button == Button::Edit {
         return page.render(&view, &draft, &FormErrors::default()).await;
     }
@@ -106,8 +108,8 @@ pub(super) async fn save_plugin(view: View, Form(pairs): Form<Vec<(String, Strin
 
 pub(super) async fn show_removal_confirmation(view: View, Path(name): Path<String>) -> Response {
     let labels = &view.messages().certs;
-    let (title, means) =
-        ((labels.remove_named)(&name), html! { p { (labels.remove_plugin_means) } });
+    let title = (labels.remove_named)(&name);
+    let means = html! { p { (labels.remove_plugin_means) } };
     CertConfirmation { title, explanation: means, action: &view.current_url, back: PLUGINS }
         .render_page(&view)
 }
@@ -129,7 +131,8 @@ pub(super) async fn remove_plugin(view: View, Path(name): Path<String>) -> Respo
 }
 
 async fn render_plugins_page(view: &View, error: Option<&ApiError>, result: &Markup) -> Response {
-    let (mut plugins, labels) = (view.visible_items(ListPlugins {}).await, &view.messages().certs);
+    let mut plugins = view.visible_items(ListPlugins {}).await;
+    let labels = &view.messages().certs;
     view.sort_rows(&mut plugins, |plugin, column| {
         Some(SortKey::text(if column == "type" {
             describe_type(view, plugin)
@@ -175,11 +178,9 @@ fn describe_type<'p>(view: &View, plugin: &'p AcmePlugin) -> &'p str {
 }
 
 fn render_plugin_row(view: &View, plugin: &AcmePlugin, may_modify: bool) -> Markup {
-    let (labels, path, name) = (
-        &view.messages().certs,
-        item_path(PLUGINS, &plugin.name),
-        url_encoded(&plugin.name, false),
-    );
+    let labels = &view.messages().certs;
+    let path = item_path(PLUGINS, &plugin.name);
+    let name = url_encoded(&plugin.name, false);
     let dialog = format!("test-{}", plugin.name);
     html! {
         tr data-key=(plugin.name) {

@@ -35,7 +35,8 @@ pub(super) async fn show_provider_form(
     Query(CertEditQuery { name, .. }): Query<CertEditQuery>,
 ) -> Response {
     let Some(provider) = DnsProvider::from_name(&provider) else { return unknown_provider(&view) };
-    let (is_new, name) = (name.is_none(), name.unwrap_or_else(|| provider.name().to_owned()));
+    let is_new = name.is_none();
+    let name = name.unwrap_or_else(|| provider.name().to_owned());
     ProviderForm { provider, name, is_new, data: BTreeMap::new() }.render(&view, None)
 }
 
@@ -46,7 +47,8 @@ pub(super) async fn save_provider(
 ) -> Response {
     let Some(provider) = DnsProvider::from_name(&provider) else { return unknown_provider(&view) };
     data.values_mut().for_each(|value| *value = value.trim().to_owned());
-    let (name, is_new) = (data.remove("name").unwrap_or_default(), data.contains_key("new"));
+    let name = data.remove("name").unwrap_or_default();
+    let is_new = data.contains_key("new");
     data.retain(|field, value| is_provider_variable(field) && !value.is_empty());
     let form = ProviderForm { provider, name, is_new, data };
     match form.save(&view).await {
@@ -141,8 +143,9 @@ impl ProviderForm {
         error: Option<&FieldError<'_>>,
     ) -> Markup {
         let ProviderVariable { name, label, is_required, is_secret, .. } = *variable;
-        let (label, help, password) =
-            (view.translate(label), format!("`{name}`"), is_secret.then_some("new-password"));
+        let label = view.translate(label);
+        let help = format!("`{name}`");
+        let password = is_secret.then_some("new-password");
         let value = self.data.get(name).map_or("", String::as_str);
         Input { is_required, password, ..Input::new(name, &label, value) }
             .help(&help)

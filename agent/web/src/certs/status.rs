@@ -78,7 +78,8 @@ pub(super) fn render_order_steps(view: &View, cert: &Cert, instance: &CertInstan
     html! {
         ol.checks #steps aria-live="polite" {
             @for step in steps.iter().copied() {
-                @let (is_done, is_next) = (Some(step) <= instance.step, Some(step) == next);
+                @let is_done = Some(step) <= instance.step;
+                @let is_next = Some(step) == next;
                 @let (class, word) = match (is_done, is_next) {
                     (true, _) => ("pass", labels.done),
                     (_, true) => state_class_and_label(view, instance.state),

@@ -41,7 +41,8 @@ async fn show_guest_console(
     if let Err(error) = require(&view, Verb::GUEST_CONSOLE.on(guest.resource())) {
         return view.render_error_page(&error);
     }
-    let (labels, url) = (&view.messages().console, format!("{}/console", guest_url(&guest)));
+    let labels = &view.messages().console;
+    let url = format!("{}/console", guest_url(&guest));
     let offered = ConsoleKind::offered_by(guest.engine, guest.kind);
     let url_of = |kind: ConsoleKind| format!("{url}?kind={}", kind.as_str());
     let chosen =
@@ -126,7 +127,8 @@ fn kind_label(view: &View, kind: ConsoleKind) -> &'static str {
 
 /// Renders a console whose WebSocket is at this path of the API.
 async fn render_console(view: &View, kind: ConsoleKind, path: &str) -> Markup {
-    let (labels, library) = (&view.messages().console, Library::for_console(kind));
+    let labels = &view.messages().console;
+    let library = Library::for_console(kind);
     let Some(urls) = library.entry_urls(&view.agent).await else {
         return render_missing_library(view, library);
     };

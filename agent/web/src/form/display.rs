@@ -90,7 +90,8 @@ pub(crate) fn describe_field(
 
 /// Renders the essential fields of a document for a list, except those in `skipped`.
 pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: &[&str]) -> Markup {
-    let (section, type_name) = (Section::of(path), fields.get(TYPE).and_then(Value::as_str));
+    let section = Section::of(path);
+    let type_name = fields.get(TYPE).and_then(Value::as_str);
     let mut names = Vec::from_iter(fields.keys().map(String::as_str));
     if let Some(section) = section {
         let mut rules = section.form_fields(type_name);

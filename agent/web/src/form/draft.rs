@@ -276,7 +276,8 @@ mod tests {
     }
 
     fn edit(path: &str, stored: Value) -> (Draft, Fields) {
-        let (section, stored) = (Section::of(path).unwrap(), fields(stored));
+        let section = Section::of(path).unwrap();
+        let stored = fields(stored);
         (Draft::editing(section, section.id_in(path).unwrap_or_default(), &stored), stored)
     }
 

@@ -39,7 +39,8 @@ pub(crate) struct FormErrors {
 impl FormErrors {
     /// Checks what a draft would write to a document with the `current` fields.
     pub(crate) fn check(view: &View, draft: &Draft, changes: &Changes, current: &Fields) -> Self {
-        let (labels, mut errors) = (&view.messages().forms, Self::default());
+        let labels = &view.messages().forms;
+        let mut errors = Self::default();
         if draft.is_new && draft.section.id.is_some() && !current.is_empty() {
             errors.add(ID, (labels.id_taken)(&draft.id));
             return errors;

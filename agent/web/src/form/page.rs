@@ -34,7 +34,8 @@ pub(crate) struct FormPage {
 
 impl FormPage {
     pub(crate) fn new(parent: Page, action: &str, cancel: &str) -> Self {
-        let (action, cancel) = (action.to_owned(), cancel.to_owned());
+        let action = action.to_owned();
+        let cancel = cancel.to_owned();
         Self {
             parent,
             action,
@@ -47,7 +48,8 @@ impl FormPage {
 
     /// Renders the page with the form of a draft.
     pub(crate) async fn render(&self, view: &View, draft: &Draft, errors: &FormErrors) -> Response {
-        let (labels, choices) = (&view.messages().forms, Choices::load(view, draft).await);
+        let labels = &view.messages().forms;
+        let choices = Choices::load(view, draft).await;
         let (essential, advanced): (Vec<&Rule>, Vec<&Rule>) =
             draft.rules().into_iter().partition(|rule| {
                 draft.section.field_group(draft.type_name, rule) == FieldGroup::Essential
@@ -125,8 +127,8 @@ impl FormPage {
         is_review: bool,
         content: &Markup,
     ) -> Response {
-        let (title, of_type) =
-            (draft.title(view), draft.type_name.and_then(|name| draft.section.of_type(name)));
+        let title = draft.title(view);
+        let of_type = draft.type_name.and_then(|name| draft.section.of_type(name));
         let content = html! {
             p.crumb { a href=(self.cancel) { (self.parent.label(view.language)) } }
             header.head {
@@ -158,7 +160,8 @@ pub(crate) fn render_stages(view: &View, is_review: bool) -> Markup {
 impl Draft {
     /// Returns a heading such as "Add NFS Storage".
     pub(crate) fn title(&self, view: &View) -> String {
-        let (labels, section) = (&view.messages().forms, view.language.pick(self.section.label()));
+        let labels = &view.messages().forms;
+        let section = view.language.pick(self.section.label());
         let kind = match self.type_name.map(|name| (name, type_label(view, self.section, name))) {
             Some((name, label)) if self.section.name == "network" || name == "matcher" => {
                 label.to_owned()

@@ -55,7 +55,8 @@ pub(crate) async fn render_refusals(
         let mut lists = scopes.iter().filter_map(Value::as_array);
         lists.all(|nodes| nodes.iter().any(|it| *it == member.name || *it == member.id))
     };
-    let (mut refusing, mut unchecked) = (BTreeMap::<&str, Vec<&str>>::new(), Vec::new());
+    let mut refusing = BTreeMap::<&str, Vec<&str>>::new();
+    let mut unchecked = Vec::new();
     for member in view.current_members().filter(is_in_scope) {
         match verdicts.iter().find(|it| it.id == member.id).map(|it| it.refusal.as_deref()) {
             Some(Some(why)) => refusing.entry(why).or_default().push(&member.name),

@@ -17,7 +17,8 @@ pub(crate) fn render_changes(
     changes: &Changes,
     current: &Fields,
 ) -> Markup {
-    let (labels, section) = (&view.messages().forms, Some(draft.section));
+    let labels = &view.messages().forms;
+    let section = Some(draft.section);
     let rows = html! {
         @for rule in draft.rules().into_iter().filter(|rule| changes.contains(rule.name)) {
             dt { (field_label(view, section, draft.type_name, rule.name)) }
@@ -57,7 +58,8 @@ pub(crate) fn render_review(
     current: &Fields,
     offers_trial: bool,
 ) -> Markup {
-    let (labels, is_risky) = (&view.messages().forms, draft.section.name == "network");
+    let labels = &view.messages().forms;
+    let is_risky = draft.section.name == "network";
     let named =
         changes.set.get("nodes").or(current.get("nodes").filter(|_| !changes.contains("nodes")));
     let save = if draft.is_new && draft.section.id.is_some() { labels.add } else { labels.save };

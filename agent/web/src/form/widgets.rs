@@ -39,7 +39,8 @@ struct Control<'c> {
 impl Widgets<'_> {
     /// Renders a top-level field with its label, help and errors.
     pub(super) fn render_field(&self, rule: &Rule) -> Markup {
-        let (labels, name) = (&self.view.messages().forms, rule.name);
+        let labels = &self.view.messages().forms;
+        let name = rule.name;
         let is_wide = !matches!(
             rule.widget(),
             Widget::Text | Widget::Number | Widget::Select | Widget::Checkbox
@@ -85,7 +86,8 @@ impl Widgets<'_> {
     }
 
     fn render_help(&self, rule: &Rule) -> Markup {
-        let (labels, help) = (&self.view.messages().settings, self.view.language.pick(rule.help));
+        let labels = &self.view.messages().settings;
+        let help = self.view.language.pick(rule.help);
         let label = self.label(rule.name).to_lowercase();
         let space = self.view.messages().forms.space;
         let repeats_label = rule.name == "comment"
@@ -107,7 +109,8 @@ impl Widgets<'_> {
 
     /// Renders a field, or a part of one, with its label.
     fn render_labelled(&self, name: &str, rule: &Rule) -> Markup {
-        let (inputs, labels) = (&self.draft.inputs, &self.view.messages().forms);
+        let inputs = &self.draft.inputs;
+        let labels = &self.view.messages().forms;
         let label = html! { (self.label(name)) @if rule.required { (self.view.messages().forms.space) em { (labels.required) } } };
         match (rule.widget(), rule.kind) {
             (Widget::Checkbox, _) => html! {
@@ -157,10 +160,11 @@ impl Widgets<'_> {
     }
 
     fn render_node_picker(&self, name: &str) -> Markup {
-        let (labels, chosen, scope) =
-            (&self.view.messages().forms, self.draft.inputs.all(name), format!("{SCOPE}{name}"));
-        let (is_some, nodes) =
-            (self.draft.inputs.last(&scope) == Some("some"), self.view.permitted_nodes());
+        let labels = &self.view.messages().forms;
+        let chosen = self.draft.inputs.all(name);
+        let scope = format!("{SCOPE}{name}");
+        let is_some = self.draft.inputs.last(&scope) == Some("some");
+        let nodes = self.view.permitted_nodes();
         // Keep nodes that the user may not see, and former members.
         let others = chosen.iter().filter(|name| nodes.iter().all(|node| node.name != **name));
         let all = nodes
@@ -191,7 +195,8 @@ impl Widgets<'_> {
     }
 
     fn render_rows(&self, name: &str, rule: &Rule) -> Markup {
-        let (labels, columns) = (&self.view.messages().forms, column_names(name, rule));
+        let labels = &self.view.messages().forms;
+        let columns = column_names(name, rule);
         let cells: Vec<(Kind, &str)> = match rule.kind {
             Kind::List(Kind::Group(rules)) => {
                 rules.iter().zip(&columns).map(|(it, name)| (it.kind, self.label(name))).collect()
@@ -221,7 +226,8 @@ impl Widgets<'_> {
 
     fn render_control(&self, control: &Control<'_>) -> Markup {
         let &Control { name, kind, value, rule, cell } = control;
-        let (labels, field) = (&self.view.messages().forms, name.split('.').next().unwrap_or(name));
+        let labels = &self.view.messages().forms;
+        let field = name.split('.').next().unwrap_or(name);
         let is_invalid = self
             .errors
             .of(field)
@@ -229,11 +235,9 @@ impl Widgets<'_> {
         let has_focus = self.focus == Some(field)
             && cell.is_none_or(|(_, is_first)| is_first)
             && (is_invalid || self.errors.of(field).next().is_none());
-        let (id, invalid, label) = (
-            cell.is_none().then(|| format!("field-{name}")),
-            is_invalid.then_some("true"),
-            cell.map(|(label, _)| label),
-        );
+        let id = cell.is_none().then(|| format!("field-{name}"));
+        let invalid = is_invalid.then_some("true");
+        let label = cell.map(|(label, _)| label);
         let is_fixed = rule.fixed && !self.draft.is_new && self.draft.stored.contains_key(name);
         // The key of a map is not a secret, even if its value is.
         let is_secret =

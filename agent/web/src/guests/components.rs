@@ -121,7 +121,8 @@ pub(super) fn render_guest_table<'g>(
 }
 
 fn render_guest_row(view: &View, guest: &Guest, selectable: bool) -> Markup {
-    let (labels, value) = (&view.messages().guests, guest_form_value(guest));
+    let labels = &view.messages().guests;
+    let value = guest_form_value(guest);
     html! {
         tr data-key=(value) {
             @if selectable {

@@ -79,7 +79,8 @@ async fn render_guest_page(
     detail: &GuestDetail,
     error: Option<&ApiError>,
 ) -> Response {
-    let (labels, guest) = (&view.messages().guests, &detail.guest);
+    let labels = &view.messages().guests;
+    let guest = &detail.guest;
     let (graphs, log) =
         tokio::join!(render_guest_graphs(view, guest), render_recent_lines(view, guest));
     let may_not = view.render_denied_notice(Verb::POWER.on(guest.resource()));
@@ -127,7 +128,8 @@ async fn render_guest_page(
 /// Renders the power buttons, of which those that are impossible now are disabled. Those that
 /// interrupt the guest ask first.
 fn render_power_buttons(view: &View, GuestDetail { guest, effects, .. }: &GuestDetail) -> Markup {
-    let (labels, url) = (&view.messages().guests, guest_url(guest));
+    let labels = &view.messages().guests;
+    let url = guest_url(guest);
     let is_possible = |action: &Action| {
         action.requirement(guest.engine, guest.kind, guest.state) == PowerRequirement::Engine
             && guest.engine_state != TEMPLATE_STATUS
@@ -225,7 +227,8 @@ fn render_details(view: &View, GuestDetail { guest, path, .. }: &GuestDetail) ->
 }
 
 fn render_events_panel(view: &View, detail: &GuestDetail) -> Markup {
-    let (labels, now_ms) = (&view.messages().guests, view.agent.now_ms());
+    let labels = &view.messages().guests;
+    let now_ms = view.agent.now_ms();
     html! {
         section.panel #latest {
             header { h2 { (labels.latest) } }

@@ -65,7 +65,8 @@ fn render_guest_list(
     tree: &[Branch],
     node: Option<&NodeOutline>,
 ) -> Response {
-    let (labels, nodes) = (&view.messages().guests, &view.messages().nodes);
+    let labels = &view.messages().guests;
+    let nodes = &view.messages().nodes;
     let target =
         Target::of_guests(&query.q).map_err(|why| ApiError::new(ErrorCode::BadRequest, why));
     let all = || tree.iter().flat_map(|branch| &branch.guests);
@@ -77,7 +78,8 @@ fn render_guest_list(
     // The bulk actions select from the whole cluster.
     let filter =
         node.map_or_else(|| query.q.clone(), |node| format!("node:{} {}", node.id, query.q));
-    let (count, vms) = (all().count(), all().filter(|guest| guest.kind == Kind::Vm).count());
+    let count = all().count();
+    let vms = all().filter(|guest| guest.kind == Kind::Vm).count();
     let facts = html! {
         li { ((labels.count)(count)) @if unknown > 0 { ((labels.of_which_unknown)(unknown)) } }
         li { ((labels.count_running)(all().filter(|guest| guest.state == State::Running).count())) }

@@ -94,16 +94,12 @@ fn render_plan_page(
         Ok(member) => member,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, migration, plan) = (
-        &view.messages().guests,
-        &view.messages().migration,
-        details.as_ref().map(|it| &it.report),
-    );
+    let labels = &view.messages().guests;
+    let migration = &view.messages().migration;
+    let plan = details.as_ref().map(|it| &it.report);
     let may_migrate = view.denial_reason(Verb::GUEST_MIGRATE.on(Resource::Root)).is_none();
-    let (is_preview, has_migrated) = (
-        view.query_value("migrate").is_some(),
-        details.as_ref().is_ok_and(|it| !it.migrated.is_empty()),
-    );
+    let is_preview = view.query_value("migrate").is_some();
+    let has_migrated = details.as_ref().is_ok_and(|it| !it.migrated.is_empty());
     let has_vms = plan.is_ok_and(|it| {
         it.steps.iter().any(|it| [Engine::Libvirt, Engine::Pve, Engine::Incus].contains(&it.engine))
     });

@@ -85,7 +85,9 @@ async fn submit(
             "choose the node to migrate the guest to",
         ));
     }
-    let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
+    let node = guest.node_id.clone();
+    let engine = guest.engine;
+    let key = guest.key.clone();
     view.call(MigrateGuest {
         node,
         engine,
@@ -104,7 +106,8 @@ async fn render_page(
     form: &MigrateForm,
     error: Option<&ApiError>,
 ) -> Response {
-    let (labels, url) = (&view.messages().migration, format!("{}/migrate", guest_url(guest)));
+    let labels = &view.messages().migration;
+    let url = format!("{}/migrate", guest_url(guest));
     let heading = html! { header.head { div { h1 { (labels.migrate) } ul.facts { li.break { (guest.name) } li { (guest.node) } } } } };
     if let Some(denied) = view.render_denied_notice(Verb::GUEST_MIGRATE.on(guest.resource())) {
         return with_error_status(
@@ -154,7 +157,8 @@ fn render_candidate(
     is_proposed: bool,
     url: &str,
 ) -> Markup {
-    let (labels, is_possible) = (&view.messages().migration, candidate.checks.failure().is_none());
+    let labels = &view.messages().migration;
+    let is_possible = candidate.checks.failure().is_none();
     let (passed, others): (Vec<_>, Vec<_>) =
         candidate.checks.checks.iter().partition(|it| it.result == CheckResult::Ok);
     let list = |checks: &[&MigrationCheck]| html! { ul.checks { @for check in checks { (render_check(view, check)) } } };

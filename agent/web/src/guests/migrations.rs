@@ -48,8 +48,8 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
 }
 
 fn render_migration(view: &View, migration: &Migration) -> Markup {
-    let (labels, Migration { id, node, node_id, peer, uuid, name, .. }) =
-        (&view.messages().migration, migration);
+    let labels = &view.messages().migration;
+    let Migration { id, node, node_id, peer, uuid, name, .. } = migration;
     let may_resolve = [Verb::GUEST_MIGRATE, Verb::GUEST_MODIFY]
         .iter()
         .all(|verb| view.denial_reason(verb.on(vm_resource(node_id, uuid))).is_none());

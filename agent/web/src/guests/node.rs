@@ -17,7 +17,8 @@ pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) ->
     if member.state.is_gone() {
         return Markup::default();
     }
-    let (labels, list_url) = (&view.messages().guests, format!("/nodes/{}/guests", member.id));
+    let labels = &view.messages().guests;
+    let list_url = format!("/nodes/{}/guests", member.id);
     let tree =
         view.visible_items(GetTree { target: format!("node:{}", member.id), bare: false }).await;
     html! {
@@ -49,7 +50,8 @@ pub(crate) async fn render_guest_and_tag_panels(view: &View, member: &Member) ->
 
 /// Renders the buttons that start and end maintenance.
 pub(crate) fn render_maintenance_buttons(view: &View, member: &Member) -> Markup {
-    let (labels, phase) = (&view.messages().guests, member.maintenance.as_ref().map(|it| it.phase));
+    let labels = &view.messages().guests;
+    let phase = member.maintenance.as_ref().map(|it| it.phase);
     html! {
         @if !member.state.is_gone() && view.denial_reason(Verb::modify(Area::Node).on(Resource::Node(&member.id))).is_none() {
             @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {

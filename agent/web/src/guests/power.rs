@@ -78,7 +78,8 @@ pub(super) async fn preview_or_run_bulk_action(
 
 fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
     let labels = &view.messages().guests;
-    let (mut chosen, mut left) = (Vec::new(), Vec::new());
+    let mut chosen = Vec::new();
+    let mut left = Vec::new();
     for guest in guests {
         let need = if guest.age_s.is_some() {
             PowerRequirement::Engine
@@ -133,10 +134,8 @@ async fn run_and_render_outcomes(
     operation: &str,
     back: &str,
 ) -> Response {
-    let (labels, outcomes) = (
-        &view.messages().guests,
-        run_power_action(view, action, guests, operation, OUTCOME_WAIT).await,
-    );
+    let labels = &view.messages().guests;
+    let outcomes = run_power_action(view, action, guests, operation, OUTCOME_WAIT).await;
     let title = (labels.do_to)(action_label(view, action), guests.len());
     let content = html! {
         header.head { h1 { (title) } div.acts { a.btn href=(back) { (labels.back) } } }
@@ -180,10 +179,13 @@ pub(super) async fn run_power_action(
     wait_max: Duration,
 ) -> BTreeMap<usize, ApiResult<Powered>> {
     let ask = |(at, guest): (usize, &Guest)| {
-        let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
+        let node = guest.node_id.clone();
+        let engine = guest.engine;
+        let key = guest.key.clone();
         let operation = Some(operation.to_owned());
         let request = PowerGuest { node, engine, key, action, timeout: None, operation };
-        let (agent, caller) = (view.agent.clone(), view.authorized_caller(false));
+        let agent = view.agent.clone();
+        let caller = view.authorized_caller(false);
         let pending = async move { run_as_task(&agent, &*caller?, request).await };
         async move { (at, pending.await) }
     };
@@ -197,7 +199,8 @@ pub(super) async fn run_power_action(
     let limit = view.options.get("max_workers").and_then(serde_json::Value::as_u64);
     let concurrency = limit.map_or(CONCURRENCY, |it| it.clamp(1, CONCURRENCY as u64) as usize);
     spawn(stream::iter(pending).buffer_unordered(concurrency).for_each(report));
-    let (deadline, mut outcomes) = (Instant::now() + wait_max, BTreeMap::new());
+    let deadline = Instant::now() + wait_max;
+    let mut outcomes = BTreeMap::new();
     while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
         outcomes.insert(at, outcome);
     }

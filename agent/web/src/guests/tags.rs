@@ -26,7 +26,8 @@ impl TagsForm {
         let list = |text: &str| {
             text.replace(',', " ").split_whitespace().map(str::to_owned).collect::<Vec<_>>()
         };
-        let (now, was) = (list(&self.tags), list(&self.was));
+        let now = list(&self.tags);
+        let was = list(&self.was);
         let only = |these: &[String], not: &[String]| {
             these.iter().filter(|it| !not.contains(it)).cloned().collect()
         };
@@ -79,7 +80,8 @@ pub(super) fn render_tags_dialog(
 }
 
 fn render_tags_input(view: &View, tags: &[String]) -> Markup {
-    let (labels, text) = (&view.messages().guests, tags.join(" "));
+    let labels = &view.messages().guests;
+    let text = tags.join(" ");
     html! {
         div data-whole {
             input type="hidden" name="was" value=(text);
@@ -93,8 +95,8 @@ pub(super) async fn save_node_tags(
     Path(node): Path<String>,
     Form(submitted): Form<TagsForm>,
 ) -> Response {
-    let ((add, remove), back) =
-        (submitted.added_and_removed_tags(), format!("/nodes/{}", url_encoded(&node, false)));
+    let (add, remove) = submitted.added_and_removed_tags();
+    let back = format!("/nodes/{}", url_encoded(&node, false));
     view.call(TagNode { node, add, remove }).await.map_or_else(
         |error| view.render_error_page(&error),
         |_| Redirect::to(&back).into_response(),

@@ -63,7 +63,10 @@ pub(super) fn words_of(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn parse(mut rest: &str) -> Vec<Part> {
-    let (mut parts, mut literal, mut position, mut is_code) = (Vec::new(), String::new(), 0, false);
+    let mut parts = Vec::new();
+    let mut literal = String::new();
+    let mut position = 0;
+    let mut is_code = false;
     while let Some(first) = rest.chars().next() {
         let is_escape = rest.starts_with("{{") || rest.starts_with("}}");
         let placeholder = rest.strip_prefix('{').and_then(|it| it.split_once('}'));
@@ -83,7 +86,8 @@ fn parse(mut rest: &str) -> Vec<Part> {
             }
             name => name.to_owned(),
         };
-        let (is_verbatim, is_word) = (is_code || inside.ends_with('?'), inside.ends_with('!'));
+        let is_verbatim = is_code || inside.ends_with('?');
+        let is_word = inside.ends_with('!');
         parts.push(Part::Argument(Argument { name, is_verbatim, is_word }));
         rest = after;
     }

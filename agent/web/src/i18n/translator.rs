@@ -252,7 +252,8 @@ impl<'s> Search<'s> {
 pub(super) fn append(text: &mut String, part: &str) {
     let is_punctuation = |c: char| "，。、：；（）「」".contains(c);
     let is_chinese = |c: char| ('\u{4e00}'..='\u{9fff}').contains(&c);
-    let (before, after) = (text.trim_end_matches(' '), part.trim_start_matches(' '));
+    let before = text.trim_end_matches(' ');
+    let after = part.trim_start_matches(' ');
     let edges = before.chars().next_back().zip(after.chars().next());
     if edges.is_some_and(|(a, b)| {
         is_chinese(a) && is_chinese(b) || is_punctuation(a) || is_punctuation(b)

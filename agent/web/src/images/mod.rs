@@ -77,7 +77,8 @@ async fn render_content(
     error: Option<&ApiError>,
 ) -> Response {
     // The task comes first, so that the list is never older than its state.
-    let (labels, task) = (&view.messages().images, render_task(view).await);
+    let labels = &view.messages().images;
+    let task = render_task(view).await;
     let request = ListImages { node: view.query_value("node"), storage: id.to_owned() };
     let (list, storages) =
         tokio::join!(view.call(request), view.visible_items(ListImageStorages {}));

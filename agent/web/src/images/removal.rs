@@ -21,7 +21,8 @@ pub(super) async fn show_confirmation(
         Ok(list) => list.location,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, ImageLocation { storage, node, shared }) = (&view.messages().images, &location);
+    let labels = &view.messages().images;
+    let ImageLocation { storage, node, shared } = &location;
     let content = html! {
         header.head { h1 { (labels.remove_title) } }
         div.stack.page-narrow {

@@ -8,7 +8,8 @@ use super::{GUIDE_TOPIC, content_url};
 use crate::view::View;
 
 pub(super) async fn show_storages(view: View) -> Response {
-    let (labels, title) = (&view.messages().images, view.messages().shell.storage);
+    let labels = &view.messages().images;
+    let title = view.messages().shell.storage;
     let storages = view.visible_items(ListImageStorages {}).await;
     let content = html! {
         header.head { h1 { (title) } }

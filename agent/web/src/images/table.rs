@@ -20,7 +20,8 @@ pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> 
             _ => SortKey::text(image.name.as_str()),
         })
     });
-    let (storage, node) = (&list.location.storage, &list.location.node);
+    let storage = &list.location.storage;
+    let node = &list.location.node;
     let can_create = view.denial_reason(Verb::GUEST_CREATE.on(Resource::Node(node))).is_none();
     let columns = [
         Column::new("name", labels.name),

@@ -113,10 +113,8 @@ async fn show_node_network(view: View, Path(node): Path<String>) -> Response {
         Ok(node) => node,
         Err(error) => return view.render_error_page(&error),
     };
-    let (mut documents, statuses) = (
-        load_documents(&view, section).await,
-        Statuses::load(&view, section, Some(&node.name)).await,
-    );
+    let mut documents = load_documents(&view, section).await;
+    let statuses = Statuses::load(&view, section, Some(&node.name)).await;
     documents.retain(|document| !statuses.of(&document.path).is_empty());
     let title = Page::Network.label(view.language);
     let content = html! {

@@ -21,7 +21,8 @@ pub(super) fn render_singleton(
     document: Option<&Document>,
     statuses: &Statuses,
 ) -> Markup {
-    let (labels, path) = (&view.messages().forms, section.name);
+    let labels = &view.messages().forms;
+    let path = section.name;
     let value_of = |name: &str| document.and_then(|document| document.fields.get(name));
     let mut rules = section.form_fields(None);
     // Without a document, `hosts` and `time` change nothing, so their defaults do not apply.

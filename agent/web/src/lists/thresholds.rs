@@ -20,7 +20,8 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
     let Some(section) = Section::of("options").filter(|it| view.can_read_setting(it.name)) else {
         return Markup::default();
     };
-    let (labels, forms) = (&view.messages().resources, &view.messages().forms);
+    let labels = &view.messages().resources;
+    let forms = &view.messages().forms;
     let fields = load_documents(view, section).await.pop().map(|it| it.fields).unwrap_or_default();
     let describe = |name: &str, value: Option<&Value>| match Threshold::of_field(name, value)
         .filter(|_| Threshold::FIELDS.contains(&name))
@@ -42,7 +43,8 @@ pub(super) async fn render_thresholds(view: &View) -> Markup {
             header.ruled { h2 { (labels.thresholds) } }
             table.list.values { tbody {
                 @for rule in section.form_fields(None).into_iter().filter(|rule| is_alert_field(rule.name)) {
-                    @let (label, value) = (field_label(view, Some(section), None, rule.name), fields.get(rule.name));
+                    @let label = field_label(view, Some(section), None, rule.name);
+                    @let value = fields.get(rule.name);
                     tr data-key=(rule.name) {
                         th scope="row" { @if view.can_modify_setting(section.name) { a href={ (document_url(section.name)) "?field=" (rule.name) } { (label) } } @else { (label) } }
                         td.break { @match value { Some(_) => (describe(rule.name, value)), None => span.soft { ((forms.default)(&describe(rule.name, None))) } } }

@@ -21,7 +21,9 @@ pub(super) struct Run<'t> {
 
 /// Returns the visible parts of a line.
 pub(super) fn runs(line: &str) -> Vec<Run<'_>> {
-    let (mut runs, mut style, mut start) = (Vec::new(), Run::default(), 0);
+    let mut runs = Vec::new();
+    let mut style = Run::default();
+    let mut start = 0;
     for (at, _) in line.match_indices(ESCAPE) {
         let before = style;
         let Some(rest) =

@@ -180,7 +180,8 @@ fn render_log(view: &View, name: &str, page: &ApiResult<LogPage>) -> Markup {
 }
 
 fn render_log_panel(view: &View, page: &LogPage) -> Markup {
-    let (labels, selection) = (&view.messages().tasks, Selection::of(view));
+    let labels = &view.messages().tasks;
+    let selection = Selection::of(view);
     let (lines, has_older) = selection.apply(&page.lines);
     let newest_ms = page.lines.iter().filter_map(|line| line.time_ms).max();
     let until = selection.until_ms.or(newest_ms).unwrap_or_default().to_string();
@@ -213,12 +214,14 @@ fn render_log_panel(view: &View, page: &LogPage) -> Markup {
 
 /// Renders the last lines of a guest's log, or nothing if they cannot be read at once.
 pub(super) async fn render_recent_lines(view: &View, guest: &Guest) -> Markup {
-    let (node, engine, key) = (guest.node_id.clone(), guest.engine, guest.key.clone());
+    let node = guest.node_id.clone();
+    let engine = guest.engine;
+    let key = guest.key.clone();
     let request =
         GetGuestLog { node, engine, key, tail: Some(RECENT_LINES), since: None, after: None };
     let page = tokio::time::timeout(RECENT_TIMEOUT, view.call(request)).await;
-    let (labels, lines) =
-        (&view.messages().tasks, page.ok().and_then(Result::ok).unwrap_or_default().lines);
+    let labels = &view.messages().tasks;
+    let lines = page.ok().and_then(Result::ok).unwrap_or_default().lines;
     html! {
         @if !lines.is_empty() {
             section.panel #recent-logs {
@@ -241,8 +244,8 @@ mod tests {
         };
         let mut seen = Vec::new();
         for (page, count) in [(2, 700), (1, 600), (0, 450)] {
-            let (lines, selection) =
-                (log(count), Selection { until_ms: Some(449), page, ..Selection::default() });
+            let lines = log(count);
+            let selection = Selection { until_ms: Some(449), page, ..Selection::default() };
             let (shown, has_older) = selection.apply(&lines);
             assert_eq!(has_older, page < 2);
             seen.extend(shown.iter().filter_map(|line| line.time_ms));

@@ -53,9 +53,10 @@ pub(super) async fn run_form_action(
             }
         }
         PermissionsPage::Role(role) if action == "set-role" => {
-            let (name, comment) =
-                (submitted.changed_value("name"), submitted.changed_value("comment"));
-            let (role, rights) = (role.clone(), submitted.all_values_owned("rights"));
+            let name = submitted.changed_value("name");
+            let comment = submitted.changed_value("comment");
+            let role = role.clone();
+            let rights = submitted.all_values_owned("rights");
             let rights = (rights.join(" ")
                 != submitted.field_value(&original_field_name("rights")))
             .then_some(rights);
@@ -83,10 +84,8 @@ async fn run_remove_action(
 }
 
 async fn run_add_action(view: &View, action: &str, submitted: &SubmittedFields) -> ApiResult<()> {
-    let (name, comment) = (
-        submitted.non_empty_value("name").unwrap_or_default(),
-        submitted.non_empty_value("comment"),
-    );
+    let name = submitted.non_empty_value("name").unwrap_or_default();
+    let comment = submitted.non_empty_value("comment");
     match action {
         "grant" => {
             let to = submitted.non_empty_value("to").unwrap_or_default();
@@ -181,8 +180,8 @@ async fn run_group_action(
             view.call(SetGroup { group: id, join, quit, ..SetGroup::default() }).await.map(drop)
         }
         "set-group" => {
-            let (name, comment) =
-                (submitted.changed_value("name"), submitted.changed_value("comment"));
+            let name = submitted.changed_value("name");
+            let comment = submitted.changed_value("comment");
             let group = group.to_owned();
             view.call(SetGroup { group, name, comment, ..SetGroup::default() }).await.map(drop)
         }

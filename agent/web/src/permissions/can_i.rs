@@ -37,7 +37,8 @@ pub(super) async fn render_permission_check_panel(
     let verdict = match user.is_empty() {
         true => None,
         false => {
-            let (user, right) = (user.clone(), check_query.right.trim().to_owned());
+            let user = user.clone();
+            let right = check_query.right.trim().to_owned();
             Some(view.call(CanUser { user, right, path: normalize_path(&check_query.path) }).await)
         }
     };

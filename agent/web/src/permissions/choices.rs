@@ -43,7 +43,8 @@ pub(super) fn render_privilege_suggestions() -> Markup {
 
 /// Returns the value and the label of everyone who can be granted a role.
 pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
-    let (labels, colon) = (&view.messages().permissions, view.messages().forms.colon);
+    let labels = &view.messages().permissions;
+    let colon = view.messages().forms.colon;
     let choice = |kind: &str, label: &str, name: String| {
         (format!("{kind}:{name}"), format!("{label}{colon}{name}"))
     };
@@ -89,7 +90,8 @@ pub(super) async fn render_path_suggestions(view: &View) -> Markup {
 /// Renders a list of the objects that the user may see. The script copies the path of the chosen one
 /// to the input with the ID `input`.
 pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
-    let (labels, shell) = (&view.messages().permissions, &view.messages().shell);
+    let labels = &view.messages().permissions;
+    let shell = &view.messages().shell;
     let documents = async |section: &str| {
         let request = ListDocuments { prefix: format!("{section}/"), ..ListDocuments::default() };
         let paths = view

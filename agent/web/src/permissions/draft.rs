@@ -218,7 +218,8 @@ impl<'a> FormRenderer<'a> {
         help: &str,
         kind: &str,
     ) -> Markup {
-        let (id, is_required) = (self.field_id(name), self.form_name == "password");
+        let id = self.field_id(name);
+        let is_required = self.form_name == "password";
         Input { id: &id, help, is_required, password: Some(kind), ..Input::new(name, label, "") }
             .render(self.view, self.error().as_ref())
     }

@@ -192,7 +192,8 @@ pub(super) fn build_removal_confirmation(view: &View, grant: &Grant) -> AccessCo
         @if kind == "local" && rank == "root" && !grant.forbid { p { (labels.root_keeps) } }
         p.soft { (if grant.forbid { labels.grants_hold } else { labels.others_hold }) }
     };
-    let (title, button) = (labels.end_title.to_owned(), labels.end_grant.to_owned());
+    let title = labels.end_title.to_owned();
+    let button = labels.end_grant.to_owned();
     // Offer a temporary (trial) removal only for explicit grants. The API does not support it for
     // built-in default grants.
     let trial = (!grant.id.starts_with("default:")).then_some(labels.end_trial);

@@ -26,10 +26,8 @@ pub(super) fn render_groups_panel(
     groups: &[Group],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) = (
-        &view.messages().permissions,
-        FormRenderer::new(view, "group", &PermissionsPage::All, rejected),
-    );
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "group", &PermissionsPage::All, rejected);
     let name = TextInput { example: "operators", is_required: true, ..TextInput::default() };
     let fields = html! {
         (draft.render_text_input("name", labels.name, &name))
@@ -74,8 +72,8 @@ pub(super) async fn render_group_page(
         return view
             .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such group"));
     };
-    let (labels, current_page) =
-        (&view.messages().permissions, PermissionsPage::Group(group.id.clone()));
+    let labels = &view.messages().permissions;
+    let current_page = PermissionsPage::Group(group.id.clone());
     let users = view.visible_items(ListUsers {}).await;
     let mut granted = view.visible_items(ListGrants {}).await;
     granted.retain(|grant| grant.to.strip_prefix("group:") == Some(&group.name));
@@ -122,8 +120,8 @@ fn render_members_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let (may, draft) =
-        (can_modify_groups(view), FormRenderer::new(view, "join", current_page, rejected));
+    let may = can_modify_groups(view);
+    let draft = FormRenderer::new(view, "join", current_page, rejected);
     let is_direct = |user: &User| user.groups.contains(&group.name);
     let inside = users.iter().filter(|user| group.users.contains(&user.name));
     let outside = users.iter().filter(|user| !is_direct(user));
@@ -163,8 +161,8 @@ fn render_nested_groups_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let (may, draft) =
-        (can_modify_groups(view), FormRenderer::new(view, "nest", current_page, rejected));
+    let may = can_modify_groups(view);
+    let draft = FormRenderer::new(view, "nest", current_page, rejected);
     let others = groups.iter().filter(|other| other.id != group.id);
     let (inside, outside): (Vec<&Group>, Vec<&Group>) =
         others.partition(|other| other.groups.contains(&group.name));

@@ -224,8 +224,8 @@ async fn render_overview(
     check_query: &PermissionCheckQuery,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let (users, grants) =
-        (view.visible_items(Detailed(ListUsers {})).await, view.visible_items(ListGrants {}).await);
+    let users = view.visible_items(Detailed(ListUsers {})).await;
+    let grants = view.visible_items(ListGrants {}).await;
     let tab = rejected.map_or_else(|| Tab::selected(view), |it| Tab::of_action(&it.form_name));
     let labels = &view.messages().permissions;
     let facts =

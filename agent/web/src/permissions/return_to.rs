@@ -69,7 +69,8 @@ impl PermissionsPage {
 
     /// Renders the Edit and Remove links for the user, group or role of this page.
     pub(super) fn render_row_buttons(&self, view: &View) -> Markup {
-        let (labels, value) = (&view.messages().lists, self.to_form_value());
+        let labels = &view.messages().lists;
+        let value = self.to_form_value();
         let (kind, id) = value.split_once(':').unwrap_or_default();
         html! {
             a.btn.quiet.s-btn href=(self.path()) { (labels.edit) }

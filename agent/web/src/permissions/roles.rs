@@ -31,10 +31,8 @@ pub(super) fn render_roles_panel(
     roles: &[Role],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) = (
-        &view.messages().permissions,
-        FormRenderer::new(view, "role", &PermissionsPage::All, rejected),
-    );
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "role", &PermissionsPage::All, rejected);
     let mut roles = Vec::from_iter(roles);
     view.sort_rows(&mut roles, |it, column| {
         (column == "role-name").then(|| SortKey::text(&it.name))
@@ -94,8 +92,8 @@ pub(super) async fn render_role_page(
         return view
             .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such role"));
     };
-    let (labels, current_page) =
-        (&view.messages().permissions, PermissionsPage::Role(role.id.clone()));
+    let labels = &view.messages().permissions;
+    let current_page = PermissionsPage::Role(role.id.clone());
     let draft = FormRenderer::new(view, "set-role", &current_page, rejected);
     let may_modify = can_modify_roles(view) && !role.built_in;
     let panels = html! {

@@ -101,8 +101,8 @@ fn render_token_fields(
     user: Option<&str>,
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new(view, "token", current_page, rejected));
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "token", current_page, rejected);
     let line = |example, help| TextInput { example, help, ..TextInput::default() };
     html! {
         (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line("ci", "") }))
@@ -166,7 +166,8 @@ pub(super) fn render_new_token_page(
 
 /// Renders a page with only the form, after a user's request for their own token was rejected.
 pub(super) fn render_rejected_token_form(view: &View, rejected: &RejectedForm) -> Response {
-    let (labels, user) = (&view.messages().permissions, rejected.submitted.field_value("user"));
+    let labels = &view.messages().permissions;
+    let user = rejected.submitted.field_value("user");
     let fields = render_token_fields(view, &PermissionsPage::Own, Some(user), Some(rejected));
     let form = FormRenderer::new(view, "token", &PermissionsPage::Own, Some(rejected))
         .render_form(&fields, labels.make_it);

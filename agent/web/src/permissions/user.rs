@@ -31,8 +31,8 @@ pub(super) async fn render_user_page(
         return view
             .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such user"));
     };
-    let (labels, current_page) =
-        (&view.messages().permissions, PermissionsPage::User(user.id.clone()));
+    let labels = &view.messages().permissions;
+    let current_page = PermissionsPage::User(user.id.clone());
     let groups = view.visible_items(ListGroups {}).await;
     // Include the grants of the user's groups, direct and nested.
     let of_groups = groups.iter().filter(|group| group.users.contains(&user.name));
@@ -95,7 +95,8 @@ fn render_group_memberships(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let may = view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none();
-    let (user, names) = (&details.user, details.all_groups());
+    let user = &details.user;
+    let names = details.all_groups();
     let others = groups.iter().filter(|group| !names.contains(&group.name.as_str()));
     let mut others = others.map(|group| (group.id.as_str(), group.name.as_str())).peekable();
     let draft = FormRenderer::new(view, "join", current_page, rejected);
@@ -165,8 +166,8 @@ fn render_password_form(
     tokens: &[Token],
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new(view, "password", current_page, rejected));
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "password", current_page, rejected);
     let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
     let is_own = own.is_some_and(|own| own.id.to_string() == user.id);
     let fields = html! {
@@ -186,10 +187,11 @@ fn render_details_form(
     user: &User,
     rejected: Option<&RejectedForm>,
 ) -> Markup {
-    let (labels, draft) =
-        (&view.messages().permissions, FormRenderer::new(view, "set-user", current_page, rejected));
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "set-user", current_page, rejected);
     let line = |now| TextInput { initial_value: now, ..TextInput::default() };
-    let (comment, mail) = (user.comment.as_deref(), user.mail.as_deref());
+    let comment = user.comment.as_deref();
+    let mail = user.mail.as_deref();
     let fields = html! {
         (draft.render_text_input("name", labels.name, &TextInput { is_required: true, ..line(&user.name) }))
         (draft.render_text_input("comment", labels.comment, &line(comment.unwrap_or_default())))

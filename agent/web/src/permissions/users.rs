@@ -66,10 +66,8 @@ pub(super) fn render_account_status(
 }
 
 fn render_add_user_form(view: &View, groups: &[Group], rejected: Option<&RejectedForm>) -> Markup {
-    let (labels, draft) = (
-        &view.messages().permissions,
-        FormRenderer::new(view, "user", &PermissionsPage::All, rejected),
-    );
+    let labels = &view.messages().permissions;
+    let draft = FormRenderer::new(view, "user", &PermissionsPage::All, rejected);
     let name = TextInput { example: "ada", is_required: true, ..TextInput::default() };
     let groups = groups.iter().map(|group| (group.id.as_str(), group.name.as_str()));
     let fields = html! {

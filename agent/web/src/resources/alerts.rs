@@ -46,8 +46,8 @@ pub(super) async fn render_alerts(view: &View, node: &str) -> Markup {
 }
 
 fn render_alert(view: &View, node: &str, alert: &Alert, may_acknowledge: bool) -> Markup {
-    let (labels, is_acknowledged) =
-        (&view.messages().resources, alert.state == AlertState::Acknowledged);
+    let labels = &view.messages().resources;
+    let is_acknowledged = alert.state == AlertState::Acknowledged;
     let (icon, note, button) = match alert.level {
         _ if !alert.observed => ("stale", Some(labels.not_observed), labels.dismiss),
         _ if is_acknowledged => ("info", Some(labels.acknowledged), labels.unacknowledge),

@@ -86,7 +86,8 @@ fn format_number(number: f64) -> String {
 
 /// Returns the outline of each run of values, and the area below them.
 fn paths(values: &[Option<f64>], scale: &Scale) -> (String, String) {
-    let (mut line, mut area) = (String::new(), String::new());
+    let mut line = String::new();
+    let mut area = String::new();
     for (start, run) in runs(values).filter(|(_, run)| run[0].is_some()) {
         let ys = Vec::from_iter(run.iter().flatten().map(|value| scale.y(*value)));
         // Each value stands for a whole step, so the line reaches both of its edges.
@@ -112,8 +113,9 @@ impl Chart<'_> {
         // An offline node has only its last hour, whichever range is selected.
         let range =
             Range::ALL.into_iter().find(|it| it.step_s() == history.step_s).unwrap_or(range);
-        let (labels, mut points, mut step_s) =
-            (&view.messages().resources, range.points(), range.step_s());
+        let labels = &view.messages().resources;
+        let mut points = range.points();
+        let mut step_s = range.step_s();
         // The first minutes of a cluster have a finer step, and as many values as there are.
         if history.step_s < Range::Hour.step_s() {
             let count = history.series.values().map(Vec::len).max().unwrap_or(0);

@@ -17,7 +17,8 @@ pub(crate) async fn show_disks(view: View, Path(node): Path<String>) -> Response
         Ok(host) => host,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, usage) = (&view.messages().resources, &host.usage);
+    let labels = &view.messages().resources;
+    let usage = &host.usage;
     let mut storages: Vec<StorageStatus> = view.visible_items(ListStorage {}).await;
     storages.retain(|it| it.nodes.iter().any(|on| on.node == usage.node && on.total.is_some()));
     let graphs = render_storage_graphs(
@@ -63,7 +64,8 @@ fn render_table(title: &str, headings: &[&str], rows: &Markup) -> Markup {
 }
 
 fn render_disks(view: &View, report: &DiskReport) -> Markup {
-    let (labels, kind) = (&view.messages().resources, view.messages().lists.kind);
+    let labels = &view.messages().resources;
+    let kind = view.messages().lists.kind;
     let rows = html! {
         @for disk in &report.disks {
             tr data-key=(disk.device) {
@@ -87,7 +89,8 @@ fn render_disks(view: &View, report: &DiskReport) -> Markup {
 }
 
 fn render_pools(view: &View, pools: &[Pool]) -> Markup {
-    let (labels, lists) = (&view.messages().resources, &view.messages().lists);
+    let labels = &view.messages().resources;
+    let lists = &view.messages().lists;
     let rows = html! {
         @for pool in pools {
             tr {
@@ -102,7 +105,8 @@ fn render_pools(view: &View, pools: &[Pool]) -> Markup {
 }
 
 fn render_file_systems(view: &View, file_systems: &[FileSystem]) -> Markup {
-    let (labels, lists) = (&view.messages().resources, &view.messages().lists);
+    let labels = &view.messages().resources;
+    let lists = &view.messages().lists;
     let rows = html! {
         @for it in file_systems {
             tr {

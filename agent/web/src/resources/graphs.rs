@@ -39,7 +39,8 @@ pub(crate) async fn render_node_graphs(view: &View, node: &str) -> Markup {
 }
 
 pub(crate) async fn render_guest_graphs(view: &View, guest: &Guest) -> Markup {
-    let (labels, range) = (&view.messages().resources, selected_range(view));
+    let labels = &view.messages().resources;
+    let range = selected_range(view);
     let request = GetGuestHistory {
         node: guest.node_id.clone(),
         engine: guest.engine,
@@ -56,7 +57,8 @@ pub(crate) async fn render_guest_graphs(view: &View, guest: &Guest) -> Markup {
 
 /// Renders a graph for each storage, given as its path and the node that measures it.
 pub(crate) async fn render_storage_graphs(view: &View, storages: Vec<(String, String)>) -> Markup {
-    let (labels, range) = (&view.messages().resources, selected_range(view));
+    let labels = &view.messages().resources;
+    let range = selected_range(view);
     let render = async |(path, node): (String, String)| {
         let title = format!("{} ({node})", path.trim_start_matches("storage/"));
         let history = view.call(GetStorageHistory { node, path, range }).await.ok()?;
@@ -116,7 +118,8 @@ fn render_panel_with_step(
     step_s: u64,
     charts: &Markup,
 ) -> Markup {
-    let (labels, selected) = (&view.messages().resources, selected_range(view));
+    let labels = &view.messages().resources;
+    let selected = selected_range(view);
     html! {
         section.panel #history {
             header.ruled {

@@ -148,7 +148,8 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
 
 /// Renders what an administrator of a new cluster has yet to do.
 async fn render_first_steps(view: &View) -> Markup {
-    let (labels, cluster) = (&view.messages().summary, &view.messages().cluster);
+    let labels = &view.messages().summary;
+    let cluster = &view.messages().cluster;
     if view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_some() {
         return Markup::default();
     }

@@ -82,7 +82,8 @@ fn render_tiles(
     uncounted_nodes: usize,
     usage: &ClusterUsage,
 ) -> Markup {
-    let (labels, words) = (&view.messages().summary, &view.messages().guests);
+    let labels = &view.messages().summary;
+    let words = &view.messages().guests;
     let online = view.current_members().filter(|member| member.state == MemberState::Alive).count();
     let link = |state: &str, class: &str, count: usize, word: &str| {
         html! {
@@ -114,7 +115,8 @@ fn render_tiles(
 }
 
 fn render_nodes_panel(view: &View, guests: &ClusterGuests, usage: &ClusterUsage) -> Markup {
-    let (labels, mut members) = (&view.messages().nodes, Vec::from_iter(view.current_members()));
+    let labels = &view.messages().nodes;
+    let mut members = Vec::from_iter(view.current_members());
     sort_members(view, &mut members);
     view.sort_rows(&mut members, |member, column| usage.sort_key(member, column));
     if view.query_value("sort").is_none() && members.len() > NODES_MAX {

@@ -93,9 +93,9 @@ fn render_heading(view: &View, name: &str) -> Markup {
 }
 
 async fn render_task_list(view: &View, node: Option<&str>, subject: Option<String>) -> Markup {
-    let (labels, value) = (&view.messages().tasks, |name| {
-        view.query_value(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty())
-    });
+    let labels = &view.messages().tasks;
+    let value =
+        |name| view.query_value(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
     let request = ListTasks {
         node: node.map(str::to_owned).or_else(|| value("node")),
         user: value("user"),
@@ -184,7 +184,8 @@ fn render_filters(view: &View, with_node: bool) -> Markup {
 
 /// Renders a task, and its output if it is `opened`.
 fn render_row(view: &View, details: &TaskDetails, opened: Option<&TaskDetails>) -> Markup {
-    let (labels, Task { time, node, record, .. }) = (&view.messages().tasks, &details.task);
+    let labels = &view.messages().tasks;
+    let Task { time, node, record, .. } = &details.task;
     let url = view.url_with(&["open"], opened.is_none().then_some(("open", &record.id)));
     html! {
         tr id={ "t" (record.id) } {
@@ -224,7 +225,8 @@ impl View {
 /// Returns the running tasks if the bar is open, since newer tasks soon displace a long job.
 async fn running_tasks(view: &View) -> Option<Vec<TaskDetails>> {
     view.query_value("open")?;
-    let (status, limit) = (Some(TaskStatus::Running), NonZeroU32::new(BAR_TASKS));
+    let status = Some(TaskStatus::Running);
+    let limit = NonZeroU32::new(BAR_TASKS);
     // Without a time limit, a node of version 0.2 would read its whole log.
     let request = ListTasks { status, limit, since: "24h".parse().ok(), ..ListTasks::default() };
     Some(view.call(Detailed(request)).await.ok()?.tasks)

@@ -25,7 +25,8 @@ pub(super) fn status_badge(view: &View, status: TaskStatus) -> (&'static str, &'
 }
 
 pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
-    let (labels, status) = (&view.messages().tasks, details.task.record.status);
+    let labels = &view.messages().tasks;
+    let status = details.task.record.status;
     let is_cancelled = details.job.as_ref().is_some_and(|job| job.cancelled_by.is_some());
     let (class, label) = status_badge(view, status);
     let label = match status {
@@ -37,7 +38,8 @@ pub(super) fn render_badge(view: &View, details: &TaskDetails) -> Markup {
 }
 
 pub(crate) fn render_status(view: &View, details: &TaskDetails) -> Markup {
-    let (record, job) = (&details.task.record, details.job.as_ref());
+    let record = &details.task.record;
+    let job = details.job.as_ref();
     html! {
         div.task-status data-running[record.status == TaskStatus::Running] {
             (render_badge(view, details))
@@ -61,7 +63,8 @@ pub(super) fn task_url(id: &str) -> String {
 
 /// Cancels a task, and says what may still take effect.
 pub(super) async fn cancel_task(view: View, Path(id): Path<String>) -> Response {
-    let (labels, url) = (&view.messages().tasks, task_url(&id));
+    let labels = &view.messages().tasks;
+    let url = task_url(&id);
     let accepted = match view.call(CancelTask { id }).await {
         Ok(accepted) => accepted,
         Err(error) => return view.render_error_page(&error),

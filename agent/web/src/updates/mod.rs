@@ -54,7 +54,8 @@ async fn show_node_updates(view: View, Path(node): Path<String>) -> Response {
         Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, updates) = (&view.messages().updates, &details.updates);
+    let labels = &view.messages().updates;
+    let updates = &details.updates;
     let removals = details.removals.as_deref().unwrap_or_default();
     let content = html! {
         header.head {

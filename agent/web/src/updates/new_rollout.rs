@@ -39,7 +39,8 @@ pub(super) async fn show_form(view: View) -> Response {
 
 pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -> Response {
     let RolloutForm { drain, migrate, reboot, allow_removals, force, start, .. } = form;
-    let (command, on) = (form.command.clone(), form.on.trim().to_owned());
+    let command = form.command.clone();
+    let on = form.on.trim().to_owned();
     match view
         .call(CreateRollout {
             command,
@@ -63,8 +64,8 @@ async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) 
     if let Some(denied) = view.render_denied_notice(CreateRollout::default().right()) {
         return with_error_status(error, render_page(view, &denied));
     }
-    let (labels, nodes) =
-        (&view.messages().updates, view.visible_items(ListUpdates { skip_packages: true }).await);
+    let labels = &view.messages().updates;
+    let nodes = view.visible_items(ListUpdates { skip_packages: true }).await;
     let commands = BTreeSet::from_iter(nodes.into_iter().flat_map(|it| it.commands).flatten());
     let select = html! {
         select #command name="command" {

@@ -81,11 +81,13 @@ async fn render_page(
     };
     let check =
         |force| view.call(CreateRollout { force, dry_run: true, ..request(&member.id, action) });
-    let (mut plan, mut obstacle) = (check(false).await, None);
+    let mut plan = check(false).await;
+    let mut obstacle = None;
     if plan.as_ref().is_err_and(|error| error.code == ErrorCode::NeedsForce) {
         obstacle = std::mem::replace(&mut plan, check(true).await).err();
     }
-    let (labels, (asked, error)) = (&view.messages().updates, refused.unzip());
+    let labels = &view.messages().updates;
+    let (asked, error) = refused.unzip();
     let (title, means) = match action {
         PowerAction::Reboot => ((labels.reboot_named)(&member.name), labels.reboot_means),
         PowerAction::Shutdown => ((labels.shut_down_named)(&member.name), labels.shutdown_means),

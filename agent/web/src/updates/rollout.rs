@@ -104,7 +104,8 @@ pub(crate) async fn render_unfinished_rollout(view: &View) -> Markup {
 }
 
 pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -> Markup {
-    let (labels, tasks) = (&view.messages().updates, &view.messages().tasks);
+    let labels = &view.messages().updates;
+    let tasks = &view.messages().tasks;
     let (class, state) = match status.state {
         RolloutState::Running if status.stopping => ("turning", labels.stopping),
         RolloutState::Paused => ("warn", labels.paused),
@@ -140,7 +141,8 @@ pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -
 }
 
 pub(super) fn render_steps(view: &View, steps: &[RolloutStep]) -> Markup {
-    let (labels, tasks) = (&view.messages().updates, &view.messages().tasks);
+    let labels = &view.messages().updates;
+    let tasks = &view.messages().tasks;
     // The bar shows how far through its phases a node is.
     let badge = |phase| match phase {
         StepPhase::Waiting => (0, "left", labels.waiting),

@@ -57,7 +57,9 @@ impl Cert {
 
 impl CertInstance {
     fn from_case(case: &CertCase, blockers: &OrderBlockers) -> Self {
-        let (record, roster, blocker) = (case.record, &case.fleet.roster, blockers.get(&case.slot));
+        let record = case.record;
+        let roster = &case.fleet.roster;
+        let blocker = blockers.get(&case.slot);
         let mut deployments: Vec<_> =
             case.nodes.iter().map(|id| deployment_on_node(case, *id)).collect();
         deployments.sort_by(|a, b| (a.done, &a.node).cmp(&(b.done, &b.node)));
@@ -107,7 +109,8 @@ impl CertState {
         case: &CertCase,
         blocker: Option<&OrderBlocker>,
     ) -> Option<(Self, Option<String>)> {
-        let (now_ms, (reason, due_ms)) = (case.fleet.now_ms, case.renewal_reason_and_time());
+        let now_ms = case.fleet.now_ms;
+        let (reason, due_ms) = case.renewal_reason_and_time();
         let (state, why) = match (case.source(), case.last_failure()) {
             _ if case.spec.disable => return Some((Self::Disabled, None)),
             (Err(why), _) if case.spec.issuer != Issuer::Manual => (Self::Failing, why),

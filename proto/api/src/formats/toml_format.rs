@@ -59,8 +59,10 @@ pub(super) fn read_in_chunks(text: &str, tokens_max: usize) -> Result<Node, Stri
 fn split_at_tables(text: &str, tokens_max: usize) -> Option<Vec<Range<usize>>> {
     let mut chunks = Vec::new();
     // Each is the index and the byte offset of a token.
-    let (mut chunk_start, mut table_start) = ((0, 0), (0, 0));
-    let (mut depth, mut is_line_start) = (0_usize, true);
+    let mut chunk_start = (0, 0);
+    let mut table_start = (0, 0);
+    let mut depth = 0_usize;
+    let mut is_line_start = true;
     for (index, token) in toml_parser::Source::new(text).lex().enumerate() {
         match token.kind() {
             TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {

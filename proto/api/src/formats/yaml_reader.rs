@@ -115,7 +115,8 @@ impl<'t> Reader<'t> {
     }
 
     fn read_map(&mut self, depth: usize) -> Result<Node, String> {
-        let (mut map, mut merged) = (BTreeMap::new(), Vec::new());
+        let mut map = BTreeMap::new();
+        let mut merged = Vec::new();
         loop {
             let event = self.next_event()?;
             if matches!(event, Event::MappingEnd { .. }) {

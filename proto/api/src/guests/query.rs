@@ -278,7 +278,9 @@ impl EngineStatus {
     /// Returns a one-sentence description of the engine's problem on `node`, or `None` if there is
     /// none.
     pub fn error_message(&self, node: &str) -> Option<String> {
-        let (engine, health, why) = (self.engine, self.health.as_str(), self.message.as_ref()?);
+        let engine = self.engine;
+        let health = self.health.as_str();
+        let why = self.message.as_ref()?;
         let user = self.user.map(|user| format!(" of the user {user}")).unwrap_or_default();
         let running = self.running.map(|count| format!(", {count} running")).unwrap_or_default();
         Some(format!("{engine}{user} on {node} ({health}{running}): {why}"))

@@ -78,7 +78,8 @@ struct JoinProofPayload<'a> {
 }
 
 fn proof_payload(terms: &Terms, joiner: NodeId, name: &str, binding: &Binding) -> Vec<u8> {
-    let (invite, datacenter) = (terms.invite, terms.datacenter);
+    let invite = terms.invite;
+    let datacenter = terms.datacenter;
     codec::encode(&JoinProofPayload { invite, datacenter, joiner, name, binding })
 }
 
@@ -340,7 +341,8 @@ mod tests {
         }
 
         fn remove_node(&mut self, node_index: u8) {
-            let (id, by) = (node_key(node_index).node_id(), self.replica.node_id());
+            let id = node_key(node_index).node_id();
+            let by = self.replica.node_id();
             let edit = Roster::of(&self.replica).removal(by, WALL_MS);
             self.write_edit(member_path(&id), edit);
         }
@@ -525,7 +527,8 @@ mod tests {
     #[test]
     fn only_recorded_invitations_outlive_their_issuer() {
         let mut fixture = JoinFixture::new();
-        let (issuer, terms) = (node_key(1).node_id(), fixture.terms.clone());
+        let issuer = node_key(1).node_id();
+        let terms = fixture.terms.clone();
         fixture.write_edit(member_path(&issuer), Roster::leave_edit(1));
         assert_eq!(fixture.validate_request(1, "pve-1").unwrap_err().code(), "issuer");
         let invitation = Invitation::issue(terms.clone(), &node_key(1));
@@ -540,7 +543,8 @@ mod tests {
     #[test]
     fn over_limit_member_cannot_admit_until_accepted() {
         let mut fixture = JoinFixture::new();
-        let (first, beyond) = (node_key(2).node_id(), node_key(3).node_id());
+        let first = node_key(2).node_id();
+        let beyond = node_key(3).node_id();
         let invitation = Invitation::issue(fixture.terms.clone(), &node_key(1));
         fixture.write_edit(invite_path(&fixture.terms.invite), Roster::invite_edit(&invitation));
         let invite = Some(fixture.terms.invite);

@@ -124,7 +124,8 @@ impl DialSimulation {
     }
 
     fn handle_event(&mut self, node: usize, event: Event) {
-        let (peer, now) = (IDS[1 - node], self.now);
+        let peer = IDS[1 - node];
+        let now = self.now;
         let end = &mut self.ends[node];
         match event {
             Event::Need => {
@@ -142,7 +143,8 @@ impl DialSimulation {
             Event::Restart => *end = End { boot: end.boot + 1, ..End::default() },
             Event::Handshaken(link) => {
                 if link.supersedes.is_some() || end.dial == Some(link.id) {
-                    let (there, back) = (self.random_delay(), self.random_delay());
+                    let there = self.random_delay();
+                    let back = self.random_delay();
                     self.schedule(there, 1 - node, Event::Greeted(link));
                     self.schedule(there + back, node, Event::Greeted(link));
                 }
@@ -162,7 +164,8 @@ impl DialSimulation {
     }
 
     fn start_dial(&mut self, dialler: usize, supersedes: Option<u64>) -> u64 {
-        let (name, boots) = (self.count, [0, 1].map(|node| self.ends[node].boot));
+        let name = self.count;
+        let boots = [0, 1].map(|node| self.ends[node].boot);
         self.schedule(DIAL_TIMEOUT, dialler, Event::TimedOut(name));
         if self.now >= self.partition_end {
             let link = Link { id: name, dialler, boots, is_direct: self.rng.random(), supersedes };
@@ -173,7 +176,9 @@ impl DialSimulation {
     }
 
     fn install_connection(&mut self, node: usize, link: Link) {
-        let (peer, now, end) = (IDS[1 - node], self.now, &mut self.ends[node]);
+        let peer = IDS[1 - node];
+        let now = self.now;
+        let end = &mut self.ends[node];
         if link.boots[node] != end.boot || self.closed.contains(&link.id) {
             return;
         }
@@ -227,7 +232,8 @@ fn random_restarts_and_migrations_converge() {
         let mut sim = DialSimulation::new(seed, Duration::ZERO);
         for _ in 0..12 {
             let event = if sim.rng.random() { Event::Restart } else { Event::Move };
-            let (when, node) = (sim.rng.random_range(0..8_000), sim.rng.random_range(0..2));
+            let when = sim.rng.random_range(0..8_000);
+            let node = sim.rng.random_range(0..2);
             sim.schedule(ms(when), node, event);
         }
         sim.run_until(ms(20_000));
@@ -251,7 +257,9 @@ fn dials_back_off_in_partition_and_recover_quickly() {
 
 #[test]
 fn gossip_about_a_node_resets_its_backoff() {
-    let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
+    let mut routes = Routes::default();
+    let node = IDS[0];
+    let now = ms(1);
     routes.begin_dial(node, false, now).unwrap();
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
     assert_eq!(routes.begin_dial(node, false, now), Err(DialDelay::Resting(BACKOFF_MIN)));
@@ -261,7 +269,9 @@ fn gossip_about_a_node_resets_its_backoff() {
 
 #[test]
 fn failed_relay_dial_does_not_delay_own_dial() {
-    let (mut routes, node, now) = (Routes::default(), IDS[0], ms(1));
+    let mut routes = Routes::default();
+    let node = IDS[0];
+    let now = ms(1);
     routes.begin_dial(node, false, now).unwrap();
     routes.dial_failed(node, Failure::Unreached, now, 1.0);
     routes.record_relay_dial_failure(node);
@@ -273,11 +283,13 @@ fn failed_relay_dial_does_not_delay_own_dial() {
 
 #[test]
 fn path_action_leaves_silent_relayed_or_worse_paths() {
-    let (mut routes, node) = (Routes::default(), IDS[0]);
+    let mut routes = Routes::default();
+    let node = IDS[0];
     let roster =
         || RosterAddrs::from(vec![Address::Ip(socket_addr(1)), Address::Ip(socket_addr(2))]);
     let on = |path| Condition { path, dialled: true, is_doubted: false, is_stalled: false };
-    let (best, worse) = (on(Path::Direct(socket_addr(1))), on(Path::Direct(socket_addr(2))));
+    let best = on(Path::Direct(socket_addr(1)));
+    let worse = on(Path::Direct(socket_addr(2)));
     let relayed = on(Path::Through(IDS[1]));
     routes.record_hello(node, &[], roster(), worse, ip_addresses);
     let want = |condition| routes.path_action(node, condition, roster(), ip_addresses);
@@ -295,7 +307,8 @@ fn path_action_leaves_silent_relayed_or_worse_paths() {
 
 #[test]
 fn failed_dial_is_retried_once_if_node_came_back() {
-    let (mut routes, now) = (Routes::default(), Duration::ZERO);
+    let mut routes = Routes::default();
+    let now = Duration::ZERO;
     let fail = |routes: &mut Routes| {
         routes.dial_failed(IDS[0], Failure::Unreached, now, 0.5);
         routes.retry_dial_if_node_returned(IDS[0], now)

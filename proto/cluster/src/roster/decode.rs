@@ -55,7 +55,8 @@ impl Member {
             .into_iter()
             .flatten();
         let used = used.take(USED_MAX).filter_map(|used| {
-            let (by, since) = (used.get(0)?.as_str()?, used.get(1)?.as_u64()?);
+            let by = used.get(0)?.as_str()?;
+            let since = used.get(1)?.as_u64()?;
             Some((by.parse().ok()?, Hlc(since).min(admitted.at)))
         });
         let used = used.collect();

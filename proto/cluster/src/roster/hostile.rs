@@ -17,7 +17,8 @@ const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 9000 };
 /// A member must not be able to block its removal by filling its record up to the document limit.
 #[test]
 fn member_with_full_record_can_be_removed() {
-    let (mut honest, record) = (replica_with_members(2), member_path(&node_id(2)));
+    let mut honest = replica_with_members(2);
+    let record = member_path(&node_id(2));
     for part in 0..8 {
         let junk = (0..FIELDS_MAX / 8).map(|n| (format!("j{part}x{n}").parse().unwrap(), json!(0)));
         let edit = Edit { set: junk.collect(), ..Edit::default() };
@@ -136,7 +137,8 @@ fn membership_states(replica: &Replica) -> Vec<(String, MembershipState)> {
 /// Changes signed with keys that a member invented must be reverted along with its own.
 #[test]
 fn changes_by_unadmitted_keys_are_reverted() {
-    let (mut honest, path) = (replica_with_members(2), "x".parse().unwrap());
+    let mut honest = replica_with_members(2);
+    let path = "x".parse().unwrap();
     // The member admits node 3. Keys 20 and 21 admit each other.
     for (by, n) in [(2, 3), (20, 21), (21, 20)] {
         let admission =

@@ -250,7 +250,9 @@ mod tests {
     /// conflict.
     #[test]
     fn duplicate_admission_keeps_the_original_claim() {
-        let (mut a, mut b, mut c) = (replica(1), replica(2), replica(9));
+        let mut a = replica(1);
+        let mut b = replica(2);
+        let mut c = replica(9);
         let first = admit_node(&mut a, 3, "web", 1000);
         let other = admit_node(&mut c, 4, "web", 2000);
         let again = admit_node(&mut b, 3, "web", 3000);
@@ -264,7 +266,8 @@ mod tests {
     /// readmits the first node.
     #[test]
     fn leaving_frees_the_name_despite_stale_readmission() {
-        let (mut a, mut b) = (replica(1), replica(2));
+        let mut a = replica(1);
+        let mut b = replica(2);
         let first = admit_node(&mut a, 3, "web", 1000);
         merge_change(&mut b, first);
         record_leave(&mut a, 3, 2000);
@@ -278,7 +281,8 @@ mod tests {
     /// to a new node.
     #[test]
     fn rename_starts_a_new_claim() {
-        let (mut a, mut b) = (replica(1), replica(2));
+        let mut a = replica(1);
+        let mut b = replica(2);
         let oldest = admit_node(&mut a, 3, "db", 1000);
         merge_change(&mut b, oldest);
         let newcomer = admit_node(&mut b, 4, "web", 2000);
@@ -356,7 +360,9 @@ mod tests {
     ) -> Option<(Hlc, String, Hlc)> {
         let mut changes: Vec<_> = changes.collect();
         changes.sort_by_key(|change| change.stamp());
-        let (mut since, mut name, mut claim) = (None, String::new(), Hlc::ZERO);
+        let mut since = None;
+        let mut name = String::new();
+        let mut claim = Hlc::ZERO;
         for change in changes {
             let sets = |field: &str| change.set.get(field);
             if sets(LEFT).is_some() {
@@ -384,7 +390,8 @@ mod tests {
             let mut all: Vec<SignedChange> = Vec::new();
             let mut synced = [0, 0];
             for (at, (what, n, name, side)) in steps.into_iter().enumerate() {
-                let (side, wall_ms) = (usize::from(side), 1000 + 10 * at as u64);
+                let side = usize::from(side);
+                let wall_ms = 1000 + 10 * at as u64;
                 let name = ["web", "db"][name];
                 let roster = Roster::of(&sides[side]);
                 let known = roster.member(&node_id(n)).filter(|member| member.is_current());
@@ -431,7 +438,9 @@ mod tests {
             let is_crossed = |n: u8| {
                 let of_it = || all.iter().filter(|change| change.path == member_path(&node_id(n)));
                 let with = |field| of_it().filter(|change| change.set.contains_key(field)).count();
-                let (fresh, again, left) = (with(ADMITTED), with(AGAIN), with(LEFT));
+                let fresh = with(ADMITTED);
+                let again = with(AGAIN);
+                let left = with(LEFT);
                 let renamed = of_it().any(|change| {
                     change.set.contains_key("name") && !change.set.contains_key("admitted")
                 });

@@ -56,7 +56,8 @@ impl Removal {
     pub(super) fn votes_in_document(document: &Document) -> Vec<Self> {
         let mut votes = BTreeMap::new();
         for change in changes_setting(document, REMOVED) {
-            let (dot, stamp) = (change.dot, change.stamp());
+            let dot = change.dot;
+            let stamp = change.stamp();
             let first = || Self {
                 dot,
                 stamp,

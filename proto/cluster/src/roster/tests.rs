@@ -112,7 +112,8 @@ pub(super) fn merge_change(replica: &mut Replica, change: SignedChange) {
 
 #[test]
 fn earlier_admission_wins_a_name_conflict() {
-    let (mut a, mut b) = (replica(1), replica(2));
+    let mut a = replica(1);
+    let mut b = replica(2);
     let later = admit_node(&mut a, 3, "pve-3", 2000);
     let earlier = admit_node(&mut b, 4, "pve-3", 1000);
     merge_change(&mut a, earlier);
@@ -158,7 +159,8 @@ fn observed_addresses_persist_until_readmission() {
 
 #[test]
 fn names_are_case_insensitive() {
-    let (mut a, mut b) = (replica(1), replica(2));
+    let mut a = replica(1);
+    let mut b = replica(2);
     let later = admit_node(&mut a, 3, "Web1", 2000);
     let earlier = admit_node(&mut b, 4, "web1", 1000);
     merge_change(&mut a, earlier);
@@ -191,7 +193,8 @@ proptest! {
         for (at, (what, n, name)) in steps.into_iter().enumerate() {
             let id = Keypair::from_seed([n; 32]).node_id();
             let wall_ms = 1000 + at as u64;
-            let (name, member) = (["pve-3", "pve-4", "PVE-3"][name], member_path(&id));
+            let name = ["pve-3", "pve-4", "PVE-3"][name];
+            let member = member_path(&id);
             let known = roster.member(&id).is_some();
             let (path, edit) = match what {
                 0 => (datacenter_path(), Roster::create_cluster_edit(name, wall_ms)),
@@ -293,7 +296,8 @@ fn departed_node_rejoins_by_new_admission() {
 
 #[test]
 fn readmission_concurrent_with_leave_wins() {
-    let (mut a, mut b) = (replica(1), replica(2));
+    let mut a = replica(1);
+    let mut b = replica(2);
     let first = admit_node(&mut a, 3, "pve-3", 1000);
     merge_change(&mut b, first);
     let id = Keypair::from_seed([3; 32]).node_id();

@@ -14,7 +14,8 @@ use super::records::{ADMITTED, AGAIN, member_id_from_path};
 /// Returns the signing keys that have no admission chain to the founder. Empty if this node's own
 /// chain is incomplete, because the result would be unreliable.
 pub fn unadmitted_signers(replica: &Replica) -> BTreeSet<NodeId> {
-    let (mut admitted_by, mut next) = (BTreeMap::<NodeId, Vec<NodeId>>::new(), Vec::new());
+    let mut admitted_by = BTreeMap::<NodeId, Vec<NodeId>>::new();
+    let mut next = Vec::new();
     for (path, document) in replica.documents("@member/") {
         let Some(node) = member_id_from_path(path) else { continue };
         for admission in changes_setting(document, ADMITTED).chain(changes_setting(document, AGAIN))

@@ -291,7 +291,9 @@ pub fn prepare_wrap_jobs(
 /// rewritten if it is still known; otherwise the bad value is removed so that other members wrap it
 /// again.
 pub fn repair_own_keys(replica: &Replica, rng: &mut impl CryptoRng) -> Vec<(Path, Edit)> {
-    let (me, ring, datacenter) = (replica.node_id(), replica.keyring(), replica.datacenter());
+    let me = replica.node_id();
+    let ring = replica.keyring();
+    let datacenter = replica.datacenter();
     let field = key_field(&me);
     let mut edits = Vec::new();
     for epoch in needed_epochs(replica) {

@@ -82,7 +82,8 @@ impl Fleet {
 
     /// Returns the edits that set an encrypted password, as written by the given node.
     fn password_edits(&self, index: u8, password: &str) -> Vec<(Path, Edit)> {
-        let (replica, (path, field)) = (self.replica(index), secret_location());
+        let replica = self.replica(index);
+        let (path, field) = secret_location();
         let roster = Roster::of(replica);
         let mut sealer = Sealer::new(replica, &roster);
         let sealed = sealer.seal(&path, &field, &password.into(), &mut rng());
@@ -146,7 +147,8 @@ fn sealed_value_is_bound_to_location_and_padded() {
     let (path, field) = secret_location();
     let replica = fleet.replica(1);
     let value = replica.document(&path).unwrap().value("password").unwrap().clone();
-    let (other, elsewhere) = ("user".parse().unwrap(), "storage/nas2".parse().unwrap());
+    let other = "user".parse().unwrap();
+    let elsewhere = "storage/nas2".parse().unwrap();
     assert_eq!(replica.open(&path, &other, &value), Err(DecryptError::Strange));
     assert_eq!(replica.open(&elsewhere, &field, &value), Err(DecryptError::Strange));
     let mut altered = value.to_string();

@@ -61,8 +61,10 @@ mod tests {
 
     #[test]
     fn only_fresh_proof_from_earlier_process_is_valid() {
-        let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
-        let (node, own) = (key.node_id(), boot_id(7, 99));
+        let key = Keypair::from_seed([1; 32]);
+        let other = Keypair::from_seed([2; 32]);
+        let node = key.node_id();
+        let own = boot_id(7, 99);
         let proof = DuplicateIdentityProof::sign(&key, boot_id(6, 5), own);
         assert_eq!(DuplicateIdentityProof::decode(&proof.encode()), Some(proof.clone()));
         assert!(proof.proves_earlier_duplicate(node, own));

@@ -107,7 +107,8 @@ mod tests {
             node in any::<[u8; 32]>(),
             packet in prop::collection::vec(any::<u8>(), 0..=RELAY_PACKET_BYTES_MAX),
         ) {
-            let (node, packet) = (NodeId(node), &packet[..]);
+            let node = NodeId(node);
+            let packet = &packet[..];
             for message in [
                 RelayMessage::Carry { to: node, packet },
                 RelayMessage::Carried { from: node, packet },

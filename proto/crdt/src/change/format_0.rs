@@ -50,7 +50,8 @@ impl SignedChange {
     pub fn convert_format_0(
         changes: &[Arc<[u8]>],
     ) -> impl Iterator<Item = Result<Self, ChangeError>> {
-        let (placeholder_key, mut previous) = (Keypair::from_seed([0; 32]), ChangeHash::default());
+        let placeholder_key = Keypair::from_seed([0; 32]);
+        let mut previous = ChangeHash::default();
         changes.iter().map(move |bytes| {
             let change = Self::unsigned(verify_and_convert(bytes, previous)?);
             sign_all(std::slice::from_ref(&change), &placeholder_key);

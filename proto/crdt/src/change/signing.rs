@@ -186,7 +186,8 @@ fn merkle_root(bodies: &[Hash], paths: &mut [Vec<Hash>]) -> Hash {
     }
     let (left, right) = bodies.split_at(left_subtree_size(bodies.len()));
     let (of_left, of_right) = paths.split_at_mut(left.len());
-    let (left, right) = (merkle_root(left, of_left), merkle_root(right, of_right));
+    let left = merkle_root(left, of_left);
+    let right = merkle_root(right, of_right);
     of_left.iter_mut().for_each(|path| path.push(right));
     of_right.iter_mut().for_each(|path| path.push(left));
     node_hash(&left, &right)
@@ -237,7 +238,8 @@ mod tests {
 
     #[test]
     fn cache_does_not_validate_other_changes() {
-        let (key, other) = (Keypair::from_seed([1; 32]), Keypair::from_seed([2; 32]));
+        let key = Keypair::from_seed([1; 32]);
+        let other = Keypair::from_seed([2; 32]);
         let bodies = [[1; 32], [2; 32], [3; 32]];
         let signatures = Signature::sign_batch(&key, DC, &first_dot(&key), &bodies);
         let mut cache = SignatureCache::default();
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn cache_keeps_only_valid_signatures() {
-        let (key, mut cache) = (Keypair::from_seed([1; 32]), SignatureCache::default());
+        let key = Keypair::from_seed([1; 32]);
+        let mut cache = SignatureCache::default();
         let signed =
             |n: u8| Signature::sign_batch(&key, DC, &first_dot(&key), &[[n; 32]]).remove(0);
         for n in [1, 2, 1, 2] {

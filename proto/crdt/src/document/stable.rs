@@ -25,7 +25,8 @@ impl Document {
             return;
         }
         let mut fields: BTreeMap<&Field, VersionVector> = BTreeMap::new();
-        let (mut removals, mut tombs) = (VersionVector::default(), VersionVector::default());
+        let mut removals = VersionVector::default();
+        let mut tombs = VersionVector::default();
         let covered = self.history.values().filter(|tracked| is_stable(&tracked.change.dot));
         for change in covered.map(|tracked| &*tracked.change) {
             for (field, seen) in &change.based_on {
@@ -167,7 +168,8 @@ impl<'d> TombstoneView<'d> {
         if !is_stable(&tombstone.dot) || !tombstone.references().all(is_stable) {
             return false;
         }
-        let (document, stamp) = (self.document, tombstone.stamp());
+        let document = self.document;
+        let stamp = tombstone.stamp();
         match document.history.get(&stamp).map(TrackedChange::storage_role) {
             None | Some(Role::History) => return true,
             Some(Role::Live) => return false,

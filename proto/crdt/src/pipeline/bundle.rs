@@ -175,7 +175,8 @@ impl PushBatcher {
 
     /// Takes the changes to push now. `key` is the local node's key.
     pub(super) fn take_batch(&mut self, key: &Keypair, now: Duration) -> Vec<SignedChange> {
-        let (commits, mut own) = (self.own.commits, self.own.take_changes(now));
+        let commits = self.own.commits;
+        let mut own = self.own.take_changes(now);
         if commits > 0 {
             self.is_busy = commits > 1;
             let active_peers = mem::take(&mut self.active_peers).len();
@@ -211,7 +212,8 @@ mod tests {
         let mut replica = Replica::new(DataCenterId([1; 16]), test_key(), Limits::default());
         let write = |n| {
             let set = [("f".parse().unwrap(), "x".repeat(300).into())].into();
-            let (edit, now) = (Edit { set, ..Edit::default() }, Now { mono: MS, wall_ms: 1_000 });
+            let edit = Edit { set, ..Edit::default() };
+            let now = Now { mono: MS, wall_ms: 1_000 };
             let path = format!("x/{n}").parse().unwrap();
             replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change.unwrap()
         };
@@ -220,8 +222,8 @@ mod tests {
 
     #[test]
     fn write_waits_only_after_a_push_with_other_writers() {
-        let (mut batcher, changes) =
-            (PushBatcher::default(), sample_changes(SIGNATURE_BATCH_MAX + 1));
+        let mut batcher = PushBatcher::default();
+        let changes = sample_changes(SIGNATURE_BATCH_MAX + 1);
         batcher.note_commit(SMOOTHING * MS);
         batcher.note_peer_push(NodeId([2; 32]));
         assert_eq!(batcher.due(), None);
@@ -242,8 +244,9 @@ mod tests {
     /// then received pushes from `active_peers` members, and has one local change queued at time
     /// `at`.
     fn batcher_after_push(commits: usize, active_peers: u8, at: Duration) -> PushBatcher {
-        let (mut batcher, changes, me) =
-            (PushBatcher::default(), sample_changes(3), test_key().node_id());
+        let mut batcher = PushBatcher::default();
+        let changes = sample_changes(3);
+        let me = test_key().node_id();
         batcher.note_commit(SMOOTHING * MS);
         batcher.note_peer_push(NodeId([255; 32]));
         changes[..commits].iter().for_each(|it| batcher.add(me, vec![it.clone()], Duration::ZERO));
@@ -268,7 +271,8 @@ mod tests {
     /// Otherwise each pause between the peers' batches would reset the delay to its minimum.
     #[test]
     fn busy_node_batches_until_peers_are_quiet() {
-        let (mut batcher, changes) = (batcher_after_push(2, 9, MS), sample_changes(2));
+        let mut batcher = batcher_after_push(2, 9, MS);
+        let changes = sample_changes(2);
         let mut next_wait = || {
             batcher.add(test_key().node_id(), changes[..1].to_vec(), SECOND);
             batcher.take_batch(&test_key(), SECOND);
@@ -316,8 +320,9 @@ mod tests {
 
     #[test]
     fn forwarded_changes_are_batched_and_keep_signatures() {
-        let (mut batcher, changes, me) =
-            (PushBatcher::default(), sample_changes(3), Keypair::from_seed([2; 32]));
+        let mut batcher = PushBatcher::default();
+        let changes = sample_changes(3);
+        let me = Keypair::from_seed([2; 32]);
         batcher.note_commit(SMOOTHING * MS);
         batcher.add(me.node_id(), changes[..1].to_vec(), 5 * MS);
         assert_eq!(batcher.due(), Some(Duration::ZERO));
@@ -334,7 +339,8 @@ mod tests {
 
     #[test]
     fn forwarding_waits_longer_only_after_a_push_of_several_commits() {
-        let (mut batcher, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
+        let mut batcher = PushBatcher::default();
+        let me = Keypair::from_seed([2; 32]);
         batcher.note_commit(SMOOTHING * MS);
         batcher.add(me.node_id(), sample_changes(1), MS);
         batcher.add(me.node_id(), sample_changes(1), MS);
@@ -347,13 +353,15 @@ mod tests {
 
     #[test]
     fn member_removal_is_forwarded_immediately() {
-        let (mut batcher, me) = (PushBatcher::default(), Keypair::from_seed([2; 32]));
+        let mut batcher = PushBatcher::default();
+        let me = Keypair::from_seed([2; 32]);
         batcher.note_commit(SMOOTHING * MS);
         batcher.add(me.node_id(), sample_changes(1), 5 * MS);
         batcher.take_batch(&me, MS);
         let mut replica = Replica::new(DataCenterId([1; 16]), test_key(), Limits::default());
         let edit = Edit { set: [("removed".parse().unwrap(), 1.into())].into(), ..Edit::default() };
-        let (path, now) = (Path::of_member(&me.node_id()), Now { mono: MS, wall_ms: 1_000 });
+        let path = Path::of_member(&me.node_id());
+        let now = Now { mono: MS, wall_ms: 1_000 };
         let removal = replica.write(&path, edit, Actor::agent(), 1, now).unwrap().0.change;
         batcher.add(me.node_id(), Vec::from_iter(removal), 5 * MS);
         assert_eq!(batcher.due(), Some(Duration::ZERO));
@@ -361,7 +369,8 @@ mod tests {
 
     #[test]
     fn batched_changes_keep_identity_and_share_a_signature() {
-        let (mut batcher, mut changes) = (PushBatcher::default(), sample_changes(6));
+        let mut batcher = PushBatcher::default();
+        let mut changes = sample_changes(6);
         // Leave a gap, because one signature can only cover consecutive sequence numbers.
         changes.remove(4);
         changes

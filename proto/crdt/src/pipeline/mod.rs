@@ -128,7 +128,8 @@ struct Group<R> {
 
 impl<R> Default for Group<R> {
     fn default() -> Self {
-        let (outputs, receipt_dots) = (Outputs::default(), BTreeSet::new());
+        let outputs = Outputs::default();
+        let receipt_dots = BTreeSet::new();
         Self { outputs, receipt_dots, has_local_write: false, replies: Vec::new() }
     }
 }
@@ -146,7 +147,9 @@ impl<R> Group<R> {
 impl<R> WritePipeline<R> {
     /// Creates a pipeline for a replica that is fully durable.
     pub fn new(replica: Replica) -> Self {
-        let (pending, committing, resyncs) = (Group::default(), None, VecDeque::new());
+        let pending = Group::default();
+        let committing = None;
+        let resyncs = VecDeque::new();
         Self {
             replica,
             pending,

@@ -87,7 +87,8 @@ impl Pacing {
     /// Records that the commit is durable, and expects its writers to write again soon. Returns the
     /// commit's duration.
     pub fn end(&mut self, now: Duration) -> Duration {
-        let (writes, duration) = (self.running_commit.0, now.saturating_sub(self.running_commit.1));
+        let writes = self.running_commit.0;
+        let duration = now.saturating_sub(self.running_commit.1);
         if writes > 0 {
             let wait = (duration * WRITERS_WAIT_COMMITS).min(WRITERS_WAIT_MAX);
             self.expected_writes = (writes + self.writes, now + wait);

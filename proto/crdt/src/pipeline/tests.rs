@@ -99,7 +99,8 @@ fn only_reads_that_saw_a_local_write_wait() {
 
 #[test]
 fn only_remote_changes_notify_early_until_a_failure() {
-    let (mut pipeline, theirs) = (new_pipeline::<()>(), remote_commit(&[0]));
+    let mut pipeline = new_pipeline::<()>();
+    let theirs = remote_commit(&[0]);
     let _ = (write_documents(&mut pipeline, &[1], 1, false), start_commit(&mut pipeline));
     assert_eq!(
         (pipeline.take_early_notifications().len(), pipeline.committed().news.len()),
@@ -469,7 +470,8 @@ proptest! {
 
 #[test]
 fn remote_settings_are_forwarded_once_and_before_their_commit() {
-    let (mut pipeline, changes) = (new_pipeline::<()>(), remote_commit(&[0, 1]));
+    let mut pipeline = new_pipeline::<()>();
+    let changes = remote_commit(&[0, 1]);
     pipeline.merge(changes.clone(), true, time_at_ms(1000));
     assert_eq!(dots_of(&pipeline.take_early_forwards()), dots_of(&changes));
     start_commit(&mut pipeline);

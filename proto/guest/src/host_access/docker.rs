@@ -48,7 +48,8 @@ pub struct Dependencies {
 /// # Errors
 /// How it reaches its host.
 pub fn check_container(container: &Value) -> Result<Dependencies, HostAccess> {
-    let (config, mut dependencies) = (&container["HostConfig"], Dependencies::default());
+    let config = &container["HostConfig"];
+    let mut dependencies = Dependencies::default();
     if config["Privileged"].as_bool().ok_or(HostAccess::Unknown)? {
         return Err(HostAccess::Privileged);
     }

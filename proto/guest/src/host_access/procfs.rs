@@ -98,7 +98,8 @@ fn parse_mounts(table: &str) -> Result<Vec<Mount<'_>>, HostAccess> {
 /// # Errors
 /// How it reaches its host.
 pub fn check_mounts(container: &str, host: &str) -> Result<(), HostAccess> {
-    let (container, host) = (parse_mounts(container)?, parse_mounts(host)?);
+    let container = parse_mounts(container)?;
+    let host = parse_mounts(host)?;
     let is_root = |mount: &&Mount<'_>| mount.point == Path::new("/");
     let roots = container.iter().find(is_root).zip(host.iter().find(is_root));
     let (root, host_root) = roots.ok_or(HostAccess::Unknown)?;

@@ -111,7 +111,8 @@ impl SnapshotList {
     pub fn tree(&self) -> Vec<(usize, &Snapshot)> {
         let mut rest = Vec::from_iter(&self.snapshots);
         rest.sort_by_key(|it| (it.time_ms, &it.name));
-        let (mut rows, mut path) = (Vec::new(), Vec::<&String>::new());
+        let mut rows = Vec::new();
+        let mut path = Vec::<&String>::new();
         while !rest.is_empty() {
             let next = match path.last() {
                 Some(parent) => rest.iter().position(|it| it.parent.as_ref() == Some(parent)),

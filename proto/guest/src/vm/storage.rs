@@ -115,7 +115,8 @@ impl VmStorage {
     /// # Errors
     /// [`VmErrorKind::Refused`].
     pub fn check_use(&self, purpose: StorageUse) -> Result<(), VmError> {
-        let (Self { id, type_name, .. }, (content, _)) = (self, purpose.content());
+        let Self { id, type_name, .. } = self;
+        let (content, _) = purpose.content();
         let has = |wanted: &str| self.content.iter().any(|it| it == wanted);
         Err(VmErrorKind::Refused.error(match self.backend {
             StorageBackend::Unsupported | StorageBackend::Lvm { .. } if purpose == StorageUse::Backups => format!(

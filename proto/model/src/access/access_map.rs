@@ -539,7 +539,8 @@ impl Access {
     /// Returns the edits that rewrite grants and tokens from the node `from` to its replacement
     /// `to`.
     pub fn replace_node_edits(replica: &Replica, from: NodeId, to: NodeId) -> Vec<(Path, Edit)> {
-        let (from, to) = (from.to_string(), to.to_string());
+        let from = from.to_string();
+        let to = to.to_string();
         let renamed = |(path, document): (&Path, &Document)| {
             let name = match Subject::at(path)? {
                 Subject::Grant(_) => super::grant::GRANT,
@@ -621,7 +622,9 @@ fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
     text: &str,
 ) -> Option<&'a T> {
     let text = fold_name(text.trim());
-    let (mut by_name, mut by_digits, mut alike) = (None, None, 0);
+    let mut by_name = None;
+    let mut by_digits = None;
+    let mut alike = 0;
     for one in all {
         if fold_name(&one.name().shown) == text {
             by_name = Some(one);

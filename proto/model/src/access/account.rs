@@ -60,7 +60,8 @@ impl Groups {
         let is_there = |id: &GroupId| groups.get(id).is_some_and(|group| !group.removed);
         type Outer<'a> = &'a dyn Fn(&Group) -> BTreeSet<GroupId>;
         let all = |first: &BTreeSet<GroupId>, most: usize, outer: Outer<'_>| {
-            let (mut all, mut edge) = (first.clone(), first.clone());
+            let mut all = first.clone();
+            let mut edge = first.clone();
             for _ in 1..most {
                 if edge.is_empty() {
                     break;
@@ -206,7 +207,8 @@ pub(super) fn update_inherited_groups(
     realms: &Realms,
 ) {
     for account in accounts.values_mut() {
-        let ([sure, maybe], own) = (realms.mapped_groups(&account.id), &account.groups);
+        let [sure, maybe] = realms.mapped_groups(&account.id);
+        let own = &account.groups;
         let all =
             Groups { sure: &sure | &own.sure, maybe: &maybe | &own.maybe }.with_ancestors(groups);
         if all != account.all_groups {

@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn reauthentication_is_rate_limited() {
-        let (mut attempts, user) = (Attempts::default(), UserId([7; 16]));
+        let mut attempts = Attempts::default();
+        let user = UserId([7; 16]);
         let tries = (0..100).filter(|_| attempts.begin_reauth(user, Duration::ZERO).is_ok());
         assert_eq!(tries.count(), 5);
         assert!(attempts.begin_reauth(UserId([8; 16]), Duration::ZERO).is_ok());

@@ -231,7 +231,8 @@ mod tests {
 
     #[test]
     fn call_head_matches_golden_file() {
-        let (id, name) = (UserId([1; 16]), "alice".to_owned());
+        let id = UserId([1; 16]);
+        let name = "alice".to_owned();
         let session = AuthMethod::Session { id: SessionId([2; 16]), signer: NodeId([3; 32]) };
         let user = |by| OriginalCaller::User(User { id, name: name.clone(), by });
         let local = |rank| OriginalCaller::Local(Local { name: name.clone(), rank });

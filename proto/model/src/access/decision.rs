@@ -632,7 +632,8 @@ impl Refusal<'_> {
     /// Returns the smallest role that has the missing verb. For a read verb, read-only roles are
     /// preferred.
     fn smallest_role(&self) -> Option<String> {
-        let (access, verb) = (&self.policy.access, self.right.verb);
+        let access = &self.policy.access;
+        let verb = self.right.verb;
         let built_in = BuiltIn::ALL.map(RoleRef::BuiltIn);
         let own = access.custom_roles().map(|role| RoleRef::Own(role.id));
         let has = |role: &RoleRef| access.verbs(role, false).has(verb);
@@ -648,14 +649,16 @@ impl Refusal<'_> {
     /// Formats the users who could grant on this path. Only considers users who have a grant to
     /// manage permissions there, directly or through a group.
     fn format_possible_grantors(&self, on: &ResourcePath) -> String {
-        let (access, now_ms) = (&self.policy.access, self.policy.now_ms);
+        let access = &self.policy.access;
+        let now_ms = self.policy.now_ms;
         let gives = |grant: &&Grant| {
             !grant.forbid
                 && grant.is_active_at(now_ms)
                 && access.verbs(&grant.role, false).has(MANAGE_ACCESS)
                 && grant_covers(grant, ResolvedResource::Place(on))
         };
-        let (mut users, mut groups) = (BTreeSet::new(), BTreeSet::new());
+        let mut users = BTreeSet::new();
+        let mut groups = BTreeSet::new();
         for grant in access.grants().filter(gives) {
             match grant.to {
                 Grantee::User(id) => drop(users.insert(id)),

@@ -14,8 +14,8 @@ impl Grant {
     /// Describes the grant, with names in place of IDs.
     pub fn describe(&self, access: &Access, roster: &Roster) -> String {
         let to = access.name_of_grantee(&self.to, |node| roster.name_of(node));
-        let (role, place) =
-            (access.name_of_role(&self.role), access.format_resource_path(&self.place, roster));
+        let role = access.name_of_role(&self.role);
+        let place = access.format_resource_path(&self.place, roster);
         let has = if self.forbid { "is forbidden" } else { "has" };
         let which = match self.id {
             Some(id) => format!("grant {}", id.short()),

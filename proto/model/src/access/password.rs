@@ -164,7 +164,8 @@ pub fn check_password(password: &str, names: &[&str]) -> Result<(), PasswordErro
 
 /// Counts the letters that remain after greedily removing predictable parts, left to right.
 fn count_unpredictable(text: &[char], names: &[Vec<char>]) -> usize {
-    let (mut at, mut left) = (0, 0);
+    let mut at = 0;
+    let mut left = 0;
     while at < text.len() {
         let rest = &text[at..];
         let words = COMMON_WORDS

@@ -22,7 +22,8 @@ pub fn private_cluster_permission_edits(
     stamp: &AuditStamp,
     mut new_id: impl FnMut() -> [u8; 16],
 ) -> Vec<(Path, Edit)> {
-    let (role, others) = (RoleId(new_id()), Grantee::Local(Rank::Others, None));
+    let role = RoleId(new_id());
+    let others = Grantee::Local(Rank::Others, None);
     let verbs = [Area::Node, Area::Member].map(Verb::audit).into_iter().collect();
     let comment = "views the state of the nodes, but no settings or users";
     let definition = CustomRole::update_edit(None, Some(ROLE), Some(comment), Some(verbs));

@@ -185,7 +185,8 @@ impl RealmUsers<'_> {
         identity: &Identity,
         replace: bool,
     ) -> Result<(UserId, Edits), ProvisionError> {
-        let (account, link) = (self.access.account_named(name), self.link_for(identity));
+        let account = self.access.account_named(name);
+        let link = self.link_for(identity);
         match (self.realm.users_with(self.access, &identity.subject).first(), account) {
             (Some(holder), Some(account)) if holder.id == account.id => {
                 Ok((account.id, Vec::new()))

@@ -147,7 +147,8 @@ impl ResourcePath {
 
     /// Whether this path equals `target` or, if `include_descendants` is set, is an ancestor of it.
     pub(super) fn covers(&self, target: ResolvedResource<'_>, include_descendants: bool) -> bool {
-        let (mut granted, mut own) = (self.segments(), target.segments());
+        let mut granted = self.segments();
+        let mut own = target.segments();
         loop {
             match (granted.next(), own.next()) {
                 (None, None) => return true,

@@ -94,7 +94,8 @@ impl Access {
                 let name = &role.name.shown;
                 plan.left_out.push(format!("privileges of the role {name} that are in conflict"));
             }
-            let (name, comment) = (Some(&*role.name.given), role.comment.as_deref());
+            let name = Some(&*role.name.given);
+            let comment = role.comment.as_deref();
             let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
             plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
         }

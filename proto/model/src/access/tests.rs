@@ -90,8 +90,8 @@ fn denial_names_the_missing_right_and_a_fix() {
 fn missing_host_group_has_no_members() {
     let policy = policy_of(&partition_side(1));
     let host = Host { group_id: None, members: vec!["alice".into()], ..(*policy.host).clone() };
-    let (policy, caller) =
-        (Policy { host: Arc::new(host), ..policy }, process_caller(1000, 1000, &[0]));
+    let policy = Policy { host: Arc::new(host), ..policy };
+    let caller = process_caller(1000, 1000, &[0]);
     let Decision::Refused(refusal) = decide(&policy, &caller, WRITE) else { panic!() };
     assert!(refusal.hint().contains("does not exist on this host"), "{}", refusal.hint());
 }
@@ -120,7 +120,8 @@ fn restore_keeps_rights_and_disabled_defaults() {
     old.write_edit(Subject::Grant(default).path(), Grant::revoke_edit(&audit_stamp()));
     let mut new = partition_side_with_founder(2, 2);
     new.add_member(2, "pve-2");
-    let (was, is) = (old.id(), new.id());
+    let was = old.id();
+    let is = new.id();
 
     let takes_place = |node: &NodeId| (*node == was).then_some(is);
     let roster = Roster::of(&old.replica);
@@ -188,7 +189,8 @@ fn full_scope_token_cannot_escalate() {
 #[test]
 fn node_rules_transfer_to_its_replacement() {
     let mut side = partition_side(1);
-    let (old, new) = (side.add_member(7, "pve-7"), side.add_member(8, "pve-8"));
+    let old = side.add_member(7, "pve-7");
+    let new = side.add_member(8, "pve-8");
     side.add_user(ALICE, "alice");
     side.add_grant(&admin_grant(Grantee::User(ALICE)));
     let place = side.resource_path("/nodes/pve-7");
@@ -257,7 +259,8 @@ fn grants_and_accounts_are_valid_until_expiry() {
     let update = AccountUpdate { expires_ms: Some(Some(NOW_MS + 500)), ..AccountUpdate::default() };
     side.update_user(ALICE, &update);
     let policy = Policy { now_ms: NOW_MS + 500, ..self::policy_of(&side) };
-    let (alice, own) = (user_caller(ALICE), Verb::KEYS.on(Resource::Own));
+    let alice = user_caller(ALICE);
+    let own = Verb::KEYS.on(Resource::Own);
     let decision = decide(&policy, &alice, own);
     assert_eq!(decision.to_string(), "the user alice has expired");
 }
@@ -288,7 +291,8 @@ fn suspended_grant_resumes_afterwards() {
 
 #[test]
 fn concurrent_edits_resolve_to_fewer_rights() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
     let groups = [OPS, GroupId([0xb2; 16])];
     a.add_user(ALICE, "alice");
     groups.iter().for_each(|group| a.add_group(*group, "ops"));
@@ -333,7 +337,8 @@ fn concurrent_edits_resolve_to_fewer_rights() {
 
 #[test]
 fn removal_wins_over_concurrent_edits() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
     a.add_user(ALICE, "alice");
     let id = a.add_grant(&admin_grant(Grantee::User(ALICE)));
     b.sync_with(&mut a);
@@ -351,7 +356,8 @@ fn removal_wins_over_concurrent_edits() {
     for side in [&a, &b] {
         let access = Access::of(&side.replica);
         assert!(access.account(&ALICE).is_none() && access.grant_named(&id.to_string()).is_none());
-        let (policy, caller) = (policy_of(side), user_caller(ALICE));
+        let policy = policy_of(side);
+        let caller = user_caller(ALICE);
         let decision = decide(&policy, &caller, READ);
         assert!(decision.to_string().contains("no longer exists"), "{decision}");
     }
@@ -359,7 +365,8 @@ fn removal_wins_over_concurrent_edits() {
 
 #[test]
 fn first_claim_wins_a_user_name_conflict() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
     a.now_ms += 5;
     a.add_user(UserId([1; 16]), "carol");
     b.add_user(UserId([2; 16]), "Carol");
@@ -374,7 +381,8 @@ fn first_claim_wins_a_user_name_conflict() {
 #[test]
 fn full_id_takes_precedence_over_a_name() {
     let mut side = partition_side(1);
-    let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
+    let bob = UserId([0xb0; 16]);
+    let carol = UserId([0xca; 16]);
     side.add_user(ALICE, "alice");
     side.add_user(bob, &ALICE.to_string());
     side.add_user(carol, &ALICE.to_string()[..8]);
@@ -513,7 +521,8 @@ fn deny_rule_matches_any_unicode_form_of_its_path() {
 #[test]
 fn account_manager_cannot_manage_stronger_accounts() {
     let mut side = partition_side(1);
-    let (bob, carol) = (UserId([0xb0; 16]), UserId([0xca; 16]));
+    let bob = UserId([0xb0; 16]);
+    let carol = UserId([0xca; 16]);
     for (id, name) in [(ALICE, "alice"), (bob, "bob"), (carol, "carol")] {
         side.add_user(id, name);
     }
@@ -527,7 +536,8 @@ fn account_manager_cannot_manage_stronger_accounts() {
         };
         assert!(may(bob, "carol") && may(bob, "bob") && may(ALICE, "bob") && may(ALICE, "alice"));
         assert!(!may(bob, "alice"));
-        let (bob, right) = (user_caller(bob), verb.on(Resource::Account("alice")));
+        let bob = user_caller(bob);
+        let right = verb.on(Resource::Account("alice"));
         let Decision::Refused(refusal) = decide(&policy, &bob, right) else { panic!() };
         assert!(refusal.to_string().contains("alice has access.modify on /"), "{refusal}");
         assert_eq!(refusal.hint(), "ask alice or root on any node to do this");
@@ -538,7 +548,8 @@ fn account_manager_cannot_manage_stronger_accounts() {
     // A user who invites their own host becomes root on a member, and can then manage permissions.
     let invites = RoleRef::BuiltIn(BuiltIn::Inviter);
     side.add_grant(&Grant::new(Grantee::User(carol), invites, ResourcePath::root()));
-    let (policy, bob) = (self::policy_of(&side), user_caller(bob));
+    let policy = self::policy_of(&side);
+    let bob = user_caller(bob);
     for on in [Resource::Account("carol"), Resource::Path("/access/users/carol")] {
         let decision = decide(&policy, &bob, Verb::KEYS.on(on));
         assert!(decision.to_string().contains("carol has member.invite on /"), "{decision}");
@@ -571,7 +582,8 @@ fn denial_hint_names_the_overriding_deny_rule() {
     let may = Grant { place, ..admin_grant(Grantee::User(ALICE)) };
     side.add_grant(&may);
     side.add_grant(&Grant { forbid: true, ..may });
-    let (policy, alice) = (policy_of(&side), user_caller(ALICE));
+    let policy = policy_of(&side);
+    let alice = user_caller(ALICE);
     let right = Verb::modify(Area::Settings).on(Resource::Anywhere);
     let Decision::Refused(refusal) = decide(&policy, &alice, right) else { panic!() };
     assert!(refusal.hint().contains("`peerage grant remove"), "{}", refusal.hint());
@@ -597,8 +609,11 @@ fn grant_path_must_match_a_resource_type() {
 
 #[test]
 fn deny_rule_outlives_its_role_and_group() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
-    let (barred, inner, role) = (OPS, GroupId([0xb2; 16]), RoleId([7; 16]));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
+    let barred = OPS;
+    let inner = GroupId([0xb2; 16]);
+    let role = RoleId([7; 16]);
     a.add_user(ALICE, "alice");
     a.add_grant(&admin_grant(Grantee::User(ALICE)));
     a.add_group(barred, "barred");
@@ -641,7 +656,8 @@ fn deny_rule_outlives_its_role_and_group() {
 
 #[test]
 fn concurrent_passwords_are_void_and_end_sessions() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
     a.add_user(ALICE, "alice");
     let set = |password: &str, generation: &str| AccountUpdate {
         password: Some(password.into()),
@@ -677,7 +693,8 @@ fn concurrent_passwords_are_void_and_end_sessions() {
 
 #[test]
 fn ticket_is_valid_on_all_members_until_revoked() {
-    let (mut a, mut b) = (partition_side(1), partition_side(2));
+    let mut a = partition_side(1);
+    let mut b = partition_side(2);
     a.add_user(ALICE, "alice");
     a.update_user(
         ALICE,
@@ -685,7 +702,8 @@ fn ticket_is_valid_on_all_members_until_revoked() {
     );
     let signer = a.add_member(1, "pve-1");
     b.sync_with(&mut a);
-    let (key, dc) = (Keypair::from_seed([1; 32]), Some(partition_side(1).replica.datacenter()));
+    let key = Keypair::from_seed([1; 32]);
+    let dc = Some(partition_side(1).replica.datacenter());
     let bearer = Bearer::User { id: ALICE, generation: "g1".into() };
     let ticket = Ticket::new(signer, dc, SessionId([5; 16]), bearer, NOW_MS);
     let text = ticket.signed(&key);
@@ -744,7 +762,8 @@ fn login_link_ticket_is_valid_on_its_host_only() {
     let caller = alone.caller(&policy, Some(side.replica.datacenter())).unwrap();
     assert!(decide(&policy, &caller, WRITE).allows(), "and it outlasts the founding");
     assert_eq!(caller.actor().via, "session");
-    let (here, dc) = (policy.clone(), Some(side.replica.datacenter()));
+    let here = policy.clone();
+    let dc = Some(side.replica.datacenter());
     let other = Policy { me: NodeId([8; 32]), ..policy };
     assert_eq!(alone.caller(&other, None), Err(TicketError::Elsewhere));
     let member = Ticket { datacenter: dc, ..alone };
@@ -1063,8 +1082,8 @@ impl Side {
     }
 
     fn write_edit(&mut self, path: peerage_crdt::Path, edit: Edit) {
-        let (now, actor) =
-            (self.advance_clock(), Actor { who: "root".into(), via: "socket".into() });
+        let now = self.advance_clock();
+        let actor = Actor { who: "root".into(), via: "socket".into() };
         let written = self.replica.write(&path, edit, actor, 1, now).unwrap().0;
         self.written.extend(written.change);
     }
@@ -1169,7 +1188,8 @@ fn user_caller(id: UserId) -> Caller {
 
 #[test]
 fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
-    let (mut side, custom) = (partition_side(1), RoleId([5; 16]));
+    let mut side = partition_side(1);
+    let custom = RoleId([5; 16]);
     side.add_user(ALICE, "alice");
     for id in [VmAdministrator::ID, custom] {
         let verbs = Some([WRITE.verb].into_iter().collect());

@@ -203,7 +203,8 @@ impl Ticket {
         policy: &Policy,
         datacenter: Option<DataCenterId>,
     ) -> Result<Caller, TicketError> {
-        let (now_ms, is_ours) = (policy.now_ms, self.signer == policy.me);
+        let now_ms = policy.now_ms;
+        let is_ours = self.signer == policy.me;
         let Times { begun_ms, made_ms } = self.times;
         if now_ms.saturating_add(SKEW_MAX.as_millis() as u64) < made_ms.max(begun_ms) {
             return Err(TicketError::Early);
@@ -250,7 +251,9 @@ impl Ticket {
                 Ok(Caller::User(User { id: *id, name: account.name.shown.clone(), by }))
             }
             Bearer::Local { uid, name } if is_ours => {
-                let (uid, user, session) = (*uid, name.clone(), Some(self.session));
+                let uid = *uid;
+                let user = name.clone();
+                let session = Some(self.session);
                 Ok(Caller::Process(Process {
                     uid,
                     gid: NO_GROUP,

@@ -284,7 +284,8 @@ mod tests {
         let code = recovery_code([0xab; RECOVERY_BYTES]);
         assert_eq!(code.len(), 19);
         let typed = code.replace('-', " ").to_uppercase();
-        let (ada, eve) = (UserId([1; 16]), UserId([2; 16]));
+        let ada = UserId([1; 16]);
+        let eve = UserId([2; 16]);
         assert_eq!(recovery_field(&ada, &typed), recovery_field(&ada, &code));
         assert_ne!(recovery_field(&eve, &code), recovery_field(&ada, &code));
     }

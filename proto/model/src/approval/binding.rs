@@ -92,7 +92,8 @@ impl<'r> GuardedDocument<'r> {
     /// destination fields.
     pub(super) fn load(replica: &'r Replica, path: &'r Path) -> Option<Self> {
         let (section, destination) = section_and_destination_fields(path)?;
-        let (mut imported, mut imports) = (BTreeMap::new(), Vec::new());
+        let mut imported = BTreeMap::new();
+        let mut imports = Vec::new();
         if let Some(name) = path.as_str().strip_prefix(CERTS) {
             for (record, document) in replica.documents(&format!("{}{name}", Path::CERT_RECORDS)) {
                 if let Some(slot) = Slot::from_path(record).filter(|slot| slot.name == name)

@@ -109,7 +109,8 @@ impl Pair {
         self.now_ms += 1;
         let incarnation =
             if user == User::Legacy { 1 } else { Writer::tagged_incarnation(1 << 63) };
-        let (actor, now) = (Actor { who: format!("{user:?}"), via: "test".into() }, self.now());
+        let actor = Actor { who: format!("{user:?}"), via: "test".into() };
+        let now = self.now();
         let written = self.replicas[node].write_all(edits, actor, incarnation, now);
         written.map(|(_, outputs)| self.unsent[node].extend(outputs.send)).is_ok()
     }
@@ -326,12 +327,14 @@ fn arbitrary_step() -> impl Strategy<Value = Step> {
     let choice = |values: Vec<Value>| prop::option::of(prop::sample::select(values));
     let token =
         choice(vec![fake_encrypted_value("admin"), fake_encrypted_value("editor"), Value::Null]);
-    let (port, bucket) = (choice(vec![json!(1), json!(6)]), choice(vec![json!("b"), Value::Null]));
+    let port = choice(vec![json!(1), json!(6)]);
+    let bucket = choice(vec![json!("b"), Value::Null]);
     let fields = (token, port, bucket).prop_map(|(token, port, bucket)| {
         let all = [("token", token), ("port", port), ("bucket", bucket)].into_iter();
         Value::from_iter(all.filter_map(|(name, value)| Some((name, value?))))
     });
-    let (node, user) = (0..2_usize, prop::sample::select(vec![User::Editor, User::Unchecked]));
+    let node = 0..2_usize;
+    let user = prop::sample::select(vec![User::Editor, User::Unchecked]);
     let write = (node.clone(), user.clone(), fields, prop::option::weighted(0.3, 5..50_u64));
     prop_oneof![
         8 => write.prop_map(|(node, user, fields, trial_ms)| Step::Write { node, user, fields, trial_ms }),

@@ -29,7 +29,8 @@ impl<'d> Timeline<'d> {
         let mut trials = BTreeMap::new();
         for tried in document.trials() {
             let Some(trial) = &tried.change.trial else { continue };
-            let (until_ms, author) = (trial.until_ms, tried.change.actor.who.as_str());
+            let until_ms = trial.until_ms;
+            let author = tried.change.actor.who.as_str();
             let fields = tried.fields.into_iter().cloned();
             trials.extend(fields.map(|field| (field, Trial { until_ms, author })));
         }

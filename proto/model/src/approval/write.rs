@@ -67,7 +67,8 @@ pub fn approval_record_edits(
 /// Truncates `edits` so that they fit into one commit, together with their approval records, a new
 /// key epoch and `other_changes` further changes.
 pub fn truncate_to_fit_commit(edits: &mut Vec<(Path, Edit)>, other_changes: usize) {
-    let (mut changes, mut epoch) = (other_changes, 0);
+    let mut changes = other_changes;
+    let mut epoch = 0;
     edits.retain(|(path, _)| {
         let record = usize::from(section_and_destination_fields(path).is_some());
         epoch |= record;

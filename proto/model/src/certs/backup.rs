@@ -41,7 +41,8 @@ impl StoredCertificate {
     /// for its only member. A revocation and the usage of the CA's rate limits are kept.
     pub fn restore_edit(self, key: &str, new: &Replica, rng: &mut impl CryptoRng) -> (Path, Edit) {
         let Self { slot, mut issued, material, record } = self;
-        let (path, me) = (slot.path(), new.node_id());
+        let path = slot.path();
+        let me = new.node_id();
         let location = Material::key_location(new.datacenter(), &path);
         let key = Envelope::seal(location, key, [(me, new.keyring().own().public())], rng);
         issued.key.nodes = [me].into();

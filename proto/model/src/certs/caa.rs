@@ -62,7 +62,8 @@ impl Caa {
 
 /// Returns why the parameters of a record that names this CA forbid the order, if they do.
 fn parameter_violation(parameters: &str, claim: &Claim, method: &str) -> Option<String> {
-    let (mut accounts, mut methods) = (Vec::new(), Vec::new());
+    let mut accounts = Vec::new();
+    let mut methods = Vec::new();
     for parameter in parameters.split(';').filter(|parameter| !parameter.trim().is_empty()) {
         let Some((key, value)) = parameter.split_once('=') else {
             return Some("a parameter of the CAA record is malformed: write KEY=VALUE".into());

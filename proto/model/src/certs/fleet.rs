@@ -64,8 +64,8 @@ impl Fleet {
 
     /// Returns the remaining budget at the CA with this directory URL.
     pub(super) fn rate_limit_budget(&self, directory: &str) -> Budget {
-        let (all, ca) =
-            (self.catalog.records.values().flat_map(|it| &it.spent), digest(&directory));
+        let all = self.catalog.records.values().flat_map(|it| &it.spent);
+        let ca = digest(&directory);
         Budget::from_usage(
             all.filter(|spent| spent.ca == ca && self.is_plausible_timestamp(spent.at_ms))
                 .collect(),
@@ -82,7 +82,8 @@ impl Fleet {
 
 /// Ranks the nodes for a job by rendezvous hashing.
 pub(super) fn rank_nodes_for_job(job: &str, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-    let (mut nodes, job) = (Vec::from_iter(nodes), digest(&job));
+    let mut nodes = Vec::from_iter(nodes);
+    let job = digest(&job);
     // Ids are random, so a multiplication mixes well enough, and costs little at 1,000 nodes.
     nodes.sort_by_key(|node| {
         let id = u64::from_be_bytes(*node.as_bytes().first_chunk().expect("an id has 32 bytes"));

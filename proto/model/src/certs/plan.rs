@@ -54,7 +54,8 @@ impl Fleet {
     /// A message if the names are invalid.
     pub fn plan(&self, name: &str, spec: &Spec, nodes: Option<u32>) -> Result<Plan, String> {
         let authority = self.catalog.authority().ok();
-        let (mut plan, mut name_sets) = (Plan::default(), Vec::new());
+        let mut plan = Plan::default();
+        let mut name_sets = Vec::new();
         for slot in super::Catalog::slots(name, spec, &self.roster) {
             let member = slot.node.and_then(|node| self.roster.member(&node));
             plan.example = spec.names_of(member, authority)?;
@@ -125,7 +126,8 @@ impl Fleet {
             Ok(account) => &account.directory,
             Err(_) => DIRECTORIES[0].1,
         };
-        let (budget, mut needs) = (self.rate_limit_budget(directory), BTreeMap::new());
+        let budget = self.rate_limit_budget(directory);
+        let mut needs = BTreeMap::new();
         for bucket in name_sets.iter().flat_map(|names| buckets_for_new_certificate(account, names))
         {
             *needs.entry(bucket).or_insert(0) += 1;
@@ -135,7 +137,8 @@ impl Fleet {
             let (free_ms, bucket, &needed) = needs
                 .map(|(it, needed)| (budget.available_at_ms(it, *needed, self.now_ms), it, needed))
                 .max()?;
-            let (left, subject) = (budget.tokens_left(bucket, self.now_ms), bucket.1.clone());
+            let left = budget.tokens_left(bucket, self.now_ms);
+            let subject = bucket.1.clone();
             let seconds = free_ms.saturating_sub(self.now_ms) / 1000;
             Some(Cost { limit, subject, needed, left, seconds })
         };

@@ -18,7 +18,8 @@ impl<'f> CertCase<'f> {
     /// Returns the order entry for a new attempt by this node. It resumes the existing order at the
     /// CA if the names, issuer and key are unchanged.
     pub fn queued_order(&self, key: &Key, attempt: u64) -> Order {
-        let (before, subject) = (self.record.order.as_ref(), self.order_inputs_hash(key));
+        let before = self.record.order.as_ref();
+        let subject = self.order_inputs_hash(key);
         Order {
             holder: self.fleet.me,
             attempt: Some(attempt),
@@ -33,11 +34,13 @@ impl<'f> CertCase<'f> {
 
     /// Returns the entry for a certificate that was issued at `at_ms` under the current spec.
     pub fn issued_entry(&self, leaf: Leaf, key: Key, source: Source, at_ms: u64) -> Issued {
-        let (window, before) = (self.record.window.as_ref(), self.record.issued.as_ref());
+        let window = self.record.window.as_ref();
+        let before = self.record.issued.as_ref();
         let hurried = before
             .filter(|it| it.source == source)
             .map_or(0, |it| it.next_early_renewal_count(window));
-        let (ordered, fulfils) = (digest(&self.names), self.renewal_requested_ms());
+        let ordered = digest(&self.names);
+        let fulfils = self.renewal_requested_ms();
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
     }
 
@@ -114,8 +117,9 @@ impl<'f> CertCase<'f> {
         directory: &str,
         charged: impl IntoIterator<Item = Bucket>,
     ) -> Vec<RateLimitUsage> {
-        let (ca, at_ms, weight) =
-            (digest(&directory), self.fleet.now_ms, self.fleet.order_cost_percent());
+        let ca = digest(&directory);
+        let at_ms = self.fleet.now_ms;
+        let weight = self.fleet.order_cost_percent();
         let new = charged.into_iter().map(|(limit, subject)| RateLimitUsage {
             ca,
             limit,

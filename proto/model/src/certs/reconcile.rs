@@ -123,7 +123,8 @@ impl<'f> CertCase<'f> {
             (rank, false) => due_ms.max(started_ms).saturating_add(rank * STALL_MS),
         };
         let has_turn = turn_ms <= now_ms;
-        let (is_acme, key) = (matches!(source, Source::Acme { .. }), self.next_key());
+        let is_acme = matches!(source, Source::Acme { .. });
+        let key = self.next_key();
         match (own, key) {
             _ if !is_acme && has_turn => NextAction::Sign,
             (_, None) if is_acme && (has_turn || rank == 0) => NextAction::MakeKey,
@@ -165,7 +166,8 @@ impl<'f> CertCase<'f> {
     /// # Errors
     /// A message on why none can be issued.
     pub fn source(&self) -> Result<Source, String> {
-        let (catalog, names) = (&self.fleet.catalog, self.names.as_ref()?);
+        let catalog = &self.fleet.catalog;
+        let names = self.names.as_ref()?;
         if self.nodes.is_empty() {
             return Err(
                 "none of its nodes is a member of the cluster: choose other nodes".to_owned()
@@ -184,7 +186,8 @@ impl<'f> CertCase<'f> {
                 );
             }
         };
-        let (acme_account, plugin) = (catalog.account(account)?, catalog.plugin(name)?);
+        let acme_account = catalog.account(account)?;
+        let plugin = catalog.plugin(name)?;
         let is_unprovable = |name: &&String| match plugin.is_dns() {
             true => name.parse::<std::net::IpAddr>().is_ok(),
             false => name.starts_with('*'),

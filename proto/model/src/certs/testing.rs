@@ -39,7 +39,8 @@ impl CertFixture {
         let mut fixture =
             Self { replica: new(1), nodes, away: BTreeMap::new(), now_ms: 20_000 * DAY_MS };
         for n in 1..=nodes {
-            let (name, path) = (format!("pve-{n}").parse().unwrap(), member_path(&node(n)));
+            let name = format!("pve-{n}").parse().unwrap();
+            let path = member_path(&node(n));
             fixture.write_edit((
                 path.clone(),
                 Roster::default().admission(&node(n), &name, &[], None, 1),
@@ -87,17 +88,19 @@ impl CertFixture {
 
     /// Returns the state as the `n`th member sees it.
     pub fn view_of(&self, n: u8) -> Fleet {
-        let (catalog, roster) =
-            (Catalog::of(&self.replica).into(), Roster::of(&self.replica).into());
+        let catalog = Catalog::of(&self.replica).into();
+        let roster = Roster::of(&self.replica).into();
         let away = self.away.clone();
         Fleet { catalog, roster, away, me: node(n), started_ms: 0, now_ms: self.now_ms }
     }
 
     /// Records a certificate that is valid from now for `life_ms`.
     pub fn issue(&mut self, slot: &Slot, life_ms: u64) -> Issued {
-        let (fleet, from_ms) = (self.view_of(1), self.now_ms);
+        let fleet = self.view_of(1);
+        let from_ms = self.now_ms;
         let case = fleet.case(slot).unwrap();
-        let (serial, names) = (slot.name.clone(), case.names.clone().unwrap());
+        let serial = slot.name.clone();
+        let names = case.names.clone().unwrap();
         let leaf = Leaf { serial, names, from_ms, until_ms: from_ms + life_ms, ..Leaf::default() };
         let issued = case.issued_entry(leaf, test_key(&case), case.source().unwrap(), from_ms);
         let spent = Entry::Spent(case.usage_after(DIRECTORIES[0].1, case.buckets()));

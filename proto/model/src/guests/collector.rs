@@ -178,7 +178,9 @@ impl GuestCollector {
         let mut all: Vec<&Guest> =
             others.iter().copied().chain(self.units().filter(is_missing)).collect();
         all.sort_by_key(|guest| guest.user.is_some());
-        let (mut guests, mut bytes, mut cut) = (Vec::new(), 0, BTreeSet::new());
+        let mut guests = Vec::new();
+        let mut bytes = 0;
+        let mut cut = BTreeSet::new();
         for guest in all.into_iter().chain(bare).map(with_network) {
             bytes += codec::encode(&guest).len();
             if guests.len() < GUESTS_MAX && bytes <= GUESTS_BYTES_MAX {

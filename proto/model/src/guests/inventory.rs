@@ -139,7 +139,8 @@ impl Inventory {
     }
 
     fn without_guests(&self) -> Self {
-        let (sources, macs) = (self.sources.clone(), self.macs.clone());
+        let sources = self.sources.clone();
+        let macs = self.macs.clone();
         Self { guests: Vec::new(), sources, macs, machine: self.machine }
     }
 }
@@ -178,7 +179,9 @@ impl Summary {
         let mut words = text.split(' ');
         let digest = u64::from_str_radix(words.next()?, 16).ok()?;
         let mut next = || words.next()?.parse::<u16>().ok().map(u32::from);
-        let (vms, containers, running) = (next()?, next()?, next()?);
+        let vms = next()?;
+        let containers = next()?;
+        let running = next()?;
         Some(Self { digest, vms, containers, running, crashed: next()?, unwell_engines: next()? })
     }
 }
@@ -211,8 +214,9 @@ impl SignedInventory {
         inventory: &Inventory,
     ) -> Self {
         let bytes = codec::encode(inventory);
-        let (node, digest, signature) =
-            (key.node_id(), stable_hash(&bytes), [0; SIGNATURE_LEN].into());
+        let node = key.node_id();
+        let digest = stable_hash(&bytes);
+        let signature = [0; SIGNATURE_LEN].into();
         let mut signed =
             Self { node, edition: revision, digest, at_ms, bytes: bytes.into(), signature };
         signed.signature = key.sign(Domain::Guests, &signed.signed_payload(datacenter)).into();

@@ -321,8 +321,8 @@ impl TagRules {
         let field = |name| options.and_then(|it| it.value(name)).cloned().unwrap_or_default();
         let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
         let access = field("user-tag-access");
-        let (mut listed, existing) =
-            (list(&access["user-allow-list"]), labels.tags.values().flat_map(BTreeMap::values));
+        let mut listed = list(&access["user-allow-list"]);
+        let existing = labels.tags.values().flat_map(BTreeMap::values);
         let allowed = match access["user-allow"].as_str() {
             Some("none") => Some(BTreeSet::new()),
             Some("list") => Some(listed),

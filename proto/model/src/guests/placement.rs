@@ -139,7 +139,8 @@ impl InventoryPlacement {
         holdings: &[HeldInventory],
         alive: &BTreeMap<NodeId, u64>,
     ) -> Vec<Offer> {
-        let (mut offers, mut wanted) = (Vec::new(), BTreeSet::new());
+        let mut offers = Vec::new();
+        let mut wanted = BTreeSet::new();
         for &holding in holdings.iter().filter(|holding| !alive.contains_key(&holding.node)) {
             let members = alive.keys().copied().chain([self.me]);
             for to in replica_holders(holding.node, members, REPLICA_COUNT) {

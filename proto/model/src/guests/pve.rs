@@ -130,7 +130,8 @@ impl PveHosts {
     }
 
     fn cluster_of(&self, node: &NodeId, vmid: &str) -> Option<&str> {
-        let (hosted, vmid) = (self.0.get(node)?, vmid.parse().ok()?);
+        let hosted = self.0.get(node)?;
+        let vmid = vmid.parse().ok()?;
         hosted.vmids.contains(&vmid).then_some(&*hosted.cluster)
     }
 }

@@ -91,8 +91,8 @@ fn rootless_containers_cannot_evict_root_guests() {
 
     assert!(inventory.position(Engine::Pve, "100").is_some());
     assert!(plan(&inventory).unseen.iter().any(|why| why.contains("too many guests")));
-    let (update, loads) =
-        (Update::Whole(inventory), Some(vec![Load(Some(u32::MAX), Some(u64::MAX)); GUESTS_MAX]));
+    let update = Update::Whole(inventory);
+    let loads = Some(vec![Load(Some(u32::MAX), Some(u64::MAX)); GUESTS_MAX]);
     assert!(
         GuestRpcResponse::decode(
             &GuestRpcResponse::Seen { digest: 1, update, sample: 1, loads }.encode()
@@ -138,7 +138,8 @@ fn inventory_signature_binds_node_and_cluster() {
 
 #[test]
 fn offers_are_rate_limited_and_renewed_after_restart() {
-    let (me, mut alive) = (node(0), (1..=9).map(|n| (node(n), 1)).collect::<BTreeMap<_, _>>());
+    let me = node(0);
+    let mut alive = (1..=9).map(|n| (node(n), 1)).collect::<BTreeMap<_, _>>();
     let mut placement = InventoryPlacement::new(me);
     let mut round = |second: u64, digest: u64, alive: &BTreeMap<NodeId, u64>| {
         let now = Duration::from_secs(second);
@@ -165,7 +166,8 @@ fn first_offer_is_jittered_only_in_large_clusters() {
     assert_eq!(first_wait(ACTIVE_VIEW_MAX, &mut rng), Duration::ZERO);
     let waits =
         Vec::from_iter((0..100).map(|_| first_wait(ACTIVE_VIEW_MAX + 1, &mut rng).as_secs()));
-    let (least, most) = (*waits.iter().min().unwrap(), *waits.iter().max().unwrap());
+    let least = *waits.iter().min().unwrap();
+    let most = *waits.iter().max().unwrap();
     assert!((10..15).contains(&least) && (35..40).contains(&most), "{least} to {most} s");
 }
 
@@ -174,8 +176,8 @@ fn holder_offers_foreign_inventory_only_while_owner_is_dead() {
     let mut alive: BTreeMap<_, _> = (0..9).map(|n| (node(n), 1)).collect();
     let me = replica_holders(node(0), alive.keys().copied(), 1)[0];
     alive.remove(&me);
-    let (mut placement, held) =
-        (InventoryPlacement::new(me), [HeldInventory { node: node(0), digest: 7 }]);
+    let mut placement = InventoryPlacement::new(me);
+    let held = [HeldInventory { node: node(0), digest: 7 }];
     assert_eq!(placement.offers(Duration::ZERO, &held, &alive), []);
 
     alive.remove(&node(0));

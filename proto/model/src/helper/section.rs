@@ -99,8 +99,8 @@ impl HostConfigKind {
             Self::Trust => documents
                 .iter()
                 .filter_map(|(path, fields)| {
-                    let (id, pem) =
-                        (path.strip_prefix("trust/")?, fields.get("certificates")?.as_str()?);
+                    let id = path.strip_prefix("trust/")?;
+                    let pem = fields.get("certificates")?.as_str()?;
                     Some(match written_by_v0_1.contains(path) {
                         true => vec![text(&format!("{id}.crt"), pem.to_owned())],
                         false => render_certificates(id, pem),
@@ -211,10 +211,8 @@ fn valid_ntp_servers<'a>(fields: &'a Fields, list: &str) -> Vec<&'a str> {
 /// timesyncd tries the entries of `NTP=` in turn. It uses `FallbackNTP=` only if it knows no other
 /// server, and an empty assignment discards the servers of other files.
 fn render_timesyncd(fields: &Fields, as_v0_1: bool) -> String {
-    let (ntp, fallback) = (
-        valid_ntp_servers(fields, "servers").join(" "),
-        valid_ntp_servers(fields, "fallback").join(" "),
-    );
+    let ntp = valid_ntp_servers(fields, "servers").join(" ");
+    let fallback = valid_ntp_servers(fields, "fallback").join(" ");
     match (ntp.is_empty(), fallback.is_empty()) {
         _ if as_v0_1 => format!("[Time]\nNTP={ntp}\nFallbackNTP={fallback}\n"),
         (true, true) => String::new(),

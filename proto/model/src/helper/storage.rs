@@ -284,7 +284,8 @@ impl Storage {
         // unreachable server from blocking the boot.
         options.push("nosuid,nodev,_netdev,nofail".to_owned());
         // Escape `$` and `%`, because systemd expands variables and specifiers.
-        let (what, options) = (what.replace('$', "$$").replace('%', "%%"), options.join(","));
+        let what = what.replace('$', "$$").replace('%', "%%");
+        let options = options.join(",");
         let text = format!(
             "{UNIT_HEADER}{id}\n[Unit]\nDescription=peerage storage {id}\nBefore={GUEST_UNITS}\n\n\
              [Mount]\nWhat={monitors}{what}\nWhere={path}\nType={kind}\nOptions={options}\nTimeoutSec={MOUNT_SECONDS}\n\n\

@@ -49,7 +49,8 @@ impl Usage {
     /// Parses `proxmox-backup-client status --output-format json`.
     pub fn from_pbs_status(output: &str) -> Option<Self> {
         let report: Value = serde_json::from_str(output).ok()?;
-        let (total, used) = (report["total"].as_u64()?, report["used"].as_u64()?);
+        let total = report["total"].as_u64()?;
+        let used = report["used"].as_u64()?;
         // A user whose rights cover only a namespace gets zeros.
         Some(if total == 0 { Self::default() } else { Self::new(total, used) })
     }

@@ -24,7 +24,8 @@ pub fn dnsmasq_options(link: &Link) -> Option<Vec<String>> {
         options.push("enable-ra".to_owned());
     }
     for (nth, subnet) in served.iter().enumerate() {
-        let (tag, gateway) = (format!("s{nth}"), subnet.gateway);
+        let tag = format!("s{nth}");
+        let gateway = subnet.gateway;
         let mask = match gateway.address() {
             IpAddr::V4(_) => gateway.0.netmask().to_string(),
             IpAddr::V6(_) => gateway.prefix_len().to_string(),

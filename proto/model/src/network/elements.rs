@@ -56,7 +56,8 @@ impl Plan {
         let mut plan = self.clone();
         let stays = |element| !elements.contains(&element);
         for link in &mut plan.links {
-            let (id, old) = (&link.document, link.clone());
+            let id = &link.document;
+            let old = link.clone();
             link.ports.retain(|port| stays(Element::Port(id.clone(), port.clone())));
             link.addresses.retain(|address| stays(old.element_of(address)));
             link.subnets.retain(|subnet| link.addresses.contains(&subnet.gateway));

@@ -18,14 +18,18 @@ pub struct NftTable<'p> {
 
 /// Returns the tables for a plan. They are separate because a kernel may support only some of them.
 pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
-    let (mut nat, mut routing, mut anycast, mut isolation) = (vec![], vec![], vec![], vec![]);
+    let mut nat = vec![];
+    let mut routing = vec![];
+    let mut anycast = vec![];
+    let mut isolation = vec![];
     let mut gateways = Vec::new();
     let vnets = plan.links.iter().filter(|it| it.is_of_vnet && is_bridge(it)).map(|it| &it.name);
     let vnets = name_set(vnets);
     for link in &plan.links {
         let Link { name, document, .. } = link;
         for subnet in link.subnets.iter().filter(|subnet| subnet.snat) {
-            let (id, network) = (subnet.document.as_str(), subnet.gateway.network());
+            let id = subnet.document.as_str();
+            let network = subnet.gateway.network();
             let source = format!("{} saddr {network}", family(&network));
             if link.is_guest_only {
                 nat.push((id, format!("{source} oifname != {vnets} masquerade")));
@@ -116,7 +120,8 @@ fn table<'p>(name: &'static str, chain_type: &str, rules: Vec<(&'p str, String)>
 pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
     let mut rules = Vec::new();
     for link in plan.links.iter().filter(|link| is_bridge(link) || !link.subnets.is_empty()) {
-        let (name, bridge) = (&link.name, link.guest_bridge());
+        let name = &link.name;
+        let bridge = link.guest_bridge();
         if link.subnets.is_empty() {
             rules.push(format!("-i {name} -o {name} -j ACCEPT"));
             continue;

@@ -42,8 +42,8 @@ impl<'p> Planner<'p> {
         let Kind::Subnet(subnet) = &document.kind else { return None };
         let vnet = document.parent(self.all)?;
         let zone = &vnet.parent(self.all)?.kind;
-        let (is_vxlan, has_one_node) =
-            (matches!(zone, Kind::Vxlan { .. }), document.single_node().is_some());
+        let is_vxlan = matches!(zone, Kind::Vxlan { .. });
+        let has_one_node = document.single_node().is_some();
         // On a physical network the gateway is a router, unless one node is named for that job.
         let is_provided = is_vxlan || has_one_node || matches!(zone, Kind::Simple { .. });
         let address = subnet.gateway.filter(|it| is_provided && subnet.cidr.contains(*it))?;
@@ -85,7 +85,8 @@ impl<'p> Planner<'p> {
         let Some(bridge) = self.bridge(&subnet.vnet) else {
             return self.report(id, "its vnet is not applied");
         };
-        let (mtu, name) = (bridge.mtu, bridge.name.clone());
+        let mtu = bridge.mtu;
+        let name = bridge.name.clone();
         if let Some(mtu) = mtu.filter(|mtu| subnet.cidr.address().is_ipv6() && *mtu < IPV6_MTU_MIN)
         {
             return self.report(id, &small_mtu_problem(mtu));
@@ -144,7 +145,8 @@ impl<'p> Planner<'p> {
     }
 
     fn add_route(&mut self, to: &Gateway<'_>, source: Option<IpAddr>) {
-        let (network, link_local) = (to.address.network(), self.cluster.me.link_local());
+        let network = to.address.network();
+        let link_local = self.cluster.me.link_local();
         let Some(bridge) = self.bridge(&to.subnet.vnet) else { return };
         let fits_mtu = network.address().is_ipv4() || bridge.mtu >= Some(IPV6_MTU_MIN);
         if fits_mtu && !bridge.subnet_documents().any(|id| id == to.id) {

@@ -148,7 +148,8 @@ impl TunnelMonitor {
                     .flat_map(|it| &it.1.targets)
                     .any(|it| peer.probe_targets.contains(it));
                 if round.len() < PROBES_PER_ROUND && !is_ambiguous {
-                    let (device, targets) = (tunnel.device.clone(), peer.probe_targets.clone());
+                    let device = tunnel.device.clone();
+                    let targets = peer.probe_targets.clone();
                     round.push((
                         peer.id.clone(),
                         Probe { device, address: state.next_address(peer), targets },
@@ -210,7 +211,8 @@ impl TunnelMonitor {
     fn state(&self, tunnel: &Tunnel) -> TunnelState {
         let online = tunnel.peers.iter().filter(|peer| !peer.is_offline);
         let mut silent = Vec::from_iter(online.filter(|peer| peer.probe_targets.is_empty()));
-        let (mut failed, mut is_pending) = (Vec::new(), false);
+        let mut failed = Vec::new();
+        let mut is_pending = false;
         for (peer, state) in self.probed_peers(tunnel) {
             match state.confirmed_failure() {
                 Some(ProbeOutcome::Lost) if peer.may_be_silent => silent.push(peer),

@@ -134,7 +134,8 @@ impl Planner<'_> {
                 Some(self.add_uplink(id, vlan(bridge, tag, false), mtu))
             }
             (Kind::Qinq { bridge, tag: outer_tag, vlan_protocol }, tag) => {
-                let (parent, protocol) = (bridge.clone(), vlan_protocol.clone());
+                let parent = bridge.clone();
+                let protocol = vlan_protocol.clone();
                 let outer = LinkKind::Vlan { parent, id: *outer_tag, protocol, is_nested: false };
                 // The outer device keeps the MTU of the bridge, which leaves room for the inner tag.
                 let outer = self.add_uplink(&vnet.zone, outer, None);
@@ -148,7 +149,8 @@ impl Planner<'_> {
                 for problem in &ends.problems {
                     [&vnet.zone, id].into_iter().for_each(|id| self.report(id, problem));
                 }
-                let (is_ipv6, sources) = (ends.is_ipv6, ends.sources);
+                let is_ipv6 = ends.is_ipv6;
+                let sources = ends.sources;
                 let peers = BTreeSet::from_iter(ends.peers.iter().map(|peer| peer.address));
                 let peers = peers.into_iter().collect();
                 mtu = mtu_less(vxlan_overhead(is_ipv6));

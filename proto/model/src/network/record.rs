@@ -80,7 +80,9 @@ pub fn record_edits(
     let mut after = before.clone();
     after.extend(written.clone());
     after.retain(|_, fields| !fields.is_empty());
-    let (old, all, hosts) = (documents::parse(&before), without_disable(&after), underlay.hosts());
+    let old = documents::parse(&before);
+    let all = without_disable(&after);
+    let hosts = underlay.hosts();
     let all = documents::parse(&all);
     let records = written.keys().filter_map(|id| {
         let document = all.get(id.as_str())?.as_ref().ok()?;

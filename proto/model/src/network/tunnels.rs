@@ -99,7 +99,8 @@ pub(super) fn tunnel_ends(
     all: &Parsed<'_>,
     cluster: &Cluster,
 ) -> TunnelEnds {
-    let (ends, is_legacy) = (named_hosts(vnet, zone, all, cluster.hosts()), vnet.is_legacy());
+    let ends = named_hosts(vnet, zone, all, cluster.hosts());
+    let is_legacy = vnet.is_legacy();
     let has_family = matches!(zone.kind, Kind::Vxlan { family: Some(_), .. });
     let fixed = configured_family(zone).or(vnet.record.map(|record| record.is_ipv6));
     let is_ipv6 = fixed.filter(|_| has_family || !is_legacy).unwrap_or_else(|| prefers_ipv6(&ends));
@@ -116,7 +117,8 @@ pub(super) fn tunnel_ends(
     let sources = own.iter().copied().filter(is_usable).filter(|_| !is_legacy).collect();
     let mut result = TunnelEnds { is_ipv6, peers: Vec::new(), sources, problems: Vec::new() };
     result.problems.extend(is_omitted.then(|| OMITTED.to_owned()));
-    let (owners, chosen) = (count_owners(cluster), cluster.endpoints.get(id));
+    let owners = count_owners(cluster);
+    let chosen = cluster.endpoints.get(id);
     let proved = Vec::from_iter(cluster.others.iter().filter_map(|host| host.mesh_path));
     for host in others {
         let is_unique = |it: &IpAddr| {
@@ -192,7 +194,8 @@ fn common_bytes(one: IpAddr, other: IpAddr) -> u32 {
 }
 
 fn no_address_problem(host: &Host, is_ipv6: bool, vnet: &Document) -> String {
-    let (name, family) = (&host.name, if is_ipv6 { "IPv6" } else { "IPv4" });
+    let name = &host.name;
+    let family = if is_ipv6 { "IPv6" } else { "IPv4" };
     let zone = vnet.parent_id().unwrap_or_default();
     format!(
         "the peer {name} has no {family} address of its own: give it one, leave it out of \

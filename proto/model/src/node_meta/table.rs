@@ -128,7 +128,8 @@ impl NodeMetaTable {
         let facts = own.facts();
         let own =
             SignedNodeMeta::sign(&key, datacenter, MetaVersion { boot, count: 1 }, facts.clone());
-        let (members, known) = (BTreeMap::new(), BTreeMap::new());
+        let members = BTreeMap::new();
+        let known = BTreeMap::new();
         Self {
             key,
             datacenter,
@@ -312,7 +313,8 @@ impl NodeMetaTable {
         now: Duration,
         records: Vec<ForwardedRecord>,
     ) -> Result<bool, InvalidMessage> {
-        let (mut news, mut last) = (false, None);
+        let mut news = false;
+        let mut last = None;
         for ForwardedRecord { word: record, age_s } in records {
             let record = SignedNodeMeta::decode(record)?;
             let node = record.node;
@@ -386,7 +388,8 @@ mod tests {
 
     /// Runs one exchange initiated by `a`.
     fn run_exchange(a: &mut NodeMetaTable, b: &mut NodeMetaTable, now: Duration) {
-        let (of_a, of_b) = (a.own.node, b.own.node);
+        let of_a = a.own.node;
+        let of_b = b.own.node;
         let answer =
             b.handle_message(now, of_a, &a.digest_message()).expect("it is well-formed").answer;
         let last =
@@ -496,7 +499,8 @@ mod tests {
     /// When the updates exceed one message, nodes with high ids must not starve.
     #[test]
     fn oversized_backlog_is_sent_round_robin() {
-        let (nodes, facts) = (3..200_u8, BTreeMap::from([("x".to_owned(), "x".repeat(600))]));
+        let nodes = 3..200_u8;
+        let facts = BTreeMap::from([("x".to_owned(), "x".repeat(600))]);
         let [mut a, mut b] = [1, 2].map(|n| table_of_node(n, 1));
         for meta_table in [&mut a, &mut b] {
             meta_table.set_members(&nodes.clone().map(id).collect());
@@ -575,7 +579,8 @@ mod tests {
 
     #[test]
     fn record_propagates_after_start_counter_rollback() {
-        let (mut before, mut b) = (table_of_node(1, 9), table_of_node(2, 1));
+        let mut before = table_of_node(1, 9);
+        let mut b = table_of_node(2, 1);
         run_exchange(&mut before, &mut b, NOW);
         let mut again = table_of_node(1, 3);
         again.set_own_metadata(&meta_with_load(7.0));

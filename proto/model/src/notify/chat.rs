@@ -55,7 +55,8 @@ impl ChatTarget {
 
     /// Builds the HTTP request that delivers a message.
     pub fn request(&self, message: &NotificationMessage) -> WebRequest {
-        let (title, text) = (message.title(), message.body_text());
+        let title = message.title();
+        let text = message.body_text();
         let (url, body) = match self {
             Self::Ntfy { server, topic, .. } => {
                 let priority = match message.notification.severity {

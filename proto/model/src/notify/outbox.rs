@@ -225,8 +225,8 @@ impl Outbox {
                 self.restart_failover_timer(now.mono);
             }
             self.next_offer = now.mono + OFFER_EVERY;
-            let (offer, senders) =
-                (Vec::from_iter(self.pending.iter().take(OFFER_MAX).cloned()), senders());
+            let offer = Vec::from_iter(self.pending.iter().take(OFFER_MAX).cloned());
+            let senders = senders();
             // All witnesses continue with the same sender, or several would send when the pause ends.
             if let Some(index) =
                 self.paused_by.take().and_then(|by| senders.iter().position(|it| *it == by))

@@ -132,7 +132,8 @@ impl Webhook {
     /// A placeholder is invalid, or the request exceeds the size limit. The error never quotes a
     /// secret.
     pub fn request(&self, message: &NotificationMessage) -> Result<WebRequest, String> {
-        let (values, mut budget) = (message.template_values(), EXPANDED_BYTES_MAX);
+        let values = message.template_values();
+        let mut budget = EXPANDED_BYTES_MAX;
         let mut filled =
             |text: &str, syntax| self.expand_template(text, syntax, &values, &mut budget);
         let media_type =
@@ -166,8 +167,8 @@ impl Webhook {
             let names = placeholders.filter_map(|rest| rest.split(['|', '}']).next());
             self.secret = names.map(|name| (name.trim().to_owned(), String::new())).collect();
         }
-        let (values, mut budget) =
-            (VALUE_NAMES.map(|name| (name, String::new())).into(), EXPANDED_BYTES_MAX);
+        let values = VALUE_NAMES.map(|name| (name, String::new())).into();
+        let mut budget = EXPANDED_BYTES_MAX;
         for (field, text) in templates {
             self.expand_template(&text, Syntax::Plain, &values, &mut budget)
                 .map_err(|why| format!("{field}: {why}"))?;
@@ -295,9 +296,11 @@ impl NotificationMessage {
 
     fn template_values(&self) -> Values {
         let Notification { severity, kind, node, path, message, .. } = self.notification.clone();
-        let (datacenter, witness) = (self.datacenter.clone(), self.witness.clone());
-        let (severity, time, title) =
-            (severity.as_str().to_owned(), self.format_time(), self.title());
+        let datacenter = self.datacenter.clone();
+        let witness = self.witness.clone();
+        let severity = severity.as_str().to_owned();
+        let time = self.format_time();
+        let title = self.title();
         let timestamp = (self.notification.at_ms / 1000).to_string();
         let values =
             [datacenter, kind, message, node, path, severity, time, timestamp, title, witness];

@@ -175,7 +175,8 @@ fn largest_dispatch_fits_in_a_frame() {
         &json!({"path": long}),
         u64::MAX,
     );
-    let (one, target) = (one.unwrap(), "t".repeat(64));
+    let one = one.unwrap();
+    let target = "t".repeat(64);
     let sent = Dispatch { target, sent: vec![one.id; SENT_MAX], offered: Vec::new() };
     let offer = Dispatch { sent: Vec::new(), offered: vec![one; OFFER_MAX], ..sent.clone() };
     for dispatch in [sent, offer] {
@@ -279,8 +280,8 @@ impl NotifySim {
     }
 
     fn observe_event(&mut self, node: NodeId, kind: &str, about: &str) {
-        let (now, (witness, outbox)) =
-            (time_at_second(self.second), self.nodes.get_mut(&node).unwrap());
+        let now = time_at_second(self.second);
+        let (witness, outbox) = self.nodes.get_mut(&node).unwrap();
         let seen =
             witness.observe(kind, Some(about), &node.short(), &json!({"was": ""}), now.wall_ms);
         outbox.enqueue(seen.unwrap(), now);
@@ -297,7 +298,8 @@ impl NotifySim {
     fn run_for_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.second += 1;
-            let (now, ranked) = (time_at_second(self.second), self.ranked.clone());
+            let now = time_at_second(self.second);
+            let ranked = self.ranked.clone();
             // All nodes choose their step before any message is delivered.
             let step =
                 |node: &NodeId| Some((*node, self.outbox(*node).step(now, || ranked.clone())?));

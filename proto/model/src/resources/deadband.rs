@@ -28,7 +28,8 @@ pub fn has_record_changed(before: &Record, now: &Record) -> bool {
         let shared = record.shared_storage.iter().map(|it| (it.used, it.total));
         Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
     };
-    let (old, new) = (spaces(before), spaces(now));
+    let old = spaces(before);
+    let new = spaces(now);
     let has_moved = |(old, new): (&(u64, u64), &(u64, u64))| {
         old.0.abs_diff(new.0).max(old.1.abs_diff(new.1)) as f64 > SPACE * new.1 as f64
     };

@@ -293,7 +293,8 @@ mod tests {
 
     #[test]
     fn relay_cannot_forge_freeze_or_revert_a_record() {
-        let (mut table, victim) = (table(), key(2).node_id());
+        let mut table = table();
+        let victim = key(2).node_id();
         let genuine =
             |version| SignedRecord::sign(&key(2), DATACENTER, version, &record(version.into()));
         let mut raised = genuine(5).as_bytes().to_vec();

@@ -214,7 +214,8 @@ impl History {
     pub fn decode(bytes: &[u8]) -> Result<Self, HistoryFileError> {
         let read = || {
             let mut reader = Reader(bytes.strip_prefix(MAGIC)?);
-            let (length, digest) = (reader.u32()?, reader.array::<32>()?);
+            let length = reader.u32()?;
+            let digest = reader.array::<32>()?;
             let mut reader = Reader(
                 reader.take(length as usize).filter(|body| Sha256::digest(body)[..] == digest)?,
             );

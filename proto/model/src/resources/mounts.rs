@@ -78,7 +78,8 @@ const READ_ONLY_AFTER_ERRORS: &str = "emergency_ro";
 fn parse(mountinfo: &str) -> impl Iterator<Item = (String, Entry<'_>)> {
     mountinfo.lines().filter_map(|line| {
         let (head, tail) = line.split_once(" - ")?;
-        let (head, tail) = (Vec::from_iter(head.split(' ')), Vec::from_iter(tail.split(' ')));
+        let head = Vec::from_iter(head.split(' '));
+        let tail = Vec::from_iter(tail.split(' '));
         let (&[_, _, device_number, root, path, ..], &[type_name, device, options, ..]) =
             (&head[..], &tail[..])
         else {

@@ -95,7 +95,8 @@ impl Reading {
 
     /// Returns the figures for the time since an `earlier` reading.
     pub fn since(&self, earlier: &Self, elapsed: Duration) -> Figures {
-        let (mut figures, seconds) = (self.gauges, elapsed.as_secs_f64());
+        let mut figures = self.gauges;
+        let seconds = elapsed.as_secs_f64();
         if elapsed.is_zero() {
             return figures;
         }

@@ -160,7 +160,9 @@ impl Record {
             let length = reader.u8()?;
             let mount =
                 String::from_utf8_lossy(reader.take(length.into())?).replace(char::is_control, "");
-            let (used, total, available) = (reader.amount()?, reader.amount()?, reader.amount()?);
+            let used = reader.amount()?;
+            let total = reader.amount()?;
+            let available = reader.amount()?;
             record.disks.push(FileSystem {
                 mount,
                 used,
@@ -197,7 +199,8 @@ impl SignedRecord {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader =
             Reader(bytes.get(SIGNATURE_LEN..).filter(|_| bytes.len() <= RECORD_BYTES_MAX)?);
-        let (prefix, version) = (reader.u64()?, reader.u32().filter(|version| *version > 0)?);
+        let prefix = reader.u64()?;
+        let version = reader.u32().filter(|version| *version > 0)?;
         Record::read(&mut reader).map(|_| Self { prefix, version, bytes: bytes.into() })
     }
 

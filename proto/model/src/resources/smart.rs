@@ -56,7 +56,8 @@ pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
         items(&output["smartctl"]["messages"]).filter_map(|it| it["string"].as_str());
     // smartctl also says SLEEP if the disk does not answer the question about its power mode.
     let asleep = messages.any(|it| it.starts_with("Device is in") && !it.contains(" SLEEP "));
-    let (mut counters, wear) = (bad_sectors(output), wear_percent(output));
+    let mut counters = bad_sectors(output);
+    let wear = wear_percent(output);
     let has_bad_sectors = counters.values().any(|count| *count > 0);
     let uncorrected = ["read", "write", "verify"]
         .map(|it| &output["scsi_error_counter_log"][it]["total_uncorrected_errors"]);

@@ -51,7 +51,8 @@ pub fn parse_pool_usage(text: &str, pool: &str) -> Option<(u64, u64)> {
 ///
 /// It prints only one `status:`, and a resilver hides all others, so the devices are read too.
 pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
-    let (mut device_errors, mut unavailable) = (0u64, 0);
+    let mut device_errors = 0u64;
+    let mut unavailable = 0;
     let table = text.lines().skip_while(|line| !line.starts_with("config:"));
     // The first two rows are the headings and the pool itself.
     for row in table.filter(|line| line.starts_with('\t')).skip(2) {

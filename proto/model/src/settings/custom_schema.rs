@@ -75,8 +75,9 @@ pub fn schema_violations(schema: &Value) -> Vec<Violation> {
 
 fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
     let mut wrong = |field_path: &str, found: &Value, expected: &str, example: &str| {
-        let (found, expected, example) =
-            (format_value(found), expected.to_owned(), example.to_owned());
+        let found = format_value(found);
+        let expected = expected.to_owned();
+        let example = example.to_owned();
         faults.push(Violation {
             place: field_path.to_owned(),
             wrong: ViolationKind::Value { found, expected, example },
@@ -85,8 +86,8 @@ fn check_schema(schema: &Value, field_path: &str, faults: &mut Vec<Violation>) {
     let Value::Object(keywords) = schema else {
         return wrong(field_path, schema, "a JSON Schema", "{\"required\": [\"address\"]}");
     };
-    let (mut below, is_type) =
-        (Vec::new(), |name: &Value| TYPES.iter().any(|(one, ..)| name == one));
+    let mut below = Vec::new();
+    let is_type = |name: &Value| TYPES.iter().any(|(one, ..)| name == one);
     for (keyword, value) in keywords {
         let at = format!("{field_path}.{keyword}");
         let is_count = value.is_u64();

@@ -254,7 +254,8 @@ pub(super) const FINGERPRINT: &Form = &Form::new(
 
 pub(super) const CERTIFICATES: &Form =
     &Form::new("one or more certificates in PEM", "-----BEGIN CERTIFICATE-----…", |text| {
-        let (begins, ends) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
+        let begins = "-----BEGIN CERTIFICATE-----";
+        let ends = "-----END CERTIFICATE-----";
         let lines = |mark: &str| text.lines().filter(|line| line.trim() == mark).count();
         let count = lines(begins);
         count > 0

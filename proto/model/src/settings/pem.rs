@@ -15,7 +15,8 @@ const BIT_STRING: u8 = 0x03;
 /// Removes indentation, carriage returns and the text around certificates. Text with any other kind
 /// of block is left unchanged, so that a private key is rejected and not dropped.
 pub(super) fn extract_certificates(text: &str) -> String {
-    let (mut blocks, mut is_inside) = (String::new(), false);
+    let mut blocks = String::new();
+    let mut is_inside = false;
     for line in text.lines().map(|line| strip_bom(line).trim()) {
         if (line.contains("-----BEGIN") || line.contains("-----END"))
             && ![BEGIN, END].contains(&line)

@@ -72,7 +72,8 @@ fn parse_assignments(text: &str) -> Option<Map<String, Value>> {
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         let unquoted =
             ['"', '\''].into_iter().find_map(|it| value.strip_prefix(it)?.strip_suffix(it));
         if !is_variable_name(name) || variables.contains_key(name) {

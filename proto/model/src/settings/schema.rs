@@ -24,8 +24,8 @@ pub fn json_schema(section: &'static Section) -> Value {
 
 /// Returns the schema of one type of document, annotated for forms.
 fn document_schema(section: &Section, of_type: Option<&'static Type>) -> Value {
-    let (mut schema, type_name) =
-        (object_schema(section.rules(of_type), of_type), of_type.map(|one| one.name));
+    let mut schema = object_schema(section.rules(of_type), of_type);
+    let type_name = of_type.map(|one| one.name);
     for rule in section.rules(of_type) {
         let property = &mut schema["properties"][rule.name];
         property["title"] =

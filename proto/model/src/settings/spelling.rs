@@ -46,7 +46,8 @@ pub(super) fn name_server(text: &str) -> String {
 
 /// Converts a URL to ASCII, and removes the spaces inside its `{{ placeholders }}`.
 pub(super) fn url(text: &str) -> String {
-    let (mut compact, text) = (String::new(), trim(text));
+    let mut compact = String::new();
+    let text = trim(text);
     for part in text.split_inclusive("}}") {
         match part.split_once("{{").filter(|_| part.ends_with("}}")) {
             Some((before, inner)) => compact.extend([before, "{{", &inner.replace(' ', "")]),
@@ -177,7 +178,8 @@ pub(super) fn split_mailboxes(text: &str) -> Vec<&str> {
 pub(super) fn split_conditions(text: &str) -> Vec<&str> {
     let begins_condition =
         |rest: &str| ["exact:", "regex:"].iter().any(|it| rest.trim_start().starts_with(it));
-    let (mut conditions, mut start) = (Vec::new(), 0);
+    let mut conditions = Vec::new();
+    let mut start = 0;
     for (at, _) in
         text.match_indices([',', '\n']).filter(|(at, _)| begins_condition(&text[at + 1..]))
     {

@@ -34,7 +34,8 @@ pub fn display_value(path: &Path, field: &Field, value: &Value, roster: &Roster)
 /// Returns `None` if the document is valid as it is, and an empty map if no writer's version is
 /// valid.
 pub fn last_valid_state(path: &Path, document: &Document) -> Option<BTreeMap<Field, Value>> {
-    let (section, conflicts) = (Section::of(path.as_str())?, document.conflicts());
+    let section = Section::of(path.as_str())?;
+    let conflicts = document.conflicts();
     let wrong = |fields: &BTreeMap<Field, Value>| {
         section_violations(
             path.as_str(),

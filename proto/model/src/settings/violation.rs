@@ -77,7 +77,8 @@ impl Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (place, wrong) = (describe_place(&self.place), &self.wrong);
+        let place = describe_place(&self.place);
+        let wrong = &self.wrong;
         match (wrong, place.as_str()) {
             (ViolationKind::Missing { expected, example }, _) => {
                 write!(f, "{place} is missing: {expected}, such as {example}")

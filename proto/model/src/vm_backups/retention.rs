@@ -40,7 +40,8 @@ impl Retention {
         for (rule, count) in self.0.into_iter().enumerate() {
             let periods = periods.iter().map(|it| it[rule]);
             let kept = periods.clone().zip(&verdicts).filter(|it| *it.1 == Some(true));
-            let (covered, mut own) = (BTreeSet::from_iter(kept.map(|it| it.0)), BTreeSet::new());
+            let covered = BTreeSet::from_iter(kept.map(|it| it.0));
+            let mut own = BTreeSet::new();
             for (period, verdict) in periods.zip(&mut verdicts) {
                 let is_within_count = own.len() < count.into() || own.contains(&period);
                 if verdict.is_none() && !covered.contains(&period) && is_within_count {
@@ -52,7 +53,8 @@ impl Retention {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (mut counts, mut keeps_all) = ([None; 6], false);
+        let mut counts = [None; 6];
+        let mut keeps_all = false;
         for item in text.split([',', ' ']).filter(|it| !it.is_empty()) {
             match item {
                 "keep-all" | "keep-all=1" => keeps_all = true,

@@ -81,7 +81,8 @@ impl NumberSet {
         let day = |name: &str| WEEKDAYS.iter().position(|it| *it == name || it[..3] == *name);
         text.split(',').try_fold(Self(0), |set, item| {
             let (first, last) = item.split_once("..").unwrap_or((item, item));
-            let (first, last) = (day(first)?, day(last)?);
+            let first = day(first)?;
+            let last = day(last)?;
             let days = first..=first + (last + 7 - first) % 7;
             Some(days.fold(set, |set, it| Self(set.0 | 1 << (it % 7))))
         })

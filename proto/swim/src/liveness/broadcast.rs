@@ -231,7 +231,8 @@ impl Liveness {
     /// Starts sending the whole table to a member. Returns `false` if it received the table
     /// recently, or if too many transfers are running.
     fn start_table_transfer(&mut self, node: NodeId) -> bool {
-        let (now, feeds) = (self.now, &self.broadcasts.table_transfers);
+        let now = self.now;
+        let feeds = &self.broadcasts.table_transfers;
         let has_capacity =
             feeds.len() < config::TABLES_MAX && feeds.iter().all(|(to, _)| *to != node);
         let details = self.details_mut(node);

@@ -132,7 +132,8 @@ impl Datagram {
         if take_u8(&mut rest)? != DATAGRAM || datagram.len() > DATAGRAM_MAX {
             return Err(MalformedError);
         }
-        let (src, incarnation) = (take_generation(&mut rest)?, take_u16(&mut rest)?);
+        let src = take_generation(&mut rest)?;
+        let incarnation = take_u16(&mut rest)?;
         let dst = take_generation(&mut rest)?;
         let mut message = match take_u8(&mut rest)? {
             0 => Message::Ping(take_u8(&mut rest)?),
@@ -215,7 +216,8 @@ fn put_update(update: &MemberUpdate, buf: &mut impl BufMut) {
 }
 
 fn take_update(buf: &mut impl Buf) -> Result<MemberUpdate, MalformedError> {
-    let (generation, incarnation) = (take_generation(buf)?, take_u16(buf)?);
+    let generation = take_generation(buf)?;
+    let incarnation = take_u16(buf)?;
     let state = match (take_u8(buf)?, incarnation) {
         (0, _) => State::Alive,
         (1, _) => State::Suspect,
@@ -313,10 +315,8 @@ mod tests {
             (Message::Gossip, 1, vec![8]),
             (Message::TurnUndead, 0, vec![9]),
         ] {
-            let (datagram, bytes) = (
-                sample_datagram(message, updates),
-                [&header[..], &middle, &update.repeat(updates)].concat(),
-            );
+            let datagram = sample_datagram(message, updates);
+            let bytes = [&header[..], &middle, &update.repeat(updates)].concat();
             assert_eq!(datagram.encode(), bytes);
             assert_eq!(Datagram::parse(&bytes), Ok(datagram));
         }

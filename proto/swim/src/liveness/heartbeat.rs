@@ -68,7 +68,8 @@ impl HeartbeatMonitor {
     fn should_request_table(&mut self, own: u32, theirs: u32) -> bool {
         // Each hash is a sum over the live members, so an update that both nodes received leaves
         // the difference unchanged.
-        let (difference, (before, heartbeats)) = (own.wrapping_sub(theirs), self.difference);
+        let difference = own.wrapping_sub(theirs);
+        let (before, heartbeats) = self.difference;
         let heartbeats = if difference == before { heartbeats.wrapping_add(1) } else { 1 };
         self.difference = (difference, heartbeats);
         self.view_mismatches =
@@ -165,7 +166,8 @@ impl Liveness {
             let due = self.next_heartbeat_time();
             self.timers.set(due, LivenessTimer::Heartbeat);
         }
-        let (generation, incarnation) = (self.generation, self.incarnation);
+        let generation = self.generation;
+        let incarnation = self.incarnation;
         let heartbeat = Heartbeat {
             generation,
             incarnation,
@@ -290,8 +292,8 @@ impl Liveness {
     /// Resets the heartbeat deadline and compares the sender's hashes with ours. A single mismatch
     /// is ignored, because updates may be in transit.
     pub(super) fn handle_heartbeat(&mut self, heartbeat: &Heartbeat) {
-        let (node, hashes) =
-            (heartbeat.generation.node, (self.monitor.replica_hash, heartbeat.replica_hash));
+        let node = heartbeat.generation.node;
+        let hashes = (self.monitor.replica_hash, heartbeat.replica_hash);
         let is_expected = self.monitor.expected_sender == Some(node);
         // Only a heartbeat predicts the next one. Other datagrams must not postpone the deadline.
         if is_expected {

@@ -305,7 +305,8 @@ impl Liveness {
     fn send_message(&mut self, node: NodeId, message: Message, updates: Vec<MemberUpdate>) {
         let dst =
             self.known_update(&node).map_or(Generation::unknown(node), |update| update.generation);
-        let (src, incarnation) = (self.generation, self.incarnation);
+        let src = self.generation;
+        let incarnation = self.incarnation;
         self.outputs
             .send
             .push((node, Datagram { src, incarnation, dst, message, updates }.encode()));

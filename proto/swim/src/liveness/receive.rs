@@ -99,7 +99,8 @@ impl Liveness {
         incarnation: Incarnation,
         message: Option<&Message>,
     ) -> bool {
-        let (node, now) = (generation.node, self.now);
+        let node = generation.node;
+        let now = self.now;
         // Note whether the peer had considered this node down, which these two messages indicate. A
         // restarted peer also sends `Announce`, but is recognized by its new generation.
         let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
@@ -202,7 +203,8 @@ impl Liveness {
     /// the suspicion timeout, so that it has had time to refute. If the report comes sooner, this
     /// node probes the member itself. So no single peer can get a responsive member declared down.
     fn handle_update(&mut self, from: NodeId, update: MemberUpdate, is_old: bool) {
-        let (node, cause) = (update.generation.node, Cause::ReportedBy(from));
+        let node = update.generation.node;
+        let cause = Cause::ReportedBy(from);
         if node == self.generation.node {
             return self.handle_update_about_self(update);
         }

@@ -121,8 +121,8 @@ impl Liveness {
 
     /// Contacts up to `count` unseen members of the active view, in rotation.
     pub(super) fn contact_unseen_members(&mut self, count: usize) {
-        let (view, last) =
-            (&self.overlay.active_view().members, self.reconnect.last_contacted_unseen);
+        let view = &self.overlay.active_view().members;
+        let last = self.reconnect.last_contacted_unseen;
         let start = view.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
         let unseen =
             view[start..].iter().chain(&view[..start]).filter(|it| self.should_contact(it));
@@ -185,8 +185,8 @@ impl Liveness {
     fn query_unseen_members(&mut self) {
         let view = self.overlay.active_view();
         let Some(node) = view.alive.choose(&mut self.rng).copied().or(view.next) else { return };
-        let ((requests, due), unknown) =
-            (self.reconnect.table_requests, self.table.count_in_state(State::Unknown));
+        let (requests, due) = self.reconnect.table_requests;
+        let unknown = self.table.count_in_state(State::Unknown);
         if unknown > UPDATES_MAX && self.now >= due {
             self.reconnect.table_requests =
                 (requests + 1, self.now + config::TABLE_REQUEST_BACKOFF.wait(requests));

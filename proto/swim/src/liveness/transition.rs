@@ -24,7 +24,8 @@ impl Liveness {
     pub(super) fn apply_update(&mut self, update: MemberUpdate, cause: Cause) -> bool {
         let node = update.generation.node;
         let Some(index) = self.table.index_of(&node) else { return false };
-        let (current, from) = (self.table.current_update(index), self.table.state(index));
+        let current = self.table.current_update(index);
+        let from = self.table.state(index);
         if current.is_some_and(|current| !update.overrides(&current)) {
             return false;
         }
@@ -73,8 +74,8 @@ impl Liveness {
         state: State,
         reason: StateReason,
     ) {
-        let (generation, from) =
-            (Generation::unknown(self.table.node_id_at(index)), self.table.state(index));
+        let generation = Generation::unknown(self.table.node_id_at(index));
+        let from = self.table.state(index);
         self.table.store_update(index, MemberUpdate { generation, incarnation: 0, state });
         self.on_state_changed(index, from, reason);
     }
@@ -167,7 +168,8 @@ impl Liveness {
 
     /// Applies the side effects of a member's state change, and emits the event.
     fn on_state_changed(&mut self, index: RingIndex, from: State, reason: StateReason) {
-        let (node, to) = (self.table.node_id_at(index), self.table.state(index));
+        let node = self.table.node_id_at(index);
+        let to = self.table.state(index);
         if (from, to) == (State::Unknown, State::Alive)
             && self.table.state_since(index) <= self.started
         {

@@ -45,7 +45,8 @@ impl Ring {
     /// takes constant time.
     pub fn index_of(&self, node: &NodeId) -> Option<RingIndex> {
         let bucket = bucket_of_id(node, self.ids.len());
-        let (first, end) = (self.buckets[bucket] as usize, self.buckets[bucket + 1] as usize);
+        let first = self.buckets[bucket] as usize;
+        let end = self.buckets[bucket + 1] as usize;
         self.ids[first..end].binary_search(node).ok().map(|offset| first + offset)
     }
 

@@ -37,7 +37,9 @@ fn reachable_count_and_depth(
     from: RingIndex,
     passes: impl Fn(RingIndex) -> bool,
 ) -> (usize, usize) {
-    let (mut reached, mut front, mut steps) = (BTreeSet::from([from]), vec![from], 0);
+    let mut reached = BTreeSet::from([from]);
+    let mut front = vec![from];
+    let mut steps = 0;
     loop {
         let next = front.iter().flat_map(|index| &graph[*index]).copied();
         front = next.filter(|index| passes(*index) && reached.insert(*index)).collect();
@@ -109,7 +111,8 @@ fn undialable_member_is_replaced_until_reached() {
     let ring = random_ring(300, 5);
     let mut overlay = overlay_with_all_alive(&ring, 0, ACTIVE_VIEW_MAX);
     let before = overlay.active_view().clone();
-    let (watched, random) = (before.next.unwrap(), before.members[5]);
+    let watched = before.next.unwrap();
+    let random = before.members[5];
     overlay.record_dial_failure(watched);
     overlay.record_dial_failure(random);
     overlay.refresh();

@@ -38,7 +38,8 @@ impl OverlayGraph {
     pub fn new(members: Ring, view_max: usize, is_present: impl Fn(&NodeId) -> bool) -> Self {
         let ids = members.ids();
         let mut order = Vec::from_iter((0..ids.len()).filter(|index| is_present(&ids[*index])));
-        let (mut links, mut successors) = (vec![Vec::new(); ids.len()], vec![0; ids.len()]);
+        let mut links = vec![Vec::new(); ids.len()];
+        let mut successors = vec![0; ids.len()];
         for ring in 0..ring_count(view_max) {
             order.sort_by_cached_key(|index| position_on_ring(&members, ring, *index));
             for (&before, &after) in order.iter().zip(order.iter().cycle().skip(1)) {
@@ -58,7 +59,8 @@ impl OverlayGraph {
     /// Returns the tree for broadcasts from `root`, or `None` if that is not a present member.
     pub fn tree(&self, root: &NodeId) -> Option<BroadcastTree<'_>> {
         let root = self.members.index_of(root).filter(|root| !self.links[*root].is_empty())?;
-        let (mut parents, mut queue) = (vec![None; self.links.len()], VecDeque::from([root]));
+        let mut parents = vec![None; self.links.len()];
+        let mut queue = VecDeque::from([root]);
         parents[root] = Some(root);
         while let Some(parent) = queue.pop_front() {
             for child in self.links_of(parent) {
@@ -118,7 +120,8 @@ mod tests {
                         false => Presence::Away,
                     }
                 });
-                let (view, children) = (overlay.active_view(), tree.children(node));
+                let view = overlay.active_view();
+                let children = tree.children(node);
                 assert!(children.iter().all(|it| view.contains(it) && view.next != Some(*it)));
                 reached.extend(children);
             }

@@ -48,7 +48,8 @@ pub fn assert_golden(file: &str, samples: &[Sample]) {
             None => name = line,
         }
     }
-    let (mut now, mut is_same) = (String::new(), golden.len() == samples.len());
+    let mut now = String::new();
+    let mut is_same = golden.len() == samples.len();
     for Sample { name, bytes, check_decoding: reads } in samples {
         let stored = golden.get(name).map(|hex| HEXLOWER.decode(hex.as_bytes()).unwrap());
         is_same &= stored.as_ref() == Some(bytes);

@@ -139,7 +139,8 @@ impl ActiveNotices {
             return report;
         }
         notice.reminder.record_repeat(now.mono);
-        let (message, times) = (notice.message.clone(), notice.times);
+        let message = notice.message.clone();
+        let times = notice.times;
         Some(NoticeReport::Again {
             message,
             times,

@@ -60,7 +60,8 @@ impl SecretLocation<'_> {
     /// Returns the AEAD associated data. The zero-byte separator cannot occur in a path or field
     /// name.
     fn associated_data(&self, epoch: &EpochId) -> Vec<u8> {
-        let (path, field) = (self.path.as_bytes(), self.field.as_bytes());
+        let path = self.path.as_bytes();
+        let field = self.field.as_bytes();
         [b"peerage secret 1", &self.datacenter.0[..], &epoch.0, path, &[0], field].concat()
     }
 }

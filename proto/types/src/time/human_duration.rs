@@ -72,7 +72,8 @@ impl HumanDuration {
 
 impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, tenths) = (self.0.as_secs(), self.0.subsec_millis() / 100);
+        let seconds = self.0.as_secs();
+        let tenths = self.0.subsec_millis() / 100;
         match (seconds, self.0.as_millis()) {
             (_, 0) => return f.write_str("0 s"),
             (_, ms @ 1..100) => return write!(f, "{ms} ms"),

@@ -84,7 +84,8 @@ impl Catalog {
         let own = self
             .of_cluster(&origin.cluster)
             .filter(|(name, it)| *name <= new && it.origin.job.as_ref() == Some(&job.id));
-        let (own, zone) = (Vec::from_iter(own), Zone::named(&job.zone).unwrap_or_default());
+        let own = Vec::from_iter(own);
+        let zone = Zone::named(&job.zone).unwrap_or_default();
         let good = Vec::from_iter(own.iter().copied().filter(|it| self.check(it.0).is_ok()));
         let [mut expired, of_all] = [&good, &own].map(|backups| {
             let times = Vec::from_iter(backups.iter().map(|(_, it)| it.origin.time_ms));

@@ -84,7 +84,8 @@ impl Qcow2Builder {
         let l1 = std::mem::take(&mut self.l1);
         let l1_at = self.append_table(&l1, append)?;
         // The refcounts also count their own clusters.
-        let (mut blocks, blocks_at) = (1, self.end);
+        let mut blocks = 1;
+        let blocks_at = self.end;
         let total = |blocks: u64| blocks_at / CLUSTER + blocks + blocks.div_ceil(TABLE_ENTRIES);
         while blocks * REFCOUNTS < total(blocks) {
             blocks += 1;
@@ -150,8 +151,8 @@ impl Qcow2Builder {
         entries: &[u64],
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<u64, E> {
-        let (mut bytes, at) =
-            (Vec::from_iter(entries.iter().flat_map(|it| it.to_be_bytes())), self.end);
+        let mut bytes = Vec::from_iter(entries.iter().flat_map(|it| it.to_be_bytes()));
+        let at = self.end;
         bytes.resize(bytes.len().next_multiple_of(CLUSTER_BYTES), 0);
         self.end += bytes.len() as u64;
         append(&bytes).map(|()| at)

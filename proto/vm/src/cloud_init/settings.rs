@@ -183,7 +183,8 @@ fn is_public_key(line: &str) -> bool {
     let words = Vec::from_iter(line.split_whitespace());
     let check = |pair: &[&str]| {
         let blob = BASE64.decode(pair[1].as_bytes()).ok()?;
-        let (mut rest, mut fields) = (&blob[..], Vec::new());
+        let mut rest = &blob[..];
+        let mut fields = Vec::new();
         while !rest.is_empty() {
             let (length, tail) = rest.split_first_chunk()?;
             let (field, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;

@@ -175,7 +175,8 @@ impl Planner<'_> {
             self.push(check.for_any_target());
         }
         for nic in spec.nics.iter().filter(|it| it.is_libvirt_network) {
-            let (name, network) = (nic.name(), &nic.network);
+            let name = nic.name();
+            let network = &nic.network;
             let check = CheckKind::Network.failed(format!(
                 "{name} is on libvirt's network {network}, which exists only on its host: move it \
                  to a vnet or a bridge with `peerage guest set --set-net`"
@@ -186,9 +187,11 @@ impl Planner<'_> {
 
     fn check_versions(&mut self) {
         let text = |it: u64| format!("{}.{}.{}", it / 1_000_000, it / 1000 % 1000, it % 1000);
-        let (source, target) = (self.offer.qemu_version, self.host.qemu_version());
+        let source = self.offer.qemu_version;
+        let target = self.host.qemu_version();
         let is_older = self.is_live() && target / 1000 < source / 1000;
-        let (source, target) = (text(source), text(target));
+        let source = text(source);
+        let target = text(target);
         self.push(match is_older {
             true => CheckKind::Versions.warning(format!(
                 "the target has QEMU {target}, which is older than {source}: if it rejects the \
@@ -200,8 +203,8 @@ impl Planner<'_> {
     }
 
     fn check_cpu(&mut self, Platform { cpu, cores, kvm, .. }: &Platform) -> Result<()> {
-        let (capabilities, limit) =
-            (self.host.plan_host().capabilities(), self.host.plan_host().limits().cores);
+        let capabilities = self.host.plan_host().capabilities();
+        let limit = self.host.plan_host().limits().cores;
         if *kvm && !capabilities.kvm {
             fail!(
                 Refused,
@@ -231,7 +234,8 @@ impl Planner<'_> {
     }
 
     fn localize_machine(&mut self, id: &VmId, platform: &mut Platform) -> Result<()> {
-        let (capabilities, machine) = (self.host.plan_host().capabilities(), &platform.machine);
+        let capabilities = self.host.plan_host().capabilities();
+        let machine = &platform.machine;
         if !capabilities.machines.contains(machine) {
             fail!(
                 Refused,
@@ -273,7 +277,8 @@ impl Planner<'_> {
     }
 
     fn check_memory(&mut self, memory: ByteSize, is_current: bool) -> Result<()> {
-        let (free, limit) = (self.host.free_memory(), self.host.plan_host().limits().memory);
+        let free = self.host.free_memory();
+        let limit = self.host.plan_host().limits().memory;
         if memory > limit {
             fail!(
                 Refused,
@@ -290,7 +295,8 @@ impl Planner<'_> {
     }
 
     fn check_nic(&mut self, nic: &Nic) -> Result<()> {
-        let (name, network) = (nic.name(), &nic.network);
+        let name = nic.name();
+        let network = &nic.network;
         let is_valid = nic.index < NICS_MAX
             && mac(&nic.mac).is_some()
             && nic.tag.is_none_or(|tag| (1..=4094).contains(&tag))
@@ -305,7 +311,8 @@ impl Planner<'_> {
                 "{name} has a VLAN tag, but {network} is not VLAN-aware on the target: make it VLAN-aware there, or choose another node"
             );
         }
-        let (mtu, available) = (nic.mtu.unwrap_or(1500), bridge.mtu);
+        let mtu = nic.mtu.unwrap_or(1500);
+        let available = bridge.mtu;
         if mtu > available {
             fail!(
                 Refused,
@@ -344,14 +351,16 @@ impl Planner<'_> {
     }
 
     fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
-        let (Offer { spec, .. }, name) = (self.offer, disk.name());
+        let Offer { spec, .. } = self.offer;
+        let name = disk.name();
         let is_valid = disk.index < DISKS_MAX
             && spec.disks.iter().filter(|it| it.index == disk.index).count() == 1
             && ["virtio", "sata", "scsi"].contains(&disk.bus.as_str());
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
-        let (size, limit) = (disk.chain.size, self.host.plan_host().limits().disk);
+        let size = disk.chain.size;
+        let limit = self.host.plan_host().limits().disk;
         if size > limit {
             fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
         }
@@ -362,8 +371,8 @@ impl Planner<'_> {
         let volume = self.host.disk_volume(&storage, &spec.id, disk.index)?;
         if own == Some(&storage) && self.host.sees_probe(&storage) {
             // An adopted disk has another name, and is copied to the usual one.
-            let (names, there) =
-                (Vec::from_iter(volume.alternatives()), disk.chain.volume.as_file());
+            let names = Vec::from_iter(volume.alternatives());
+            let there = disk.chain.volume.as_file();
             if let Some(here) = names
                 .iter()
                 .filter_map(Volume::as_file)
@@ -392,8 +401,8 @@ impl Planner<'_> {
         let volume = Volume::File(file);
         disk.chain = Chain { volume, format: ImageFormat::Qcow2, size: disk.chain.size, bases };
         self.host.verify(&disk.chain)?;
-        let (there, here) =
-            (self.offer.qemu_user, self.host.plan_host().capabilities().qemu_user.0);
+        let there = self.offer.qemu_user;
+        let here = self.host.plan_host().capabilities().qemu_user.0;
         if self.is_live() && there != here {
             fail!(
                 Refused,
@@ -419,9 +428,10 @@ impl Planner<'_> {
     }
 
     fn copy_disk(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
-        let (Offer { spec, running, allocated, .. }, name) = (self.offer, disk.name());
-        let (volume, size) =
-            (self.host.plan_host().new_volume(storage, &spec.id, disk.index)?, disk.chain.size);
+        let Offer { spec, running, allocated, .. } = self.offer;
+        let name = disk.name();
+        let volume = self.host.plan_host().new_volume(storage, &spec.id, disk.index)?;
+        let size = disk.chain.size;
         let Capacity { free, granularity } = self.host.capacity(&volume)?;
         let is_mirrored =
             running.iter().flat_map(VmSpec::attached_disks).any(|it| it.index == disk.index);
@@ -441,7 +451,9 @@ impl Planner<'_> {
             allocated.get(&disk.index).filter(|_| !is_whole).map_or(size.0, |it| size.0.min(*it));
         let total = self.needed.entry(storage.to_owned()).or_default();
         *total = total.saturating_add(bytes);
-        let (needed, bytes, free) = (ByteSize(*total), ByteSize(bytes), ByteSize(free));
+        let needed = ByteSize(*total);
+        let bytes = ByteSize(bytes);
+        let free = ByteSize(free);
         if needed > free {
             fail!(
                 Refused,

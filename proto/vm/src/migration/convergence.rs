@@ -108,7 +108,8 @@ impl Convergence {
     }
 
     fn check_disks(&mut self, backlog: u64, now: Duration) -> Result<(), ConvergenceError> {
-        let (previous, current) = (self.backlog_peaks.0, self.backlog_peaks.1.max(backlog));
+        let previous = self.backlog_peaks.0;
+        let current = self.backlog_peaks.1.max(backlog);
         if now.saturating_sub(self.period_start) < DISK_PERIOD {
             self.backlog_peaks.1 = current;
         } else if current < previous {

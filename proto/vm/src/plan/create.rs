@@ -75,7 +75,8 @@ pub(super) fn default_cpu(capabilities: &Capabilities) -> String {
 }
 
 fn default_platform(host: &dyn PlanHost, options: &VmOptions) -> Result<Platform> {
-    let (capabilities, limits) = (host.capabilities(), host.limits());
+    let capabilities = host.capabilities();
+    let limits = host.limits();
     let (gibibytes, cores, firmware, tpm) = match options.os {
         OsType::Linux => (2, 1, Firmware::Bios, false),
         OsType::Windows => (4, 2, Firmware::UefiSecure, true),

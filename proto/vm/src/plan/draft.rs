@@ -109,7 +109,8 @@ impl<'h> Draft<'h> {
     }
 
     pub(super) fn set_memory(&mut self, memory: ByteSize) -> Result<()> {
-        let (memory, limit) = (memory.aligned(), self.host.limits().memory);
+        let memory = memory.aligned();
+        let limit = self.host.limits().memory;
         if !(MEMORY_MIN..=limit).contains(&memory) {
             fail!(
                 Invalid,

@@ -43,7 +43,8 @@ pub fn plan_restore(
         Some(current) => current.clone(),
         None => new_identity(host, saved, options)?,
     };
-    let (platform, boot) = (saved.platform.clone(), saved.boot.clone());
+    let platform = saved.platform.clone();
+    let boot = saved.boot.clone();
     let mut draft = Draft::new(
         host,
         VmSpec { platform, boot, disks: Vec::new(), nics: Vec::new(), ..identity },
@@ -51,7 +52,8 @@ pub fn plan_restore(
     fit_platform(&mut draft)?;
     fit_firmware(&mut draft, source, current)?;
     for disk in &saved.disks {
-        let (from, own) = (&source.chains[&disk.index], current.iter().flat_map(|it| &it.disks));
+        let from = &source.chains[&disk.index];
+        let own = current.iter().flat_map(|it| &it.disks);
         let mut places = own.filter(|it| is_same_disk(it, disk)).chain([disk]);
         let storage =
             options.storage.as_deref().or(places.find_map(|it| it.chain.volume.storage()));
@@ -69,7 +71,8 @@ pub fn plan_restore(
     // Those that can keep their names come first.
     others.sort_by_key(|it| source.chains.contains_key(&it.index));
     for disk in others {
-        let (old, new) = (disk.name(), draft.keep_detached(disk)?);
+        let old = disk.name();
+        let new = draft.keep_detached(disk)?;
         draft.warnings.push(match old == new {
             true => format!("{old} is not in the backup, so it is detached and keeps its data"),
             false => format!("{old} is not the disk of that name in the backup, so it is detached as {new} and keeps its data"),
@@ -130,8 +133,9 @@ fn new_identity(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -
 }
 
 fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
-    let (capabilities, limits, saved) =
-        (draft.host.capabilities(), draft.host.limits(), draft.spec.platform.clone());
+    let capabilities = draft.host.capabilities();
+    let limits = draft.host.limits();
+    let saved = draft.spec.platform.clone();
     if saved.tpm && !capabilities.tpm {
         fail!(
             Refused,

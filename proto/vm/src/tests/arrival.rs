@@ -23,7 +23,8 @@ struct Target {
 
 impl Target {
     fn new() -> Self {
-        let (free_memory, free_space) = (ByteSize::gib(4), ByteSize::gib(50));
+        let free_memory = ByteSize::gib(4);
+        let free_space = ByteSize::gib(50);
         Self {
             host: TestHost::new(),
             free_memory,
@@ -187,7 +188,8 @@ fn running_disk_is_not_mirrored_to_a_volume_of_another_size() {
 /// Incus 1775: `q35` meant another machine on the target.
 #[test]
 fn target_must_have_the_same_machine_type_and_cpu_model() {
-    let (offer, mut target) = (running(json!({})), Target::new());
+    let offer = running(json!({}));
+    let mut target = Target::new();
     target.host.0.machine = "pc-q35-10.0".into();
     assert_eq!(target.accept(&offer).running.unwrap().platform.machine, "pc-q35-7.2");
     (target.host.0.machines, target.host.0.cpus) = (vec!["pc-q35-10.0".into()], Vec::new());
@@ -211,7 +213,8 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
 
 #[test]
 fn memory_must_be_free_only_for_what_runs_now() {
-    let (target, mut offer) = (Target::new(), running(json!({"memory": 1 << 30})));
+    let target = Target::new();
+    let mut offer = running(json!({"memory": 1 << 30}));
     offer.spec.platform.memory = ByteSize::gib(6);
     let Arrival { spec, running, .. } = target.accept(&offer);
     assert_eq!([spec, running.unwrap()].map(|it| it.platform.memory), [6, 1].map(ByteSize::gib));

@@ -39,7 +39,9 @@ proptest! {
     ) {
         let job = JobOrder { id: "job".into(), run_ms: 0, retention: Retention(counts), zone: "UTC".into(), verify_days: 0 };
         let template: Manifest = serde_json::from_str(GOLDEN).unwrap();
-        let (mut catalog, mut time_ms, mut last) = (Catalog::default(), 1_u64 << 40, None);
+        let mut catalog = Catalog::default();
+        let mut time_ms = 1_u64 << 40;
+        let mut last = None;
         for (hours, maker, kind, fate) in steps {
             time_ms = time_ms.saturating_add_signed(hours * 3_600_000 + 1000);
             let (cluster, id) = [("11111111", Some("job")), (OWN, None), (OWN, Some("other")), (OWN, Some("job"))][maker.min(3)];
@@ -51,7 +53,8 @@ proptest! {
             if maker < 3 {
                 continue;
             }
-            let (mut good, expired) = (restorable(&catalog), catalog.expired(&job, &name));
+            let mut good = restorable(&catalog);
+            let expired = catalog.expired(&job, &name);
             prop_assert!(!expired.contains(&name) && (good.contains(&name) || expired.is_empty()));
             let own = catalog.of_cluster(OWN).filter(|it| *it.0 <= name && it.1.origin.job.as_deref() == id);
             let own = BTreeMap::from_iter(own.map(|it| (it.0.clone(), it.1.origin.time_ms)));
@@ -79,8 +82,8 @@ fn yearly_backup_outlasts_an_error_while_it_is_read() {
     let retention = "keep-last=1,keep-yearly=2".parse().unwrap();
     let job =
         JobOrder { id: "job".into(), run_ms: 0, retention, zone: "UTC".into(), verify_days: 0 };
-    let (template, mut catalog) =
-        (serde_json::from_str::<Manifest>(GOLDEN).unwrap(), Catalog::default());
+    let template = serde_json::from_str::<Manifest>(GOLDEN).unwrap();
+    let mut catalog = Catalog::default();
     let [_, surplus, new] = [1, 400, 401].map(|day| {
         let time_ms = day * 86_400_000;
         let origin = BackupOrigin {
@@ -89,8 +92,8 @@ fn yearly_backup_outlasts_an_error_while_it_is_read() {
             job: Some("job".into()),
             ..BackupOrigin::default()
         };
-        let (name, manifest) =
-            (backup_name(OWN, time_ms).unwrap(), Some(Manifest { origin, ..template.clone() }));
+        let name = backup_name(OWN, time_ms).unwrap();
+        let manifest = Some(Manifest { origin, ..template.clone() });
         let damage = (day == 1).then(|| "Stale file handle".into());
         catalog.0.insert(name.clone(), CatalogEntry { manifest, damage, verified_ms: None });
         name

@@ -36,7 +36,8 @@ fn values_stay_strings_and_the_password_is_hashed() {
         seed_json(&spec, "meta-data"),
         json!({"instance-id": spec.id, "local-hostname": "no"})
     );
-    let (config, network) = (seed_json(&spec, "user-data"), seed_json(&spec, "network-config"));
+    let config = seed_json(&spec, "user-data");
+    let network = seed_json(&spec, "network-config");
     assert_eq!(
         config["ssh_authorized_keys"],
         json!([format!("{KEY} a: \"b"), format!("no-pty {KEY}")])

@@ -17,8 +17,8 @@ pub(super) struct TestHost(pub(super) Capabilities, Cell<u128>);
 
 impl TestHost {
     pub(super) fn new() -> Self {
-        let (machine, cpus) =
-            ("pc-q35-7.2".to_owned(), vec!["Westmere".to_owned(), "host".to_owned()]);
+        let machine = "pc-q35-7.2".to_owned();
+        let cpus = vec!["Westmere".to_owned(), "host".to_owned()];
         Self(
             Capabilities {
                 kvm: true,
@@ -83,8 +83,8 @@ impl PlanHost for TestHost {
     }
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
-        let (pool, name) =
-            ((storage == "thin").then(|| "pool".to_owned()), format!("{vm}-{index}"));
+        let pool = (storage == "thin").then(|| "pool".to_owned());
+        let name = format!("{vm}-{index}");
         Ok(match storage {
             "thick" | "thin" => Volume::Logical(LogicalVolume {
                 storage: Some(storage.into()),

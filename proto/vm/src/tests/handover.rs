@@ -133,7 +133,8 @@ impl World {
             self.writes += 1;
             host.disk = Some(self.writes);
         }
-        let (hosts, trace) = (&self.hosts, &self.trace);
+        let hosts = &self.hosts;
+        let trace = &self.trace;
         let is_current = |host: &Host| host.disk == Some(self.writes);
         assert!(!hosts.iter().all(|it| it.is_running), "it runs twice: {trace:#?}");
         assert!(!hosts.iter().all(Host::may_run), "it has two owners: {trace:#?}");
@@ -221,7 +222,8 @@ impl World {
                 self.fault_rate = 0.0;
             }
             if self.network.is_empty() && self.hosts.iter().all(|it| it.phase.is_none()) {
-                let (hosts, trace) = (&self.hosts, &self.trace);
+                let hosts = &self.hosts;
+                let trace = &self.trace;
                 let owner = hosts.iter().position(Host::may_run).expect("an owner");
                 assert!(hosts[owner].is_running || self.had_power_cut, "it is down: {trace:#?}");
                 assert_eq!(
@@ -250,7 +252,8 @@ impl Participant for Side<'_> {
     }
 
     fn store(&mut self, phase: Option<MigrationPhase>) -> Result<(), Fault> {
-        let (world, me) = (&mut *self.world, self.me);
+        let world = &mut *self.world;
+        let me = self.me;
         world.trace.push(format!("{me} stores {phase:?}"));
         world.attempt(me, |it| it.phase = phase)?;
         if world.hosts[me].has_worker {

@@ -35,8 +35,8 @@ fn wrong_options_are_refused() {
 #[test]
 fn disk_never_cuts_off_its_image() {
     for linked in [false, true] {
-        let (host, mut options) =
-            (TestHost::new(), json!({"image": "nas/a.qcow2", "linked": linked}));
+        let host = TestHost::new();
+        let mut options = json!({"image": "nas/a.qcow2", "linked": linked});
         assert_eq!(host.spec(options.clone()).disks[0].chain.size, ByteSize::gib(40));
         options["disks"] = json!([{"storage": "nas", "size": ByteSize::gib(10)}]);
         assert_refused(host.create(options), "at least 40 GiB");
@@ -103,10 +103,8 @@ fn devices_keep_their_addresses_and_all_of_them_fit() {
 #[test]
 fn disk_in_use_is_only_detached_and_its_volume_is_never_reused() {
     let host = TestHost::new();
-    let (spec, swap) = (
-        host.spec(json!({})),
-        json!({"remove_disks": ["disk0"], "add_disks": [{"storage": "nas"}]}),
-    );
+    let spec = host.spec(json!({}));
+    let swap = json!({"remove_disks": ["disk0"], "add_disks": [{"storage": "nas"}]});
     let disks = |is_running| {
         let spec = host.change(&spec, is_running, swap.clone()).unwrap().spec;
         Vec::from_iter(spec.disks.iter().map(|it| (it.index, it.is_detached)))
@@ -121,7 +119,8 @@ fn clone_shares_no_identity_with_its_source() {
     let cloud_init = json!({"user": "ada", "password": "x", "addresses": ["10.0.0.5/24"]});
     let source = host.spec(json!({"image": "nas/a.qcow2", "firmware": "uefi", "onboot": true, "cloud_init": cloud_init}));
     let plan = host.clone_vm(&source, json!({})).unwrap();
-    let (clone, settings) = (&plan.spec, plan.spec.to_details().cloud_init.unwrap());
+    let clone = &plan.spec;
+    let settings = plan.spec.to_details().cloud_init.unwrap();
     assert!(!json!(clone).to_string().contains(source.id.as_str()));
     assert!(clone.nics[0].mac != source.nics[0].mac && clone.nics[0].mac.starts_with("bc:24:11:"));
     assert_eq!(

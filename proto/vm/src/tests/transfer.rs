@@ -44,7 +44,8 @@ fn cookie_with_a_definition_or_a_path_is_refused() {
 /// Takes a sample each second until the migration is given up. Returns when and why, and the
 /// downtimes that were allowed.
 fn observe(sample: impl Fn(u64) -> Sample) -> (Option<(u64, ConvergenceError)>, Vec<u128>) {
-    let (mut convergence, mut downtimes) = (Convergence::default(), Vec::new());
+    let mut convergence = Convergence::default();
+    let mut downtimes = Vec::new();
     let end = (1..10_000).find_map(|second| {
         downtimes.push(convergence.downtime().as_millis());
         convergence

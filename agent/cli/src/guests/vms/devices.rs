@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn disk_is_a_storage_a_size_or_both() {
-        let (storage, size) = (Some("nas1".to_owned()), Some(ByteSize::gib(20)));
+        let storage = Some("nas1".to_owned());
+        let size = Some(ByteSize::gib(20));
         assert_eq!(parse_disk("20G"), Ok(DiskOptions { storage: None, size }));
         assert_eq!(parse_disk("nas1"), Ok(DiskOptions { storage: storage.clone(), size: None }));
         assert_eq!(parse_disk("nas1:20G"), Ok(DiskOptions { storage, size }));

@@ -59,7 +59,8 @@ impl JobArgs {
             return console.print_json(accepted);
         }
         notes.iter().for_each(|note| console.print_info(note));
-        let (guest, done) = (format!("{node}/{}", plan.name), action.participle());
+        let guest = format!("{node}/{}", plan.name);
+        let done = action.participle();
         let Some(task) = task else {
             print_hardware(node, plan, console)?;
             console.print_info(match action {

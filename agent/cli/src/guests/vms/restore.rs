@@ -70,7 +70,8 @@ pub(super) async fn restore_vm(
         }
     }
     let (node, found) = select_backup(&parts.join("/"), node, Choice::Newest, client).await?;
-    let (label, BackupRef { storage, uuid, backup }) = (found.label(), found.id);
+    let label = found.label();
+    let BackupRef { storage, uuid, backup } = found.id;
     let options = RestoreOptions {
         in_place: args.in_place,
         name,

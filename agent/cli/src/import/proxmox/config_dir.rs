@@ -132,8 +132,8 @@ impl ConfigDir {
             }
         }
         for node in self.list("nodes") {
-            let (config, firewall) =
-                (format!("nodes/{node}/config"), format!("nodes/{node}/host.fw"));
+            let config = format!("nodes/{node}/config");
+            let firewall = format!("nodes/{node}/host.fw");
             if self
                 .read(&config)
                 .is_ok_and(|text| text.lines().any(|line| line.starts_with("acme")))

@@ -28,7 +28,8 @@ pub(super) fn map_options(dir: &ConfigDir, report: &mut Report) -> Draft {
             }
             continue;
         };
-        let (item, value) = (draft.item(key), value.trim());
+        let item = draft.item(key);
+        let value = value.trim();
         match (key, schema["properties"][key]["properties"].as_object()) {
             (_, Some(known)) => {
                 let group = map_group(&item, value, known, report);

@@ -167,10 +167,8 @@ fn map_openid(section: &Section) -> RealmOptions {
 fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
     let is_ldaps =
         value(section, "mode").map_or(section.values("secure") == ["1"], |mode| mode == "ldaps");
-    let (scheme, port) = (
-        if is_ldaps { "ldaps" } else { "ldap" },
-        value(section, "port").map(|it| format!(":{it}")).unwrap_or_default(),
-    );
+    let scheme = if is_ldaps { "ldaps" } else { "ldap" };
+    let port = value(section, "port").map(|it| format!(":{it}")).unwrap_or_default();
     let url = |key| {
         value(section, key).map(|host| {
             if host.contains(':') {

@@ -99,8 +99,8 @@ fn map_job(
     if value("dumpdir").is_some() {
         return Err("it writes to a directory that is not a storage".to_owned());
     }
-    let (storage, storages) =
-        (value("storage").unwrap_or("local"), dir.sections("storage.cfg", report));
+    let storage = value("storage").unwrap_or("local");
+    let storages = dir.sections("storage.cfg", report);
     let rules =
         [section].into_iter().chain(storages.iter().filter(|it| it.id == storage)).find_map(|it| {
             it.values("prune-backups")
@@ -134,8 +134,8 @@ fn map_job(
         }));
         (!names.is_empty()).then(|| format!("name:{}", names.join(",")))
     };
-    let (exclude, selection) =
-        (by_names("exclude"), by_names("vmid").or(value("pool").map(|it| format!("tag:{it}"))));
+    let exclude = by_names("exclude");
+    let selection = by_names("vmid").or(value("pool").map(|it| format!("tag:{it}")));
     if selection.is_none() && value("all") != Some("1") && value("exclude").is_none() {
         return Err("it selects no VM".to_owned());
     }

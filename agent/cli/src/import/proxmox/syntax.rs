@@ -112,7 +112,8 @@ pub(super) fn split_properties<'a>(
 
 /// Decodes percent-encoded UTF-8. A malformed escape stays as it is.
 pub(super) fn decode_percent(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = text.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
         let digits = after.get(..2).filter(|_| first == b'%');
         let decoded = digits.and_then(|digits| HEXUPPER_PERMISSIVE.decode(digits).ok());

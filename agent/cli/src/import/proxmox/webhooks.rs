@@ -41,10 +41,8 @@ pub(super) fn map_webhook(
     });
     let mut dropped = BTreeSet::new();
     for (name, value) in &mut headers {
-        let (name, template) = (
-            name.to_ascii_lowercase(),
-            convert_template(value.as_str().unwrap_or_default(), &mut dropped),
-        );
+        let name = name.to_ascii_lowercase();
+        let template = convert_template(value.as_str().unwrap_or_default(), &mut dropped);
         let is_plain = |text: &str| {
             PLAIN_HEADERS.contains(&name.trim_start_matches("x-"))
                 || ["Basic", "Bearer"].contains(&text)
@@ -90,7 +88,8 @@ fn take_login(url: &mut String) -> Option<String> {
     let start = url.find("://")? + 3;
     let (login, _) =
         url[start..].split('/').next()?.rsplit_once('@').filter(|it| !it.0.contains("{{"))?;
-    let (decoded, end) = (decode_percent(login), start + login.len());
+    let decoded = decode_percent(login);
+    let end = start + login.len();
     url.replace_range(start..=end, "");
     Some(decoded)
 }

@@ -260,7 +260,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
     ) {
         // `next_exchange` is the time of the next exchange, and `next_publish` the time to publish
         // received updates, if there are any.
-        let (mut next_exchange, mut next_publish) = (Instant::now(), None);
+        let mut next_exchange = Instant::now();
+        let mut next_publish = None;
         loop {
             tokio::select! {
                 _ = handles.recv() => return,
@@ -436,7 +437,8 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
 
     /// Expires old records and publishes the rest.
     fn publish_metadata(&mut self) {
-        let (now, then) = (self.now(), Instant::now());
+        let now = self.now();
+        let then = Instant::now();
         self.table.evict_stale(now);
         let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {
             let age_then = now.saturating_sub(heard);

@@ -44,12 +44,14 @@ fn test_node_id(node: u8) -> NodeId {
 }
 
 fn start_node(net: &Arc<Net>, node: u32, boot: u64, members: &BTreeSet<NodeId>) -> Node {
-    let (key, id) = (test_keypair(node), node_id(node));
+    let key = test_keypair(node);
+    let id = node_id(node);
     let (inbox_tx, inbox) = mpsc::channel(INBOX_LEN);
     net.inboxes.lock().unwrap().insert(id, inbox_tx);
     let (members_tx, members) = watch::channel(members.clone());
     let own = NodeMeta { name: Some(id.short()), boot: Some(boot), ..NodeMeta::default() };
-    let (net, (_, kept)) = (net.clone(), watch::channel(ActiveView::default()));
+    let net = net.clone();
+    let (_, kept) = watch::channel(ActiveView::default());
     let send = move |to: NodeId, bytes: Bytes| net.deliver(id, to, bytes);
     let data_center = DataCenterId([1; 16]);
     let vitals = NodeMetaHandle::spawn(key, boot, data_center, own, (members, kept), inbox, send);

@@ -23,7 +23,8 @@ pub(super) fn describe_rejection(
     by: &[NodeId],
 ) -> RejectionReport {
     let names: Vec<_> = by.iter().map(|id| roster.name_of(id)).collect();
-    let (who, does) = (names.join(", "), if by.len() == 1 { "does" } else { "do" });
+    let who = names.join(", ");
+    let does = if by.len() == 1 { "does" } else { "do" };
     match reason {
         MembershipRejectionReason::AdmittedBy(admitter) => {
             let name = roster.name_of(&admitter);

@@ -101,7 +101,8 @@ where
     if resyncs && !has_lost && !confirm_watermark(theirs.floor.id).await {
         return Err(SyncError::Alone);
     }
-    let (mut parts, salt) = (None, ours.salt_with(&theirs));
+    let mut parts = None;
+    let salt = ours.salt_with(&theirs);
     if ours.floor == theirs.floor && ours.should_compare_buckets(&theirs) {
         let own = replica.read(move |replica| replica.bucket_fingerprints(salt)).await?;
         let SyncFrame::Parts(theirs) =
@@ -124,7 +125,8 @@ where
     };
     let (kept_here, kept_sender) = tokio::sync::oneshot::channel::<VersionVector>();
     let sending = async {
-        let (floor, is_whole) = (ours.floor, ours.floor > theirs.floor);
+        let floor = ours.floor;
+        let is_whole = ours.floor > theirs.floor;
         let outgoing = replica.read(move |replica| {
             let is_same_watermark = replica.stored_gc_watermark().version() == floor;
             is_same_watermark.then(|| match is_whole {
@@ -229,7 +231,9 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     recv: &mut R,
     replica: &ReplicaHandle,
 ) -> Result<usize, SyncError> {
-    let (mut changes, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut floor = Vec::new();
+    let mut bytes = 0;
     let ProvenVector { vector, tallies } = loop {
         match read_sync_frame(recv).await? {
             SyncFrame::Changes(some) => {
@@ -257,7 +261,8 @@ async fn receive_snapshot<R: AsyncRead + Unpin>(
     // Check that the snapshot took effect. It is skipped if a concurrent GC round has already
     // advanced this node as far, and the peer must then not assume that this node has its changes.
     let has_all = move |replica: &Replica| {
-        let (durable, floor) = (replica.durable_vector(), replica.stored_gc_watermark());
+        let durable = replica.durable_vector();
+        let floor = replica.stored_gc_watermark();
         vector.iter().all(|(writer, seq)| durable.seen(writer) >= *seq || floor.has_closed(writer))
     };
     if replica.read(has_all).await? { Ok(received) } else { Err(SyncError::Moved) }
@@ -289,8 +294,8 @@ async fn receive_changes<R: AsyncRead + Unpin>(
     };
     // Use `join`, not `try_join`, so that verified changes are merged even if reading fails.
     let (read, untaken) = tokio::join!(reading, merge_frames(waiting, replica));
-    let (UnmergedChanges { deferred: late, over_quota: flooding }, (received, seen)) =
-        (untaken?, read?);
+    let UnmergedChanges { deferred: late, over_quota: flooding } = untaken?;
+    let (received, seen) = read?;
     // Retry the deferred changes. All their dependencies have arrived by now, unless the peer
     // omitted them.
     if !late.is_empty() && !replica.merge(late, false).await? {
@@ -318,7 +323,9 @@ async fn merge_frames(
     mut frames: mpsc::Receiver<Vec<SignedChange>>,
     replica: &ReplicaHandle,
 ) -> Result<UnmergedChanges, SyncError> {
-    let (mut late, mut late_bytes, mut flooding) = (Vec::new(), 0, BTreeSet::new());
+    let mut late = Vec::new();
+    let mut late_bytes = 0;
+    let mut flooding = BTreeSet::new();
     let mut waiting = Vec::new();
     while frames.recv_many(&mut waiting, FRAMES_AHEAD).await > 0 {
         let changes = Vec::from_iter(waiting.drain(..).flatten());

@@ -53,9 +53,10 @@ async fn unknown_frame_means_newer_version_not_peer_fault() {
     struct Colours {
         colours: Vec<u8>,
     }
-    let (me, peer) = (test_keypair(1).node_id(), test_keypair(2).node_id());
-    let (here, receipts) =
-        (memory::spawn_in_memory_replica(new_replica(1), Clock::start()), Receipts::default());
+    let me = test_keypair(1).node_id();
+    let peer = test_keypair(2).node_id();
+    let here = memory::spawn_in_memory_replica(new_replica(1), Clock::start());
+    let receipts = Receipts::default();
     let frame = peerage_types::codec::encode(&Colours { colours: vec![1] });
     let mut stream = Vec::new();
     write_frame(&mut stream, &frame, FRAME_BYTES_MAX).await.expect("it is short");
@@ -88,10 +89,8 @@ async fn receipts_go_to_both_the_writer_and_the_pusher() {
         receipt: true,
         floor: 0,
     };
-    let (here, sent) = (
-        memory::spawn_in_memory_replica(new_replica(1), Clock::start()),
-        RecordingOutbox::default(),
-    );
+    let here = memory::spawn_in_memory_replica(new_replica(1), Clock::start());
+    let sent = RecordingOutbox::default();
     let receipts = Receipts::default();
     let took = handle_push(me, waiting, &frame.encode(), &here, &receipts, &sent).await;
     took.expect("the frame holds");
@@ -108,7 +107,8 @@ async fn receipts_go_to_both_the_writer_and_the_pusher() {
 async fn push_with_receipts_goes_directly_to_every_member() {
     let mut founder = new_replica(1);
     for n in 1..=80 {
-        let (id, name) = (test_keypair(n).node_id(), format!("n{n}").parse().expect("a name"));
+        let id = test_keypair(n).node_id();
+        let name = format!("n{n}").parse().expect("a name");
         let roster = Roster::of(&founder);
         let admission = roster.admission(&id, &name, &[], None, 1);
         let _ = write_and_commit(&mut founder, member_path(&id).as_str(), admission);

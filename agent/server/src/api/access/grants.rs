@@ -108,7 +108,8 @@ impl Serve<AddGrant> for Agent {
         let id = GrantId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
-            let (access, roster) = (tx.access, &tx.policy.roster);
+            let access = tx.access;
+            let roster = &tx.policy.roster;
             let place = access
                 .parse_resource_path(&path, roster)
                 .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
@@ -151,7 +152,8 @@ impl Serve<RemoveGrant> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveGrant) -> ApiResult<api::Grant> {
         let trial_duration = request.try_for.map(parse_trial_duration).transpose()?;
         let decide = move |tx: &AccessTxContext<'_>, request: RemoveGrant| {
-            let (touch, policy) = (tx.audit_stamp, tx.policy);
+            let touch = tx.audit_stamp;
+            let policy = tx.policy;
             let until_ms = trial_duration
                 .map(|trial_duration| touch.at_ms + trial_duration.as_millis() as u64);
             let ending = match until_ms {

@@ -115,7 +115,8 @@ impl Serve<RemoveGroup> for Agent {
             let group =
                 tx.access.group_named(name).ok_or_else(|| not_found_error("group", name))?;
             let (ended, edits) = removal_edits(tx, Subject::Group(group.id))?;
-            let (name, id) = (group.name.shown.clone(), group.id.to_string());
+            let name = group.name.shown.clone();
+            let id = group.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
         Ok(commit_access_edits(self, caller, request, decide).await?.0)
@@ -193,7 +194,8 @@ fn role_names<'a>(
 impl Serve<AddRole> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        let (id, verbs) = (RoleId(rand::random()), parse_verbs(&request.rights)?);
+        let id = RoleId(rand::random());
+        let verbs = parse_verbs(&request.rights)?;
         let decide = move |tx: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
             let name = validate_new_name(&name, "role", role_names(tx.access, None))?;
             let edit = CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(verbs));
@@ -247,7 +249,8 @@ impl Serve<RemoveRole> for Agent {
         let decide = |tx: &AccessTxContext<'_>, request: RemoveRole| {
             let role = find_custom_role(tx.access, &request.role)?;
             let (ended, edits) = removal_edits(tx, Subject::Role(role.id))?;
-            let (name, id) = (role.name.shown.clone(), role.id.to_string());
+            let name = role.name.shown.clone();
+            let id = role.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
         Ok(commit_access_edits(self, caller, request, decide).await?.0)

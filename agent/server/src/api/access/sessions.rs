@@ -145,7 +145,8 @@ impl Agent {
             }
             None => SessionOwner::from_caller(caller),
         };
-        let (node, current) = (self.node.name(), caller.session());
+        let node = self.node.name();
+        let current = caller.session();
         let records =
             self.sign_in.sessions().into_iter().filter(|record| wanted.owns_session(record));
         let mut sessions: Vec<_> =

@@ -54,7 +54,8 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
     // Split at "@/", because a role name may contain '@'.
     let at =
         text.find("@/").ok_or_else(|| bad_request(format!("{text:?} is not a valid scope")))?;
-    let (role, path) = (&text[..at], &text[at + 1..]);
+    let role = &text[..at];
+    let path = &text[at + 1..];
     let role = access.role_named(role).ok_or_else(|| not_found_error("role", role))?;
     let place =
         access.parse_resource_path(path, roster).map_err(|error| bad_request(error.to_string()))?;
@@ -69,10 +70,12 @@ impl Serve<CreateToken> for Agent {
         }
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
-        let (id, text) = (token.id, token.text());
+        let id = token.id;
+        let text = token.text();
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let CreateToken { name, user, scopes, ttl, .. } = request;
-            let (access, roster) = (tx.access, &tx.policy.roster);
+            let access = tx.access;
+            let roster = &tx.policy.roster;
             let user = find_user(access, &user)?.id;
             let taken = access.tokens().map(|token| token.name.shown.as_str());
             let name = validate_new_name(&name, "token", taken)?;

@@ -31,7 +31,9 @@ impl Serve<SetTotp> for Agent {
                 let name = find_user(&policy.access, &request.user)?.name.shown.clone();
                 let key = TotpKey::new(rand::random());
                 let url = key.url(&name, &policy.roster.datacenter_name);
-                let (key, url, recovery) = (Some(key.text()), Some(url), Vec::new());
+                let key = Some(key.text());
+                let url = Some(url);
+                let recovery = Vec::new();
                 Ok(TotpStatus { name, in_force: false, key, url, recovery })
             }
         }
@@ -73,13 +75,15 @@ impl Agent {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let recovery: Vec<String> =
             (0..RECOVERY_CODES).map(|_| recovery_code(rand::random())).collect();
-        let (recovery_codes, requester) = (recovery.clone(), caller.clone());
+        let recovery_codes = recovery.clone();
+        let requester = caller.clone();
         let decide = move |tx: &AccessTxContext<'_>, request: SetTotp| {
             let account = find_user(tx.access, &request.user)?;
             check_can_enable_totp(&requester, account)?;
             let path = Subject::User(account.id).path();
             let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
-            let (field, text) = (TotpState::key_field(), json!(key.text()));
+            let field = TotpState::key_field();
+            let text = json!(key.text());
             let key = sealer.seal(&path, &field, &text, &mut rand::rng());
             let mut edit = TotpState::enroll_edit(
                 account.codes.as_ref(),

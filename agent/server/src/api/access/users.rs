@@ -171,7 +171,8 @@ impl Serve<RemoveUser> for Agent {
         let decide = |tx: &AccessTxContext<'_>, request: RemoveUser| {
             let account = find_user(tx.access, &request.user)?;
             let (ended, edits) = removal_edits(tx, Subject::User(account.id))?;
-            let (name, id) = (account.name.shown.clone(), account.id.to_string());
+            let name = account.name.shown.clone();
+            let id = account.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
         Ok(commit_access_edits(self, caller, request, decide).await?.0)

@@ -59,7 +59,8 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
         _ => false,
     };
     let transacted = membership.replica.transact(actor, false, move |replica, views| {
-        let (roster, access) = (views.roster.clone(), views.access.clone());
+        let roster = views.roster.clone();
+        let access = views.access.clone();
         let now = Policy { roster, access: access.clone(), ..policy };
         let tx = AccessTxContext { replica, access: &access, policy: &now, audit_stamp: &touch };
         let (answer, edits) = decide(&tx)?;

@@ -48,7 +48,8 @@ impl Serve<GetAccount> for Agent {
 
 impl Serve<AddAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: AddAccount) -> ApiResult<AcmeAccount> {
-        let (context, name) = (self.cert_context()?, request.name.clone());
+        let context = self.cert_context()?;
+        let name = request.name.clone();
         document_path(ACCOUNTS, &name)?;
         let before = self.acme_account(&name).ok();
         let directory = resolve_directory_url(&request, before.as_ref())?;
@@ -139,8 +140,9 @@ fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiR
 impl Serve<UpdateAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: UpdateAccount) -> ApiResult<AcmeAccount> {
         let UpdateAccount { name, contact } = request;
-        let (mut client, agent, caller) =
-            (self.open_acme_client(&name).await?, self.clone(), caller.clone());
+        let mut client = self.open_acme_client(&name).await?;
+        let agent = self.clone();
+        let caller = caller.clone();
         run_to_completion(async move {
             client.set_contact(&contact).await.map_err(failed_error)?;
             let contact = Some(contact).filter(|contact| !contact.is_empty());
@@ -152,7 +154,8 @@ impl Serve<UpdateAccount> for Agent {
 
 impl Serve<RolloverAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: RolloverAccount) -> ApiResult<AcmeAccount> {
-        let (context, name) = (self.cert_context()?, request.name);
+        let context = self.cert_context()?;
+        let name = request.name;
         if self.acme_account(&name)?.next_key.is_none() {
             let fleet = context.fleet();
             if 2 * fleet.present().count() < fleet.roster.count() {
@@ -167,8 +170,8 @@ impl Serve<RolloverAccount> for Agent {
                 refused_error("this CA does not support key rollover: add another account")
             })?;
             let key = x509::generate(KeyType::P256).map_err(failed_error)?;
-            let (path, edit) =
-                (document_path(ACCOUNTS, &name)?, json_to_edit(json!({"next-key": key}))?);
+            let path = document_path(ACCOUNTS, &name)?;
+            let edit = json_to_edit(json!({"next-key": key}))?;
             // If a concurrent request has already stored a replacement key, keep that one: the CA
             // might already have accepted it.
             let unless_begun = move |replica: &Replica, _: &_| {
@@ -192,8 +195,9 @@ impl Serve<RolloverAccount> for Agent {
 impl Serve<DeactivateAccount> for Agent {
     async fn serve(&self, caller: &Caller, request: DeactivateAccount) -> ApiResult<AcmeAccount> {
         let name = request.name;
-        let (mut client, agent, caller) =
-            (self.open_acme_client(&name).await?, self.clone(), caller.clone());
+        let mut client = self.open_acme_client(&name).await?;
+        let agent = self.clone();
+        let caller = caller.clone();
         run_to_completion(async move {
             client.deactivate().await.map_err(failed_error)?;
             agent.update_account_fields(&caller, &name, json!({"deactivated": true})).await
@@ -241,8 +245,10 @@ impl Agent {
     }
 
     async fn account_to_api(&self, caller: &Caller, name: &str) -> ApiResult<AcmeAccount> {
-        let (context, account) = (self.cert_context()?, self.acme_account(name)?);
-        let (catalog, path) = (context.fleet().catalog, document_path(ACCOUNTS, name)?);
+        let context = self.cert_context()?;
+        let account = self.acme_account(name)?;
+        let catalog = context.fleet().catalog;
+        let path = document_path(ACCOUNTS, name)?;
         // The signed change that wrote `tos_url` records who agreed to the terms.
         let agreement = move |replica: &Replica| {
             let mut fields = replica.document(&path)?.fields();

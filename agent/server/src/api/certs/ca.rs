@@ -30,8 +30,8 @@ impl Serve<GetCa> for Agent {
         let known_to: BTreeSet<_> = gone.map(|node| fleet.roster.name_of(node)).collect();
         let roots = x509::certificates(&authority.roots()).map_err(failed_error)?;
         let roots = roots.iter().zip(["key", "next-key"]).map(|(der, key)| {
-            let (root, fingerprint) =
-                (x509::leaf(der).map_err(failed_error)?, x509::fingerprint(der));
+            let root = x509::leaf(der).map_err(failed_error)?;
+            let fingerprint = x509::fingerprint(der);
             let exposed = secrets.iter().any(|secret| secret.field.as_str() == key);
             Ok(CaRoot { name: root.issuer, fingerprint, until_ms: root.until_ms, exposed })
         });
@@ -181,7 +181,8 @@ impl Agent {
         fields: Value,
         mut edits: Edits,
     ) -> ApiResult<Ca> {
-        let (path, expected) = (document_path(AUTHORITY, "")?, expected.map(Authority::generation));
+        let path = document_path(AUTHORITY, "")?;
+        let expected = expected.map(Authority::generation);
         edits.insert(0, (path.clone(), json_to_edit(fields)?));
         let stored = self.commit_cert_edits(caller, move |replica, _| {
             let now = Catalog::default().with_changes(replica, [&path].into_iter());

@@ -77,7 +77,8 @@ impl Agent {
         root: &str,
         name: String,
     ) -> ApiResult<Dropped> {
-        let (path, missing) = (document_path(root, &name)?, not_found_error(root, &name));
+        let path = document_path(root, &name)?;
+        let missing = not_found_error(root, &name);
         let removal = move |replica: &Replica, _: &Views| {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
             Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
@@ -113,7 +114,8 @@ pub(super) fn build_edit(
     unset: &[String],
 ) -> ApiResult<Edit> {
     let unset = unset.iter().map(|name| Field::named(name).map_err(|error| bad_name_error(&error)));
-    let (set, unset) = (settings::parse_fields(set)?, unset.collect::<ApiResult<_>>()?);
+    let set = settings::parse_fields(set)?;
+    let unset = unset.collect::<ApiResult<_>>()?;
     let mut edit = Edit { set, unset, ..Edit::default() };
     if let (Some(section), Some(document)) = (Section::of(path.as_str()), replica.document(path))
         && let Some(new) = edit.set.get(TYPE).and_then(|name| section.of_type(name.as_str()?))

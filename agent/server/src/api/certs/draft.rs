@@ -35,7 +35,8 @@ impl Draft {
         (mut set, unset): (Fields, &[String]),
         purpose: Purpose,
     ) -> ApiResult<Self> {
-        let (path, catalog) = (document_path(CERTS, name)?, &fleet.catalog);
+        let path = document_path(CERTS, name)?;
+        let catalog = &fleet.catalog;
         let document = replica.document(&path);
         let stored = |field: &str| document.and_then(|document| document.value(field));
         if stored(TYPE).is_none() || set.contains_key("account") {
@@ -65,10 +66,8 @@ impl Draft {
             &fleet.roster,
         );
         let after = validation::fields_after_edit(document, &edit);
-        let (before, now) = (
-            document.map(validation::document_fields).unwrap_or_default(),
-            validation::borrow_fields(&after),
-        );
+        let before = document.map(validation::document_fields).unwrap_or_default();
+        let now = validation::borrow_fields(&after);
         let mut faults = settings::new_violations(path.as_str(), &before, &now);
         faults.retain(|fault| !matches!(fault.wrong, settings::ViolationKind::Fixed { .. }));
         faults.extend(validation::unknown_nodes(&path, &before, &now));
@@ -109,7 +108,8 @@ impl Draft {
     /// Rejects a spec that no node could order, or whose directory overlaps that of another
     /// certificate.
     fn validate_spec(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
-        let (spec, roster) = (&self.spec, &fleet.roster);
+        let spec = &self.spec;
+        let roster = &fleet.roster;
         if spec.disable {
             return Ok(());
         }

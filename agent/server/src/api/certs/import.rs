@@ -18,7 +18,8 @@ use crate::api::{Agent, ApiResult, Serve};
 impl Serve<ImportCert> for Agent {
     async fn serve(&self, caller: &Caller, request: ImportCert) -> ApiResult<Cert> {
         let ImportCert { name, mut fields, chain, key } = request;
-        let (context, membership) = (self.cert_context()?, require_membership(&self.node)?);
+        let context = self.cert_context()?;
+        let membership = require_membership(&self.node)?;
         let Chain { leaf, key_type, pem } = Chain::checked(&chain, &key).map_err(bad_request)?;
         let fleet = context.fleet();
         if leaf.until_ms <= fleet.now_ms {
@@ -46,7 +47,8 @@ impl Serve<ImportCert> for Agent {
             (Draft::new(replica, &fleet, &name, (fields, &[]), Purpose::Write), fleet, name)
         });
         let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
-        let (before, policy) = (fleet.catalog.spec(&name).ok(), self.sign_in.rights().policy());
+        let before = fleet.catalog.spec(&name).ok();
+        let policy = self.sign_in.rights().policy();
         let Draft { edit, spec } = draft?.authorize_host_effects(before, &policy, caller)?;
         let slot = Slot { name, node: (spec.shape != Shape::Shared).then_some(fleet.me) };
         let case = fleet.case_with(&slot, &spec).filter(|case| case.nodes.contains(&fleet.me));
@@ -69,7 +71,8 @@ impl Serve<ImportCert> for Agent {
                 && case.names.iter().flatten().all(|name| current.leaf.names.contains(name))
         };
         if let Some(current) = case.record.issued.as_ref().filter(is_better) {
-            let (kept, older) = (&current.leaf.serial, &leaf.serial);
+            let kept = &current.leaf.serial;
+            let older = &leaf.serial;
             let what = format!(
                 "keeps the certificate with serial {kept}, because the imported \
                  one ({older}) is older"

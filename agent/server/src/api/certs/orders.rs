@@ -27,8 +27,8 @@ const REVOKE_TIMEOUT: Duration = Duration::from_secs(70);
 impl Serve<ListCerts> for Agent {
     async fn serve(&self, _: &Caller, _: ListCerts) -> ApiResult<List<Cert>> {
         let Some(context) = self.certs.context() else { return Ok(List::from_vec(Vec::new())) };
-        let (documents, fleet) =
-            (self.documents_without_secrets(CERTS.to_owned()).await?, context.fleet());
+        let documents = self.documents_without_secrets(CERTS.to_owned()).await?;
+        let fleet = context.fleet();
         let holds = fleet.blocked_orders();
         let known = documents.into_iter().filter(|(name, _)| is_in_catalog(&fleet, name));
         let shown = known.map(|(name, fields)| {
@@ -54,8 +54,10 @@ impl Serve<SetCert> for Agent {
         caller: &Caller,
         SetCert { name, fields, unset }: SetCert,
     ) -> ApiResult<Cert> {
-        let (fleet, own) = (self.cert_context()?.fleet(), name.clone());
-        let (policy, by) = (self.sign_in.rights().policy(), caller.clone());
+        let fleet = self.cert_context()?.fleet();
+        let own = name.clone();
+        let policy = self.sign_in.rights().policy();
+        let by = caller.clone();
         let stored = self.commit_cert_edits(caller, move |replica, _| {
             let draft = Draft::new(replica, &fleet, &own, (fields, &unset), Purpose::Write)?;
             Ok(vec![
@@ -78,7 +80,8 @@ impl Serve<PlanCert> for Agent {
                 "a certificate plan can cover at most {PLAN_NODES_MAX} nodes"
             )));
         }
-        let (fleet, membership) = (self.cert_context()?.fleet(), require_membership(&self.node)?);
+        let fleet = self.cert_context()?.fleet();
+        let membership = require_membership(&self.node)?;
         let (cleared, fields): (Fields, Fields) =
             fields.into_iter().partition(|(_, value)| value.is_null());
         let unset = Vec::from_iter(cleared.into_keys());

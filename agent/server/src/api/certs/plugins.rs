@@ -53,8 +53,8 @@ impl Serve<TestPlugin> for Agent {
         _: &Caller,
         TestPlugin { name, domain }: TestPlugin,
     ) -> ApiResult<PluginTest> {
-        let (context, domain) =
-            (self.cert_context()?, domain.trim_end_matches('.').to_ascii_lowercase());
+        let context = self.cert_context()?;
+        let domain = domain.trim_end_matches('.').to_ascii_lowercase();
         let catalog = context.fleet().catalog;
         catalog.plugins.get(name.as_str()).ok_or_else(|| not_found_error(PLUGINS, &name))?;
         let plugin = catalog.plugin(&name).map_err(refused_error)?;

@@ -52,8 +52,8 @@ impl Serve<CheckNode> for Agent {
             self.check_notify_targets(caller),
             self.check_realms(caller)
         );
-        let (addresses, web_and_clock) =
-            (self.check_listen_addresses(), self.check_web_and_clock(&status));
+        let addresses = self.check_listen_addresses();
+        let web_and_clock = self.check_web_and_clock(&status);
         let mut findings =
             [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
@@ -163,10 +163,8 @@ impl Agent {
     }
 
     async fn check_settings(&self, caller: &Caller) -> Vec<Finding> {
-        let (mut findings, visibility) = (
-            vec![Finding::ok("settings", "no setting fails on this node")],
-            self.visibility_filter(caller),
-        );
+        let mut findings = vec![Finding::ok("settings", "no setting fails on this node")];
+        let visibility = self.visibility_filter(caller);
         for section in APPLIED_SECTIONS {
             let request =
                 ListSectionStatus { section: section.to_owned(), node: Some(self.node.name()) };
@@ -183,8 +181,8 @@ impl Agent {
             };
             for document in documents.iter().filter(|it| visibility.is_visible(*it)) {
                 for status in document.nodes.iter().filter(|it| it.state == DocumentState::Failed) {
-                    let (path, reason) =
-                        (&document.path, status.reason.as_deref().unwrap_or_default());
+                    let path = &document.path;
+                    let reason = status.reason.as_deref().unwrap_or_default();
                     findings.push(Finding::failed("settings", format!("{path} is not in effect: {reason}"), format!("remove that cause, or correct the setting: `peerage settings edit {path}`")));
                 }
                 let active = document.nodes.iter().filter(|it| it.state == DocumentState::Active);

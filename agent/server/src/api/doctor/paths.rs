@@ -41,7 +41,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Agent {
     pub(super) async fn check_paths(&self, caller: &Caller, only: Option<NodeId>) -> Vec<Finding> {
-        let (visibility, own) = (self.visibility_filter(caller), self.node.name());
+        let visibility = self.visibility_filter(caller);
+        let own = self.node.name();
         let mut members = list_members(&self.node);
         members.retain(|it| {
             visibility.is_visible(it) && only.is_none_or(|id| id.to_string() == it.id)

@@ -31,7 +31,8 @@ impl Serve<TagGuest> for Agent {
         caller: &Caller,
         TagGuest { node, engine, key, add, remove }: TagGuest,
     ) -> ApiResult<Tagged> {
-        let (id, guest) = (self.resolve_node_id(&node)?, GuestKey { engine, key });
+        let id = self.resolve_node_id(&node)?;
+        let guest = GuestKey { engine, key };
         // Look up the guest, but require it to exist only when tags are added: tags can still be
         // removed from a deleted guest.
         let node_guests = self.guests.fetch_guests(&[id]).await.remove(&id);

@@ -30,11 +30,9 @@ impl Serve<DrainNode> for Agent {
 impl Serve<StartDrain> for Agent {
     async fn serve(&self, caller: &Caller, request: StartDrain) -> ApiResult<DrainDetails> {
         self.check_migrate_flag(caller, request.migrate, request.mark_only)?;
-        let (membership, node, timeout) = (
-            require_membership(&self.node)?,
-            self.resolve_node_id(&request.node)?,
-            validate_timeout(request.timeout)?,
-        );
+        let membership = require_membership(&self.node)?;
+        let node = self.resolve_node_id(&request.node)?;
+        let timeout = validate_timeout(request.timeout)?;
         if request.mark_only {
             let before = self.node_and_guest_labels().maintenance(&node).cloned();
             let phase = before.as_ref().map_or(Phase::Marked, |before| before.phase);
@@ -69,7 +67,8 @@ impl Serve<StartDrain> for Agent {
             reason: request.reason,
             timeout,
         };
-        let (agent, detach) = (self.clone(), request.detach);
+        let agent = self.clone();
+        let detach = request.detach;
         run_to_completion(async move {
             let permit = drains.begin(&drain).await?;
             let mut initial_report = DrainReport {
@@ -98,8 +97,8 @@ impl Serve<ResumeNode> for Agent {
 impl Serve<EndMaintenance> for Agent {
     async fn serve(&self, caller: &Caller, request: EndMaintenance) -> ApiResult<DrainDetails> {
         self.check_migrate_flag(caller, request.migrate, request.mark_only)?;
-        let (membership, node) =
-            (require_membership(&self.node)?, self.resolve_node_id(&request.node)?);
+        let membership = require_membership(&self.node)?;
+        let node = self.resolve_node_id(&request.node)?;
         if request.mark_only {
             return self.set_maintenance_mark(caller, node, None, request.dry_run).await;
         }
@@ -108,10 +107,8 @@ impl Serve<EndMaintenance> for Agent {
             return self.forward_to_node(caller, node, &request).await;
         }
         let drains = self.guests.drains.clone();
-        let (mut plan, away) = (
-            drains.plan_resume(&membership),
-            self.guests.plan_returns(&membership, request.migrate).await,
-        );
+        let mut plan = drains.plan_resume(&membership);
+        let away = self.guests.plan_returns(&membership, request.migrate).await;
         plan.steps.extend(away.clone());
         let plan = self.authorize_plan(caller, plan)?;
         let away = Vec::from_iter(away.into_iter().filter(|it| plan.steps.contains(it)));
@@ -185,7 +182,8 @@ impl Agent {
     /// Checks that the caller is allowed to start and stop every guest that the plan affects.
     /// Removes the steps for unaffected guests that the caller is not allowed to see.
     fn authorize_plan(&self, caller: &Caller, mut plan: DrainReport) -> ApiResult<DrainReport> {
-        let (policy, node) = (self.sign_in.rights().policy(), plan.node.clone());
+        let policy = self.sign_in.rights().policy();
+        let node = plan.node.clone();
         let may = |verb: Verb, step: &DrainStep| {
             authorize(
                 &policy,
@@ -255,7 +253,8 @@ impl Agent {
         mark: Option<Maintenance>,
         dry_run: bool,
     ) -> ApiResult<DrainDetails> {
-        let (name, marks) = (self.node_name(&node), self.node_and_guest_labels());
+        let name = self.node_name(&node);
+        let marks = self.node_and_guest_labels();
         let forgotten =
             marks.stopped(&node).iter().filter(|_| mark.is_none()).map(|stopped| DrainStep {
                 engine: stopped.guest.engine,

@@ -28,7 +28,8 @@ impl Serve<PowerGuest> for Agent {
         let Target::There(node) = self.resolve_target(&request.node)? else {
             return self.guests.power.perform(action).await;
         };
-        let (id, call) = (node.id, self.call(caller, node).await?);
+        let id = node.id;
+        let call = self.call(caller, node).await?;
         self.publish_sent_event(id, &action);
         let powered =
             self.forward_power::<PowerGuest>(caller, (id, call), request, &action).await?;
@@ -46,7 +47,8 @@ impl Serve<StartPowerTask> for Agent {
             let task = self.guests.power.start(action).await?.saved_id().await;
             return Ok(PowerTask { task, operation });
         };
-        let (id, call) = (node.id, self.call(caller, node).await?);
+        let id = node.id;
+        let call = self.call(caller, node).await?;
         let started =
             self.forward_power::<StartPowerTask>(caller, (id, call), request, &action).await;
         // An older node lacks the route, and the client's fallback then publishes the event.
@@ -84,8 +86,8 @@ impl Agent {
     }
 
     fn publish_sent_event(&self, node: NodeId, request: &PowerRequest) {
-        let (PowerRequest { guest, action, operation, by, .. }, name) =
-            (request, &self.node_name(&node));
+        let PowerRequest { guest, action, operation, by, .. } = request;
+        let name = &self.node_name(&node);
         let data = json!({"id": node, "engine": guest.engine, "key": guest.key, "operation": operation, "step": "sent"});
         let sent = FeedEvent::local_observation(
             "guest-power",

@@ -133,7 +133,8 @@ impl Serve<WatchGuests> for Agent {
     ) -> ApiResult<ItemStream<GuestChange>> {
         let target = self.parse_selector(&request.target)?;
         let (sender, steps) = mpsc::channel(1);
-        let (agent, caller) = (self.clone(), caller.clone());
+        let agent = self.clone();
+        let caller = caller.clone();
         spawn(async move {
             tokio::select! {
                 _ = agent.stream_guest_changes(&caller, &target, &sender) => {}
@@ -222,8 +223,9 @@ impl Agent {
         target: &Target,
         steps: &mpsc::Sender<StreamStep<Lazy<GuestChange>>>,
     ) -> Option<()> {
-        let (mut changes_watcher, mut reported, mut count) =
-            (self.watch_changes(), BTreeMap::new(), 0_u64);
+        let mut changes_watcher = self.watch_changes();
+        let mut reported = BTreeMap::new();
+        let mut count = 0_u64;
         steps.send(StreamStep { id: count.to_string(), told: None }).await.ok()?;
         loop {
             let mut before = std::mem::take(&mut reported);

@@ -79,7 +79,8 @@ impl Agent {
             vec![TreeNode { id: me, name: self.node.name(), state: MemberState::Alive }];
         let marks = self.node_and_guest_labels();
         if let Some(membership) = self.node.membership() {
-            let (roster, standings) = (membership.roster(), membership.members.statuses());
+            let roster = membership.roster();
+            let standings = membership.members.statuses();
             tree_nodes.extend(roster.current().filter(|member| member.id != me).map(|member| {
                 let state = standings
                     .get(&member.id)
@@ -108,8 +109,9 @@ impl Agent {
         let known = self.guests.known_inventories();
         let hosts =
             hosts(&known.iter().map(|(node, inventory)| (*node, &**inventory)).collect::<Vec<_>>());
-        let (policy, marks, now_ms) =
-            (self.sign_in.rights().policy(), self.node_and_guest_labels(), self.now_ms());
+        let policy = self.sign_in.rights().policy();
+        let marks = self.node_and_guest_labels();
+        let now_ms = self.now_ms();
         let builder =
             TreeBuilder { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
         tree_nodes
@@ -139,7 +141,8 @@ impl TreeBuilder<'_> {
         node_guests: Option<&NodeGuests>,
         TreeNode { id: node, name, state }: TreeNode,
     ) -> Option<Branch> {
-        let (id, age) = (node.to_string(), node_guests.and_then(|node_guests| node_guests.age));
+        let id = node.to_string();
+        let age = node_guests.and_then(|node_guests| node_guests.age);
         let host = self.hosts.get(&node).filter(|(host, guest)| {
             self.can_see_guest(&host.to_string(), guest.engine, &guest.key)
         });
@@ -165,7 +168,8 @@ impl TreeBuilder<'_> {
             return sees_all.then_some(branch);
         };
         let inside: Vec<_> = self.hosts.iter().filter(|(_, (host, _))| *host == node).collect();
-        let (mut guests, mut sources) = (Vec::new(), Vec::new());
+        let mut guests = Vec::new();
+        let mut sources = Vec::new();
         for (at, guest) in inventory.guests.iter().enumerate() {
             if !self.can_see_guest(&branch.id, guest.engine, guest.key()) {
                 continue;
@@ -176,8 +180,8 @@ impl TreeBuilder<'_> {
             let member = inside
                 .iter()
                 .find(|(_, (_, it))| (it.engine, &*it.key) == (guest.engine, guest.key()));
-            let (status, load) =
-                (inventory.status(guest.source()), loads.get(at).copied().unwrap_or_default());
+            let status = inventory.status(guest.source());
+            let load = loads.get(at).copied().unwrap_or_default();
             let mut api_guest = self.guest_to_api(&branch, guest, status, load);
             api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
             let hosts = self.policy.access.pve_hosts().hosts_of(&node, guest.engine, guest.key());

@@ -86,8 +86,8 @@ impl Agent {
         let roster = membership.roster();
         let read = move |replica: &Replica| {
             Vec::from_iter(replica.documents("storage/").filter_map(|(path, document)| {
-                let (id, fields) =
-                    (path.as_str().split_once('/')?.1, effective_fields(path, document, &roster));
+                let id = path.as_str().split_once('/')?.1;
+                let fields = effective_fields(path, document, &roster);
                 let members =
                     roster.current().filter(|it| applies_to_node(&fields, &roster, &it.id));
                 let mut nodes =
@@ -121,8 +121,8 @@ impl Agent {
         storages: &[ConfiguredStorage],
     ) -> Vec<ImageStorage> {
         let has_any = |member: &Member| storages.iter().any(|it| it.has_node(&member.id));
-        let (reports, own_id) =
-            (self.list_from_members(caller, &ListImageStorages {}, has_any).await, self.id());
+        let reports = self.list_from_members(caller, &ListImageStorages {}, has_any).await;
+        let own_id = self.id();
         let observe = |configured: &ConfiguredStorage| {
             let VmStorage { id, is_shared, .. } = &configured.storage;
             let is_active = |node: &String| match *node == own_id {

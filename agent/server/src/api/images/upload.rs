@@ -117,10 +117,8 @@ impl UploadSession {
         on_control: impl Fn(&Control),
     ) -> ApiResult<()> {
         let (queue, chunks) = mpsc::channel(QUEUE_CHUNKS);
-        let (source, user) = (
-            UploadSource { chunks, socket: socket.clone() },
-            self.agent.caller_label(&self.caller),
-        );
+        let source = UploadSource { chunks, socket: socket.clone() };
+        let user = self.agent.caller_label(&self.caller);
         let job = self.agent.images.start_upload(self.request.clone(), &user, source).await?;
         socket.send(Control::Opened { task: job.saved_id().await, host_access: false }).await;
         let reading = async {

@@ -54,13 +54,15 @@ impl Serve<Detailed<PauseRollout>> for Agent {
 
 impl Serve<ContinueRollout> for Agent {
     async fn serve(&self, caller: &Caller, request: ContinueRollout) -> ApiResult<RolloutStatus> {
-        let (membership, now_ms) = (require_membership(&self.node)?, self.now_ms());
-        let (roster, alive) = (membership.roster(), membership.members.alive());
+        let membership = require_membership(&self.node)?;
+        let now_ms = self.now_ms();
+        let roster = membership.roster();
+        let alive = membership.members.alive();
         let records =
             membership.replica.read(RolloutRecords::of).await.map_err(write_error_to_api)?;
         let mut unreachable = records.unavailable(roster.others(membership.me), &alive, now_ms);
-        let (may_drain, may_migrate) =
-            (self.authorize_drain(caller), self.check_migrate_flag(caller, true, false));
+        let may_drain = self.authorize_drain(caller);
+        let may_migrate = self.check_migrate_flag(caller, true, false);
         self.control_rollout(caller, Wait::Local, move |mut rollout, progress| {
             if rollout.plan.drain {
                 may_drain?;
@@ -68,8 +70,8 @@ impl Serve<ContinueRollout> for Agent {
             if rollout.plan.migrate {
                 may_migrate?;
             }
-            let (control, is_stopped) =
-                (&mut rollout.control, progress.state != RolloutState::Running);
+            let control = &mut rollout.control;
+            let is_stopped = progress.state != RolloutState::Running;
             if request.skip && progress.state != RolloutState::Failed {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
@@ -156,7 +158,8 @@ impl Agent {
         wait: Wait,
         edit: impl FnOnce(Rollout, Progress) -> ApiResult<(Path, Edit)> + Send + 'static,
     ) -> ApiResult<StoppedRollout> {
-        let (now_ms, rights) = (self.now_ms(), self.visibility_filter(caller));
+        let now_ms = self.now_ms();
+        let rights = self.visibility_filter(caller);
         let none = || {
             ApiError::new(ErrorCode::NotFound, "there is no unfinished rollout")
                 .hint("start one with `peerage rollout COMMAND`")
@@ -179,8 +182,8 @@ impl Agent {
             }
             Ok(vec![edit(rollout, progress)?])
         };
-        let (visibility, timeout) =
-            (self.visibility_filter(caller), Span::seconds(CONFIRMATION_SECONDS));
+        let visibility = self.visibility_filter(caller);
+        let timeout = Span::seconds(CONFIRMATION_SECONDS);
         let commit = commit_and_wait(&self.node, &visibility, wait, Some(timeout), decide).await?;
         let mut unconfirmed = commit.wait.missing;
         if !commit.has_changes {

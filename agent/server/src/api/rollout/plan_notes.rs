@@ -97,8 +97,8 @@ impl Agent {
             return PlanNotes::default();
         }
         let guests = self.serve_authorized(caller, ListGuests::default()).await;
-        let (visibility, mut running) =
-            (self.visibility_filter(caller), BTreeMap::<_, Vec<_>>::new());
+        let visibility = self.visibility_filter(caller);
+        let mut running = BTreeMap::<_, Vec<_>>::new();
         for guest in guests.map(|list| list.all()).unwrap_or_default() {
             if !guest.state.is_off() && visibility.is_visible(&guest) {
                 running.entry(guest.node_id).or_default().push(guest.name);

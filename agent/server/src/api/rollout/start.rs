@@ -49,7 +49,8 @@ impl Serve<CreateRollout> for Agent {
         if request.drain {
             self.authorize_drain(caller)?;
         }
-        let (roster, alive) = (membership.roster(), membership.members.alive());
+        let roster = membership.roster();
+        let alive = membership.members.alive();
         let members = select_members(list_members(&self.node), &request.on)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
         self.visibility_filter(caller).authorize_on_nodes(Verb::ROLLOUT, &nodes).map_err(
@@ -88,7 +89,8 @@ impl Serve<CreateRollout> for Agent {
         let CreateRollout {
             command, drain, migrate, reboot, allow_removals, force, dry_run, ..
         } = request;
-        let (by, started_ms) = (self.caller_label(caller), self.now_ms());
+        let by = self.caller_label(caller);
+        let started_ms = self.now_ms();
         let rollout = Rollout {
             id: format!("{:016x}", rand::random::<u64>()),
             plan: Plan {
@@ -109,7 +111,8 @@ impl Serve<CreateRollout> for Agent {
         if dry_run {
             return Ok(planned);
         }
-        let (agent, actor) = (self.clone(), caller.actor());
+        let agent = self.clone();
+        let actor = caller.actor();
         run_to_completion(async move {
             let (path, withdrawal) = rollout.withdrawal_edit();
             let started = agent.propose_and_confirm(&membership, &actor, rollout, force).await;
@@ -144,8 +147,8 @@ impl Agent {
                 if is_blocked { Err(another_rollout_error()) } else { Ok(()) }
             }
         };
-        let (is_free, proposal) =
-            (check(rollout.id.clone(), self.now_ms()), rollout.proposal_edit());
+        let is_free = check(rollout.id.clone(), self.now_ms());
+        let proposal = rollout.proposal_edit();
         let propose =
             move |replica: &Replica, views: &Views| Ok((is_free(replica, views)?, vec![proposal]));
         let ((), write) =

@@ -45,7 +45,8 @@ pub(super) fn of_latest(
 ) -> Option<RolloutStatus> {
     let rollout = records.latest.as_ref()?;
     let progress = records.progress(|node| roster.is_current(node), now_ms)?;
-    let (mut status, mut state) = (of_plan(rollout, roster), progress.state);
+    let mut status = of_plan(rollout, roster);
+    let mut state = progress.state;
     for (node, shown) in rollout.plan.nodes.iter().zip(&mut status.steps) {
         match (records.step(node), &progress.failure) {
             (_, Some(why)) if progress.current == Some(*node) => {

@@ -38,7 +38,8 @@ enum JobChange {
 
 impl Serve<ListBackupJobs> for Agent {
     async fn serve(&self, caller: &Caller, _: ListBackupJobs) -> ApiResult<Vec<BackupJobDetails>> {
-        let (visibility, now_ms) = (self.visibility_filter(caller), self.now_ms());
+        let visibility = self.visibility_filter(caller);
+        let now_ms = self.now_ms();
         let read = move |replica: &Replica| {
             BackupJob::all(replica)
                 .into_iter()
@@ -79,8 +80,9 @@ impl Serve<RemoveBackupJob> for Agent {
 
 impl Serve<GetBackupCoverage> for Agent {
     async fn serve(&self, caller: &Caller, _: GetBackupCoverage) -> ApiResult<BackupCoverage> {
-        let (membership, visibility, now_ms) =
-            (require_membership(&self.node)?, self.visibility_filter(caller), self.now_ms());
+        let membership = require_membership(&self.node)?;
+        let visibility = self.visibility_filter(caller);
+        let now_ms = self.now_ms();
         let tree = self.fetch_guest_tree(caller, &Target::default()).await;
         let missing = tree.iter().filter(|it| !it.known).map(|it| it.name.clone()).collect();
         let guests = Vec::from_iter(
@@ -128,7 +130,8 @@ impl Agent {
         id: String,
         change: JobChange,
     ) -> ApiResult<BackupJobDetails> {
-        let (now_ms, (sender, details)) = (self.now_ms(), tokio::sync::oneshot::channel());
+        let now_ms = self.now_ms();
+        let (sender, details) = tokio::sync::oneshot::channel();
         let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             if ![Verb::GUEST_BACKUP, AUDIT]
                 .into_iter()
@@ -137,10 +140,8 @@ impl Agent {
                 let message = "a backup job can select any VM, so it needs guest.backup and guest.audit on all of /, without a deny rule";
                 return Err(ApiError::new(ErrorCode::Forbidden, message));
             }
-            let (mut job, is_removal) = (
-                find_or_begin(BackupJob::all(replica), &id, &change)?,
-                matches!(change, JobChange::Remove),
-            );
+            let mut job = find_or_begin(BackupJob::all(replica), &id, &change)?;
+            let is_removal = matches!(change, JobChange::Remove);
             visibility.authorize_use(&storage_path(&job.storage))?;
             match change {
                 JobChange::Add(options) | JobChange::Set(options) => {

@@ -23,7 +23,8 @@ impl Serve<BackUpVm> for Agent {
             let request = BackUpVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let (vm, node) = (self.read_local_vm(caller, &request.uuid).await?, self.node.name());
+        let vm = self.read_local_vm(caller, &request.uuid).await?;
+        let node = self.node.name();
         let storage = match &self.backup_storages(caller, request.storage).await?[..] {
             [only] => only.clone(),
             [] => return Err(ApiError::new(ErrorCode::Refused, no_storage(&node))),
@@ -58,8 +59,8 @@ impl Serve<ListVmBackups> for Agent {
             let request = ListVmBackups { node: Some(other.id.to_string()), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let (storages, node) =
-            (self.backup_storages(caller, request.storage).await?, self.node.name());
+        let storages = self.backup_storages(caller, request.storage).await?;
+        let node = self.node.name();
         let reports =
             join_all(storages.iter().map(|id| {
                 self.vms.query_backups(BackupRequest::List(id.clone(), request.vm.clone()))
@@ -68,8 +69,8 @@ impl Serve<ListVmBackups> for Agent {
         if let Some(Err(error)) = reports.first().filter(|_| reports.iter().all(Result::is_err)) {
             return Err(error.clone());
         }
-        let (mut backups, mut problems) =
-            (Vec::new(), Vec::from_iter(storages.is_empty().then(|| no_storage(&node))));
+        let mut backups = Vec::new();
+        let mut problems = Vec::from_iter(storages.is_empty().then(|| no_storage(&node)));
         for (id, report) in storages.iter().zip(reports) {
             match report {
                 Ok(report) => {
@@ -124,7 +125,8 @@ impl Serve<RestoreVm> for Agent {
             return self.ask_upgraded(caller, other, &request).await;
         }
         let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;
-        let (visibility, is_in_place) = (self.visibility_filter(caller), options.in_place);
+        let visibility = self.visibility_filter(caller);
+        let is_in_place = options.in_place;
         if is_in_place {
             let mut verbs =
                 [AUDIT, Verb::GUEST_MODIFY].into_iter().chain(options.start.then_some(Verb::POWER));

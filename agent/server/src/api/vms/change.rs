@@ -18,8 +18,8 @@ impl Serve<ChangeVm> for Agent {
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let (vm, visibility) =
-            (self.read_local_vm(caller, &request.uuid).await?, self.visibility_filter(caller));
+        let vm = self.read_local_vm(caller, &request.uuid).await?;
+        let visibility = self.visibility_filter(caller);
         // A template does not start at boot.
         let onboot =
             request.changes.onboot.or((request.changes.template == Some(true)).then_some(false));

@@ -23,14 +23,16 @@ impl Agent {
         }
         let nodes = self.matching_nodes(&Selector::default());
         let ids = Vec::from_iter(nodes.iter().map(|it| it.id));
-        let (all, own) = (self.guests.fetch_guests(&ids).await, own.map(VmId::to_string));
+        let all = self.guests.fetch_guests(&ids).await;
+        let own = own.map(VmId::to_string);
         let warning = |address: &String| {
             let (node, guest) = all.iter().find_map(|(node, it)| {
                 let mut others =
                     it.inventory.guests.iter().filter(|it| Some(&it.id) != own.as_ref());
                 Some((node, others.find(|it| it.macs.contains(address))?))
             })?;
-            let (id, key) = (node.to_string(), guest.full_key());
+            let id = node.to_string();
+            let key = guest.full_key();
             let resource =
                 Resource::Guest { node: &id, engine: key.engine.as_str(), key: &key.key };
             let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(resource)).is_ok();

@@ -27,8 +27,9 @@ impl Serve<GetVmHost> for Agent {
             let request = GetVmHost { node: other.id.to_string() };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let (visibility, node, inventory) =
-            (self.visibility_filter(caller), &self.id(), self.guests.inventory());
+        let visibility = self.visibility_filter(caller);
+        let node = &self.id();
+        let inventory = self.guests.inventory();
         // Whoever may change one VM needs to know the choices.
         let may_change_vm =
             inventory.guests.iter().filter(|it| it.engine == Engine::Libvirt).any(|vm| {

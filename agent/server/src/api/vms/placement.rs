@@ -76,13 +76,16 @@ impl Agent {
         CreateVm { options, .. }: &CreateVm,
         rejections: &mut Rejections,
     ) -> ApiResult<Vec<Member>> {
-        let (settings, visibility) = (self.vms.settings().await?, self.visibility_filter(caller));
-        let (roster, storages) = (&visibility.policy.roster, named_storages(options));
+        let settings = self.vms.settings().await?;
+        let visibility = self.visibility_filter(caller);
+        let roster = &visibility.policy.roster;
+        let storages = named_storages(options);
         for id in &storages {
             visibility.authorize_use(&storage_path(id))?;
             settings.defined_storage(id)?;
         }
-        let (mut candidates, mut denial) = (Vec::new(), None);
+        let mut candidates = Vec::new();
+        let mut denial = None;
         for member in list_members(&self.node).into_iter().filter(|it| !it.state.is_gone()) {
             let (node, Ok(id)) = (&member.name, member.id.parse()) else { continue };
             if let Err(error) =
@@ -146,7 +149,8 @@ impl Agent {
         );
         let mut dry_runs = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
         for (member, offer) in &hosts {
-            let (node, free) = (&member.name, offer.free_memory);
+            let node = &member.name;
+            let free = offer.free_memory;
             match dry_runs.next().await.transpose() {
                 Ok(_) => {
                     let note = format!(

@@ -41,7 +41,8 @@ impl<'a> Planner<'a> {
         paths: &[String],
     ) -> ApiResult<Self> {
         let settings = agent.vms.settled(paths).await?;
-        let (visibility, context) = (agent.visibility_filter(caller), settings.context());
+        let visibility = agent.visibility_filter(caller);
+        let context = settings.context();
         Ok(Self { agent, visibility, settings, context, offer: OnceCell::new(), notes: Vec::new() })
     }
 
@@ -152,7 +153,8 @@ impl<'a> Planner<'a> {
                 return Ok(name.to_owned());
             }
             Ok(None) => {
-                let (node, name) = (&self.context.node, format!("{name:.80}"));
+                let node = &self.context.node;
+                let name = format!("{name:.80}");
                 let message = format!(
                     "{node} has no network {name:?}: it must be a vnet or bridge that is enabled there, \
                      or be among the `bridges` in [vms] of the helper's allowlist"
@@ -183,7 +185,8 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) async fn default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
-        let (network, node) = (self.offer().await?.networks.first().cloned(), &self.context.node);
+        let network = self.offer().await?.networks.first().cloned();
+        let node = &self.context.node;
         self.notes.push(match &network {
             Some(name) => {
                 format!("the network {name} was chosen, because it is the first that you may use")
@@ -208,7 +211,8 @@ impl<'a> Planner<'a> {
         is_dry_run: bool,
     ) -> VmTask {
         let Self { agent, visibility, context, notes, .. } = self;
-        let (node, user) = (context.node.clone(), agent.caller_label(&visibility.caller));
+        let node = context.node.clone();
+        let user = agent.caller_label(&visibility.caller);
         let task = match is_dry_run {
             true => None,
             false => Some(agent.vms.start_job(request, context, &plan, &user).await),

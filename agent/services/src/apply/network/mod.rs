@@ -80,7 +80,8 @@ fn id_of(path: &Path) -> &str {
 impl NetworkConsumer {
     /// Returns the status of one document, given its `stamp`.
     pub(super) fn status_of(&self, path: &Path, stamp: Option<Stamp>) -> ConsumerStatus {
-        let (round, id) = (self.lock(), id_of(path));
+        let round = self.lock();
+        let id = id_of(path);
         let Observation { documents, pending, problems, detached, .. } = &round.observation;
         match problems.get(id).cloned().or_else(|| Some(describe_detached(id, detached.get(id)?))) {
             _ if stamp > round.latest => ConsumerStatus::Pending,

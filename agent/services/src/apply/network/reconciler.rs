@@ -106,7 +106,8 @@ impl Reconciler {
             true => wanted.clone(),
             false => plan_for_host(other, &cluster),
         };
-        let (written, before) = (plan_of(documents), plan_of(confirmed));
+        let written = plan_of(documents);
+        let before = plan_of(confirmed);
         if written.documents.is_empty()
             && before.plan.links.is_empty()
             && rejected.is_empty()

@@ -21,7 +21,8 @@ impl Reconciler {
         round: &Round<'_>,
         missing: &BTreeSet<Element>,
     ) -> Result<Option<NetworkReport>, String> {
-        let (membership, plan) = (&round.context.membership, self.allowed_part(&round.wanted.plan));
+        let membership = &round.context.membership;
+        let plan = self.allowed_part(&round.wanted.plan);
         let confirmed = &self.checkpoint.confirmed;
         let own = round.wanted.documents.union(&round.before.documents);
         let edited = Vec::from_iter(own.filter(|id| round.applied.get(*id) != confirmed.get(*id)));

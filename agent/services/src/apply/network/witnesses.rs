@@ -109,8 +109,8 @@ pub(super) async fn ask(
     witnesses: &[Witness],
     time: Duration,
 ) -> Responses {
-    let (deadline, mut responses) =
-        (Instant::now() + time, Responses { steady: 0, silent: witnesses.to_vec() });
+    let deadline = Instant::now() + time;
+    let mut responses = Responses { steady: 0, silent: witnesses.to_vec() };
     loop {
         let boots =
             join_all(responses.silent.iter().map(|witness| ping(membership, witness))).await;
@@ -129,7 +129,8 @@ pub(super) async fn ask(
 
 /// Returns the peer's boot counter if it responds. A relay does not make up for a direct path.
 async fn ping(membership: &Membership, witness: &Witness) -> Option<u64> {
-    let (mesh, timeout) = (&membership.mesh, PING_TIMEOUT * membership.mesh.lateness());
+    let mesh = &membership.mesh;
+    let timeout = PING_TIMEOUT * membership.mesh.lateness();
     if mesh.is_responsive(witness.id, timeout).await
         && let Some(peer) = mesh.peer(witness.id)
         && (witness.direct.is_none() || peer.path.address().is_some())

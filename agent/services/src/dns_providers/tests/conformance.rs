@@ -29,7 +29,8 @@ pub(super) fn target(provider: DnsProvider) -> (&'static str, &'static str, &'st
 #[tokio::test(start_paused = true)]
 async fn adding_and_removing_are_idempotent() {
     for provider in DnsProvider::ALL {
-        let (mut mock, (name, zone, owner)) = (Mock::new(provider), target(provider));
+        let mut mock = Mock::new(provider);
+        let (name, zone, owner) = target(provider);
         // acme-dns can neither detect a duplicate nor delete.
         let is_append_only = provider == DnsProvider::AcmeDns;
         for _ in 0..2 {
@@ -113,7 +114,8 @@ async fn longest_matching_zone_gets_the_record() {
 async fn special_characters_in_a_value_are_encoded() {
     let value = r#"a "b" \ <c> &d=e+%41"#;
     for provider in zone_hosts().chain([DnsProvider::DuckDns]) {
-        let (mut mock, (name, zone, owner)) = (Mock::new(provider), target(provider));
+        let mut mock = Mock::new(provider);
+        let (name, zone, owner) = target(provider);
         mock.add(name, value).await.unwrap();
         assert_eq!(mock.served(zone, owner), [value], "{provider:?}");
         mock.remove(name, value).await.unwrap();

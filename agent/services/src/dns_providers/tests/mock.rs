@@ -164,7 +164,8 @@ impl Mock {
         fn require_send<F: Send>(future: F) -> F {
             future
         }
-        let (data, now) = (self.data.clone(), self.now());
+        let data = self.data.clone();
+        let now = self.now();
         require_send(change_txt_record(self.provider, &data, self, change, name, value, now)).await
     }
 
@@ -200,7 +201,9 @@ impl Mock {
     pub(super) fn insert(&mut self, zone: &str, name: &str, content: &str, ttl: u64) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
-        let (zone, name, content) = (zone.to_owned(), name.to_owned(), content.to_owned());
+        let zone = zone.to_owned();
+        let name = name.to_owned();
+        let content = content.to_owned();
         self.records.push(Record { id, zone, name, content, ttl });
         id
     }

@@ -41,7 +41,8 @@ pub(super) fn cloudflare(mock: &mut Mock, request: &Request<'_>) -> Response<Byt
             ok(request.page(records.map(show)).into())
         }
         ("POST", ["zones", _, "dns_records"]) => {
-            let (name, content) = (request.field("name"), request.field("content"));
+            let name = request.field("name");
+            let content = request.field("content");
             let name = if name.ends_with(&zone) { name.to_owned() } else { absolute(name, &zone) };
             let ttl = request.json["ttl"].as_u64().unwrap();
             assert!(request.field("type") == "TXT" && unquote(content).is_some() && ttl >= 60);
@@ -79,7 +80,8 @@ pub(super) fn digitalocean(mock: &mut Mock, request: &Request<'_>) -> Response<B
             respond(200, json!({ "domain_records": records }))
         }
         ("POST", ["domains", zone, "records"]) => {
-            let (name, ttl) = (request.field("name"), request.json["ttl"].as_u64().unwrap());
+            let name = request.field("name");
+            let ttl = request.json["ttl"].as_u64().unwrap();
             assert!(request.field("type") == "TXT" && !name.is_empty() && ttl >= 30);
             let id = mock.insert(zone, &absolute(name, zone), request.field("data"), ttl);
             respond(201, json!({ "domain_record": { "id": id } }))
@@ -136,7 +138,8 @@ pub(super) fn ovh(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes> {
             None => not_found,
         },
         ("POST", ["record"]) => {
-            let (name, ttl) = (request.field("subDomain"), request.json["ttl"].as_u64().unwrap());
+            let name = request.field("subDomain");
+            let ttl = request.json["ttl"].as_u64().unwrap();
             assert!(request.field("fieldType") == "TXT" && name != "@" && ttl >= 60);
             let target = Value::from(request.field("target")).to_string();
             mock.is_unpublished = true;
@@ -174,7 +177,8 @@ pub(super) fn porkbun(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes>
             respond(200, json!({ "status": "SUCCESS", "records": records }))
         }
         ("create", []) => {
-            let (name, content) = (absolute(request.field("name"), zone), request.field("content"));
+            let name = absolute(request.field("name"), zone);
+            let content = request.field("content");
             let ttl = request.field("ttl").parse().unwrap();
             assert!(request.field("type") == "TXT" && ttl >= 600);
             if mock.contents(zone, &name).iter().any(|known| known == content) {

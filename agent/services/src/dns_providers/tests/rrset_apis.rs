@@ -37,7 +37,8 @@ pub(super) fn desec(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes> {
         }
         ("PUT", ["domains", zone, "rrsets", ""]) => {
             let rrset = &request.json[0];
-            let (name, ttl) = (rrset["subname"].as_str().unwrap(), rrset["ttl"].as_u64().unwrap());
+            let name = rrset["subname"].as_str().unwrap();
+            let ttl = rrset["ttl"].as_u64().unwrap();
             assert!(rrset["type"] == "TXT" && name != "@" && ttl >= 3600);
             assert!(mock.replace(
                 zone,
@@ -206,7 +207,8 @@ pub(super) fn route53(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes>
     let mut expected = request.raw.clone();
     expected.headers.retain(|(name, _)| name == "content-type");
     let session_token = Some(request.header("x-amz-security-token")).filter(|t| !t.is_empty());
-    let (region, service) = ("us-east-1", "route53");
+    let region = "us-east-1";
+    let service = "route53";
     Signer { key_id: "public", secret_key: SECRET, session_token, region, service }
         .sign(&mut expected, mock.now());
     if expected != *request.raw {
@@ -220,9 +222,11 @@ pub(super) fn route53(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes>
     let Some((id, rest)) = rest.split_first() else {
         let start: usize = request.query("marker").map_or(0, |marker| marker.parse().unwrap());
         let size: usize = request.query("maxitems").unwrap().parse().unwrap();
-        let (total, end) = (mock.zones.len() * 2, start + size.min(100));
+        let total = mock.zones.len() * 2;
+        let end = start + size.min(100);
         let zone = |id: usize| {
-            let (name, is_private) = (&mock.zones[id / 2], id.is_multiple_of(2));
+            let name = &mock.zones[id / 2];
+            let is_private = id.is_multiple_of(2);
             format!(
                 "<HostedZone><Id>/hostedzone/Z{id}</Id><Name>{name}.</Name>\
                  <Config><PrivateZone>{is_private}</PrivateZone></Config></HostedZone>"
@@ -262,7 +266,8 @@ pub(super) fn route53(mock: &mut Mock, request: &Request<'_>) -> Response<Bytes>
         }
         ("POST", ["rrset", ""]) => {
             let field = |name| element(&request.raw.body, name).unwrap();
-            let (name, ttl) = (field("Name").trim_end_matches('.'), field("TTL").parse().unwrap());
+            let name = field("Name").trim_end_matches('.');
+            let ttl = field("TTL").parse().unwrap();
             let values = elements(&request.raw.body, "Value");
             assert!(!values.is_empty() && !values.concat().contains('<'));
             let values: Vec<_> = values.into_iter().map(unescape).collect();

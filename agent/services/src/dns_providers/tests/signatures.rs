@@ -9,7 +9,8 @@ use crate::dns_providers::sigv4::Signer;
 
 /// Returns the `Authorization` header for the example credentials of the AWS documentation.
 fn authorization(mut request: WebRequest, service: &str, session_token: Option<&str>) -> String {
-    let (key_id, secret_key) = ("AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY");
+    let key_id = "AKIDEXAMPLE";
+    let secret_key = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
     let signer = Signer { key_id, secret_key, session_token, region: "us-east-1", service };
     signer.sign(&mut request, SystemTime::UNIX_EPOCH + Duration::from_secs(START));
     request.headers.pop().unwrap().1

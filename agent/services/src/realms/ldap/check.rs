@@ -32,7 +32,8 @@ impl Directory<'_> {
         login: Option<&str>,
         findings: &mut Vec<Finding>,
     ) -> Result<(), Finding> {
-        let (address, realm) = (self.address, &self.provider.realm);
+        let address = self.address;
+        let realm = &self.provider.realm;
         findings.push(Finding::ok("certificate", format!("{address} has a trusted certificate")));
         findings.extend(
             realm
@@ -51,10 +52,8 @@ impl Directory<'_> {
         findings.extend(warnings);
         let Some(login) = login else { return Ok(()) };
         let user = self.find_user(UserQuery::Login(login)).await??;
-        let (dn, groups) = (
-            excerpt(&user.dn),
-            Vec::from_iter(self.identity_of(&user).await?.groups.sure).join("; "),
-        );
+        let dn = excerpt(&user.dn);
+        let groups = Vec::from_iter(self.identity_of(&user).await?.groups.sure).join("; ");
         findings.push(match groups.is_empty() {
             true => Finding::warning(
                 "user",

@@ -68,8 +68,8 @@ impl Server {
             .await
             .map_err(|error| error.to_string())?;
         let task = spawn(async move {
-            let ((from_server, mut to_server), (mut from_client, mut to_client)) =
-                (split(stream), ours.into_split());
+            let (from_server, mut to_server) = split(stream);
+            let (mut from_client, mut to_client) = ours.into_split();
             // The end of this half closes its socket, so the driver still reads what has arrived.
             let receive = async move {
                 copy(&mut from_server.take(RECEIVED_BYTES_MAX), &mut to_client).await

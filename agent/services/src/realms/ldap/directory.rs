@@ -117,7 +117,8 @@ impl<'p> Directory<'p> {
 
     /// Binds as the search account, or anonymously if the realm has none.
     pub(super) async fn bind_search_account(&mut self) -> Result<(), Finding> {
-        let (provider, address) = (self.provider, self.address);
+        let provider = self.provider;
+        let address = self.address;
         let failed = |why: String| Finding::failed("bind", why, provider.secret_remedy("bind_dn"));
         let (dn, password) = match (&provider.realm.options.bind_dn, option(&provider.secret)) {
             (None, _) => ("", ""),
@@ -162,7 +163,8 @@ impl<'p> Directory<'p> {
         filter: &str,
         attributes: &[&str],
     ) -> Result<Vec<Entry>, Finding> {
-        let (mut all, mut cookie) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut cookie = Vec::new();
         loop {
             self.ldap.with_controls(PagedResults { size: PAGE_ENTRIES, cookie });
             let (entries, result) =
@@ -208,7 +210,8 @@ impl<'p> Directory<'p> {
             self.ldap.with_timeout(QUERY_TIMEOUT).search(base, scope, filter, attributes).await;
         let SearchResult(entries, result) = answer.map_err(|_| self.connection_lost())?;
         if result.rc != SUCCESS && !tolerated.contains(&result.rc) {
-            let (address, why) = (self.address, describe(&result));
+            let address = self.address;
+            let why = describe(&result);
             return Err(Finding::failed(
                 "search",
                 format!("the search below {base} failed on {address}: {why}"),

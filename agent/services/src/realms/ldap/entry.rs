@@ -83,7 +83,8 @@ impl Entry {
     /// Returns the name under which a `posixGroup` lists the user. Of several, only that in the DN
     /// counts, since users may be able to add others to their own entries.
     pub(super) fn posix_name(&self) -> Option<&str> {
-        let (dn, is_single) = (self.dn.to_lowercase(), self.values("uid").count() == 1);
+        let dn = self.dn.to_lowercase();
+        let is_single = self.values("uid").count() == 1;
         self.texts("uid")
             .find(|uid| is_single || dn.starts_with(&format!("uid={},", uid.to_lowercase())))
     }

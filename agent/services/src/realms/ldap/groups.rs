@@ -27,8 +27,9 @@ pub(super) struct GroupResolver {
 impl GroupResolver {
     /// Looks up the groups of the rules.
     pub(super) async fn new(directory: &mut Directory<'_>) -> Result<Self, Finding> {
-        let (realm, base, mut resolver) =
-            (&directory.provider.realm, directory.group_base(), Self::default());
+        let realm = &directory.provider.realm;
+        let base = directory.group_base();
+        let mut resolver = Self::default();
         let filter = option(&realm.options.group_filter);
         for name in realm.provider_groups() {
             let mut found = match name.contains('=') {
@@ -119,8 +120,8 @@ impl GroupResolver {
         member: &str,
         other_terms: &str,
     ) -> Result<BTreeSet<String>, Finding> {
-        let (mut pending, mut seen) =
-            (directory.groups_with(member, other_terms).await?, BTreeSet::new());
+        let mut pending = directory.groups_with(member, other_terms).await?;
+        let mut seen = BTreeSet::new();
         while let Some(group) = pending.pop() {
             if !self.parents.contains_key(&group) {
                 self.parents.insert(group.clone(), directory.groups_with(&group, "").await?);
@@ -136,7 +137,9 @@ impl GroupResolver {
 impl<'p> Directory<'p> {
     /// Checks that the server shows the members of any group at all, if the realm has rules.
     pub(super) async fn check_groups_are_visible(&mut self) -> Result<(), Finding> {
-        let (realm, base, address) = (&self.provider.realm, self.group_base(), self.address);
+        let realm = &self.provider.realm;
+        let base = self.group_base();
+        let address = self.address;
         let filter = format!(
             "(&{}(|(member=*)(uniqueMember=*)(memberUid=*)))",
             option(&realm.options.group_filter)

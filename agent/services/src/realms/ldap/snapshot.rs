@@ -48,8 +48,8 @@ impl Directory<'_> {
         links: &[&RealmLink],
         force: bool,
     ) -> Result<DirectorySnapshot, Finding> {
-        let (mut users, mut snapshot) =
-            (self.read_users(links).await?, DirectorySnapshot::default());
+        let mut users = self.read_users(links).await?;
+        let mut snapshot = DirectorySnapshot::default();
         snapshot.may_be_stale = self.is_fallback();
         if users.is_empty() && !force {
             self.check_users_are_visible().await?;
@@ -57,8 +57,8 @@ impl Directory<'_> {
         let active = BTreeSet::from_iter(
             links.iter().filter(|it| it.left_ms.is_none()).map(|it| &it.subject),
         );
-        let (missing, count) =
-            (active.iter().filter(|it| !users.contains_key(**it)).count(), active.len());
+        let missing = active.iter().filter(|it| !users.contains_key(**it)).count();
+        let count = active.len();
         if missing >= MASS_DEPARTURE_MIN && missing > count / 2 && !force {
             let address = self.address;
             snapshot.failure = Some(Finding::failed(
@@ -90,8 +90,8 @@ impl Directory<'_> {
         &mut self,
         links: &[&RealmLink],
     ) -> Result<BTreeMap<String, Entry>, Finding> {
-        let (attribute, mut users) =
-            (option(&self.provider.realm.options.id_attribute), BTreeMap::new());
+        let attribute = option(&self.provider.realm.options.id_attribute);
+        let mut users = BTreeMap::new();
         for batch in Vec::from_iter(links.iter().map(|it| it.subject.as_str())).chunks(BATCH_USERS)
         {
             for user in self.users_with_subjects(batch).await? {
@@ -111,7 +111,8 @@ impl Directory<'_> {
         force: bool,
         snapshot: &mut DirectorySnapshot,
     ) -> Result<(), Finding> {
-        let (mut resolver, mut answers) = (GroupResolver::new(self).await?, Vec::new());
+        let mut resolver = GroupResolver::new(self).await?;
+        let mut answers = Vec::new();
         for (subject, user) in users {
             let groups = resolver.groups_of(self, user).await?;
             answers.push((subject.clone(), groups));

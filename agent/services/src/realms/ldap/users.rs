@@ -91,7 +91,8 @@ impl<'p> Directory<'p> {
                 (login, found)
             }
         };
-        let (name, address) = (excerpt(name), self.address);
+        let name = excerpt(name);
+        let address = self.address;
         Ok(match (found.pop(), found.pop()) {
             (Some(user), None) if !user.is_disabled(self.provider.now_s) => Ok(user),
             (Some(_), None) => Err(Finding::failed(
@@ -132,11 +133,11 @@ impl<'p> Directory<'p> {
 
     /// Checks that the server shows any user besides the search account, and finds it by its ID.
     pub(super) async fn check_users_are_visible(&mut self) -> Result<(), Finding> {
-        let (options, address) = (&self.provider.realm.options, self.address);
-        let (base, filter) = (
-            option(&options.base_dn),
-            format!("(&{}({}=*))", option(&options.user_filter), option(&options.user_attribute)),
-        );
+        let options = &self.provider.realm.options;
+        let address = self.address;
+        let base = option(&options.base_dn);
+        let filter =
+            format!("(&{}({}=*))", option(&options.user_filter), option(&options.user_attribute));
         let own = option(&options.bind_dn).replace(' ', "");
         let sample = self.sample(base, &filter, &self.user_attributes()).await?;
         let other = sample.into_iter().find(|it| !same_name(&it.dn.replace(' ', ""), &own));
@@ -181,8 +182,8 @@ impl<'p> Directory<'p> {
     }
 
     fn unusable_id(&self, user: &Entry) -> Finding {
-        let (dn, attribute) =
-            (excerpt(&user.dn), option(&self.provider.realm.options.id_attribute));
+        let dn = excerpt(&user.dn);
+        let attribute = option(&self.provider.realm.options.id_attribute);
         Finding::failed(
             "attribute",
             format!("the user {dn} has no unique and searchable {attribute}"),

@@ -24,7 +24,8 @@ impl OidcClient<'_> {
         redirect_url: Option<&str>,
         findings: &mut Vec<Finding>,
     ) -> Result<(), Finding> {
-        let (realm, now_s) = (&self.provider.realm, self.provider.now_s);
+        let realm = &self.provider.realm;
+        let now_s = self.provider.now_s;
         let address = option(&realm.options.issuer);
         findings.push(Finding::ok("certificate", format!("{address} has a trusted certificate")));
         findings.push(Finding::ok("issuer", "the discovery document names the same issuer"));
@@ -83,7 +84,8 @@ impl OidcClient<'_> {
 
     /// With `prompt=none`, a provider redirects at once, but only to an address that it knows.
     async fn check_redirect(&mut self, flow: &Flow) -> Result<Finding, Finding> {
-        let (mut request, url) = (self.authorization_url(flow)?, &flow.redirect_url);
+        let mut request = self.authorization_url(flow)?;
+        let url = &flow.redirect_url;
         request.query_pairs_mut().append_pair("prompt", "none");
         let response = self.get(request.as_str(), None).await?;
         let location = response.headers().get(LOCATION).and_then(|it| it.to_str().ok());

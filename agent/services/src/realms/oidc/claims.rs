@@ -66,7 +66,8 @@ impl Claims<'_> {
     }
 
     pub(crate) fn to_identity(&self) -> Result<Identity, Finding> {
-        let (options, subject) = (&self.realm.options, self.id_token["sub"].as_str());
+        let options = &self.realm.options;
+        let subject = self.id_token["sub"].as_str();
         let subject = subject
             .filter(|it| (1..=SUBJECT_BYTES_MAX).contains(&it.len()))
             .ok_or_else(|| self.missing("sub"))?;

@@ -61,8 +61,8 @@ impl Provider {
 impl<'p> OidcClient<'p> {
     /// Returns the address at which the browser signs in.
     pub(crate) fn authorization_url(&self, flow: &Flow) -> Result<Url, Finding> {
-        let (mut url, options) =
-            (self.endpoint("authorization_endpoint")?, &self.provider.realm.options);
+        let mut url = self.endpoint("authorization_endpoint")?;
+        let options = &self.provider.realm.options;
         let scopes =
             option(&options.scopes).split([',', ' ']).filter(|it| !["", "openid"].contains(it));
         url.query_pairs_mut().extend_pairs([
@@ -113,8 +113,10 @@ impl<'p> OidcClient<'p> {
         flow: &Flow,
         tokens: &Value,
     ) -> Result<Claims<'p>, Finding> {
-        let (realm, keys) = (&*self.provider.realm, self.fetch_keys().await?);
-        let (issuer, client_id) = (option(&realm.options.issuer), option(&realm.options.client_id));
+        let realm = &*self.provider.realm;
+        let keys = self.fetch_keys().await?;
+        let issuer = option(&realm.options.issuer);
+        let client_id = option(&realm.options.client_id);
         let expectation = Expectation {
             keys: &keys,
             issuer,
@@ -180,7 +182,8 @@ impl<'p> OidcClient<'p> {
         flow: &Flow,
         code: &str,
     ) -> Result<Response<Value>, Finding> {
-        let (url, provider) = (self.endpoint("token_endpoint")?, self.provider);
+        let url = self.endpoint("token_endpoint")?;
+        let provider = self.provider;
         let encode = |text: &str| url_encoded(text, false);
         let form = format!(
             "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
@@ -202,8 +205,8 @@ impl<'p> OidcClient<'p> {
         let requests = match provider.secret.as_deref().map(encode) {
             None => vec![post(&format!("&client_id={id}"))],
             Some(secret) => {
-                let (mut basic, in_form) =
-                    (post(""), post(&format!("&client_id={id}&client_secret={secret}")));
+                let mut basic = post("");
+                let in_form = post(&format!("&client_id={id}&client_secret={secret}"));
                 basic.headers.push((
                     "authorization".into(),
                     ["Basic", &BASE64.encode(format!("{id}:{secret}").as_bytes())].join(" "),
@@ -265,8 +268,8 @@ impl<'p> OidcClient<'p> {
     /// Sends a request. A body that is a JWT becomes a string, and any other that is not JSON null.
     async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, Finding> {
         request.headers.push(("accept".into(), "application/json,*/*;q=0.1".into()));
-        let (provider, address) =
-            (self.provider, excerpt(request.url.split('?').next().unwrap_or_default()));
+        let provider = self.provider;
+        let address = excerpt(request.url.split('?').next().unwrap_or_default());
         // A token request cannot be repeated, so it must not meet a connection that is being closed.
         self.session.disconnect();
         let sending = async {

@@ -102,8 +102,8 @@ mod tests {
     fn flow_matches_only_its_own_callback_and_only_unaltered() {
         let flow = Flow::new("sso", String::new(), "/", 0);
         let callback = Callback { state: flow.state(), ..Callback::default() };
-        let (copy, late_ms) =
-            (Flow::from_cookie(&flow.to_cookie()).unwrap(), FLOW_LIFETIME.as_millis() as u64);
+        let copy = Flow::from_cookie(&flow.to_cookie()).unwrap();
+        let late_ms = FLOW_LIFETIME.as_millis() as u64;
         assert!(copy.expects("sso", &callback, late_ms - 1));
         assert!(!copy.expects("sso", &callback, late_ms) && !copy.expects("other", &callback, 0));
         let extended = Flow { begun_ms: late_ms, ..copy };

@@ -108,7 +108,8 @@ impl Expectation<'_> {
                 "sign in again",
             ));
         }
-        let (now_s, leeway_s) = (self.now_s as f64, CLOCK_LEEWAY_S as f64);
+        let now_s = self.now_s as f64;
+        let leeway_s = CLOCK_LEEWAY_S as f64;
         if claims["exp"].as_f64().is_none_or(|expiry| expiry + leeway_s <= now_s) {
             return Err(Finding::failed(
                 "clock",

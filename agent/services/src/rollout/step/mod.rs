@@ -70,7 +70,8 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     /// Checks the host and the members, and changes nothing. Returns `false` if the rollout was paused
     /// or called off meanwhile.
     async fn prepare(&self) -> Result<bool, String> {
-        let (plan, report) = (&self.rollout.plan, self.jobs.host_report().await?);
+        let plan = &self.rollout.plan;
+        let report = self.jobs.host_report().await?;
         let mut needed = [plan.command.as_str()].into_iter().chain(plan.reboot.then_some(REBOOT));
         if let Some(missing) = needed.find(|name| !report.commands.iter().any(|it| it == name)) {
             return Err(format!("the command {missing} is not allowed on this node"));
@@ -211,7 +212,8 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let Some((rollout, records)) = self.read_records().await else {
             return Clearance::CalledOff;
         };
-        let (roster, alive) = (self.membership.roster(), self.membership.members.alive());
+        let roster = self.membership.roster();
+        let alive = self.membership.members.alive();
         let needed = roster.others(self.membership.me).filter(|it| rollout.control.needs(it));
         let missing = records.unavailable(needed, &alive, self.node.now().wall_ms);
         if missing.is_empty() {

@@ -80,7 +80,8 @@ impl Vms {
                 _ => continue,
             };
             let last = self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
-            let (storage, at_ms) = (storage.clone(), self.0.node.now().wall_ms);
+            let storage = storage.clone();
+            let at_ms = self.0.node.now().wall_ms;
             self.update_backup_record(&vm, move |record| {
                 if record.last.get(&storage) == Some(&old) {
                     set_last(record, storage, last);

@@ -74,7 +74,8 @@ struct Scheduler<'a> {
 impl Vms {
     /// Runs the backup jobs whenever this node is in a cluster.
     pub async fn run_backup_jobs(self) {
-        let (mut memberships, started) = (self.0.node.watch_membership(), Instant::now());
+        let mut memberships = self.0.node.watch_membership();
+        let started = Instant::now();
         loop {
             let membership = memberships.borrow_and_update().clone();
             let work = async {
@@ -146,7 +147,8 @@ impl Scheduler<'_> {
     async fn run(mut self) -> Option<()> {
         let guests = &self.vms.0.guests;
         tokio::join!(sleep(CATCH_UP_DELAY), guests.wait_for_inventory());
-        let (mut commits, mut listings) = (self.membership.replica.progress(), guests.changes());
+        let mut commits = self.membership.replica.progress();
+        let mut listings = guests.changes();
         loop {
             commits.mark_unchanged();
             self.poll().await?;
@@ -168,11 +170,9 @@ impl Scheduler<'_> {
     }
 
     async fn poll(&mut self) -> Option<()> {
-        let (inventory, roster, now_ms) = (
-            self.vms.0.guests.inventory(),
-            self.membership.roster(),
-            self.vms.0.node.now().wall_ms,
-        );
+        let inventory = self.vms.0.guests.inventory();
+        let roster = self.membership.roster();
+        let now_ms = self.vms.0.node.now().wall_ms;
         let (guests, ids): (Vec<_>, Vec<_>) =
             inventory.guests.iter().filter_map(|it| Some((it, vm_id(it)?))).unzip();
         let read = self.membership.replica.read(move |replica: &Replica| {
@@ -191,8 +191,9 @@ impl Scheduler<'_> {
                 ),
             )
         });
-        let ((jobs, records), mut due, mut affected) =
-            (read.await.ok()?, Vec::new(), BTreeSet::new());
+        let (jobs, records) = read.await.ok()?;
+        let mut due = Vec::new();
+        let mut affected = BTreeSet::new();
         for (guest, (mut record, vm)) in guests.into_iter().zip(records) {
             let subject = LocalVm { guest, membership: self.membership };
             let own = Vec::from_iter(jobs.iter().filter(|it| it.0.matches(&subject)));
@@ -206,7 +207,8 @@ impl Scheduler<'_> {
             for (_, obstacle, id, job) in own {
                 let run = &record.runs[id];
                 if let Some(run_ms) = job.next_run_ms(run, now_ms).filter(|it| *it <= now_ms) {
-                    let (key, name) = ((id.clone(), vm.clone()), guest.name.clone());
+                    let key = (id.clone(), vm.clone());
+                    let name = guest.name.clone();
                     due.push((
                         run.done_ms,
                         DueRun { key, name, job: job.clone(), run_ms, obstacle: obstacle.clone() },
@@ -263,7 +265,8 @@ impl Scheduler<'_> {
         // Runs that keep failing must not starve the others.
         let rank = |run: &DueRun| (self.attempts.get(&run.key).map(|it| it.next), run.run_ms);
         let Some((done_ms, run)) = due.into_iter().min_by_key(|it| rank(&it.1)) else { return };
-        let (vms, key) = (self.vms.clone(), run.key.clone());
+        let vms = self.vms.clone();
+        let key = run.key.clone();
         self.attempts.entry(key.clone()).or_insert_with(|| Attempts {
             of: (run.job.clone(), done_ms),
             count: 0,
@@ -295,7 +298,8 @@ struct LocalVm<'a> {
 
 impl Subject for LocalVm<'_> {
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
-        let (Guest { engine, id, name, tags, .. }, me) = (self.guest, &self.membership.me);
+        let Guest { engine, id, name, tags, .. } = self.guest;
+        let me = &self.membership.me;
         let views = self.membership.replica.views().borrow().clone();
         let any = |texts: &[String]| texts.iter().any(|it| predicate(it));
         match key {

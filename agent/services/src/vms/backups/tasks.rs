@@ -86,11 +86,9 @@ impl Vms {
                     .find(|it| Some(&it.id.backup) == all.created.as_ref() && it.problem.is_none())
             })
             .cloned();
-        let (made_ms, at_ms, is_cancelled) = (
-            created.as_ref().map(|it| it.origin.time_ms),
-            self.0.node.now().wall_ms,
-            job.is_cancelled(),
-        );
+        let made_ms = created.as_ref().map(|it| it.origin.time_ms);
+        let at_ms = self.0.node.now().wall_ms;
+        let is_cancelled = job.is_cancelled();
         let result = report
             .and_then(|it| check_report(&it))
             .and_then(|()| created.ok_or_else(unexpected_outcome));
@@ -138,7 +136,8 @@ impl Vms {
                 "the backup is crash-consistent: it has the disks as after a power failure"
             }
         });
-        let (id, size) = (backup.label(), backup.size);
+        let id = backup.label();
+        let size = backup.size;
         let summary = match backup.origin.parent {
             Some(_) => format!("the incremental backup {id} was made, and takes {size}"),
             None => format!("the full backup {id} was made, and takes {size}"),
@@ -153,7 +152,9 @@ impl Vms {
         verifies: bool,
         user: &str,
     ) -> String {
-        let (label, VmBackup { id, name, .. }, vms) = (backup.label(), backup, self.clone());
+        let label = backup.label();
+        let VmBackup { id, name, .. } = backup;
+        let vms = self.clone();
         let (request, action, summary) = match verifies {
             true => (
                 BackupRequest::Verify(id.clone()),
@@ -173,8 +174,9 @@ impl Vms {
         );
         let job = self.0.guests.jobs().start(spec, |job| async move {
             let report = vms.run_backup_request(request, &job).await?;
-            let (last, at_ms, result) =
-                (vms.last_good_backup(&report), vms.0.node.now().wall_ms, check_report(&report));
+            let last = vms.last_good_backup(&report);
+            let at_ms = vms.0.node.now().wall_ms;
+            let result = check_report(&report);
             let me = vms.0.node.id();
             vms.update_backup_record(&id.uuid, move |record| {
                 // Another node's local storage of the same ID has other backups.

@@ -42,8 +42,9 @@ impl Vms {
         search: Search,
     ) -> Vec<MigrationCandidate> {
         let Some(membership) = self.0.node.membership() else { return Vec::new() };
-        let (roster, alive, marks) =
-            (membership.roster(), membership.members.alive(), membership.marks());
+        let roster = membership.roster();
+        let alive = membership.members.alive();
+        let marks = membership.marks();
         let obstacle = |node: &NodeId| {
             let name = roster.name_of(node);
             match (alive.contains(node), marks.maintenance(node)) {
@@ -88,7 +89,8 @@ impl Search {
         nodes: Vec<(NodeId, String, impl Future<Output = MigrationChecks>)>,
     ) -> Vec<MigrationCandidate> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
-        let (mut nodes, mut candidates) = (nodes.into_iter(), Vec::<MigrationCandidate>::new());
+        let mut nodes = nodes.into_iter();
+        let mut candidates = Vec::<MigrationCandidate>::new();
         let wanted = if self == Self::First { 1 } else { CANDIDATES_MAX };
         while nodes.len() > 0 {
             let count = if candidates.is_empty() { CONCURRENCY.min(wanted) } else { CONCURRENCY };

@@ -79,10 +79,8 @@ impl Migrator for WeakVms {
 
     async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String> {
         let membership = self.upgrade()?.0.node.membership().ok_or("this node is standalone")?;
-        let (request, name) = (
-            Request::Return { guest: guest.clone(), by: by.to_owned() },
-            membership.roster().name_of(&host),
-        );
+        let request = Request::Return { guest: guest.clone(), by: by.to_owned() };
+        let name = membership.roster().name_of(&host);
         let mut control = Control::open(&membership, host, BulkRoute::Direct, &request)
             .await
             .map_err(|it| it.message)?;

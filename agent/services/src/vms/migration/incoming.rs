@@ -47,7 +47,8 @@ impl Vms {
     }
 
     async fn serve_peer(&self, bulk: BulkConnection) -> Option<()> {
-        let (membership, peer) = (self.0.node.membership()?, bulk.peer);
+        let membership = self.0.node.membership()?;
+        let peer = bulk.peer;
         // The gate also admits a removed node that may still refute its removal.
         membership.roster().is_current(&peer).then_some(())?;
         let opening = async {
@@ -106,7 +107,9 @@ impl Vms {
                 return control.finish(&Frame::Ended(Some(error))).await;
             }
         };
-        let (key, mut history, mut id) = (guest_key(vm), Some(history), None);
+        let key = guest_key(vm);
+        let mut history = Some(history);
+        let mut id = None;
         let session = Session {
             membership,
             control,
@@ -185,7 +188,8 @@ impl Vms {
                     .membership()
                     .zip(peer.parse().ok())
                     .map(|(it, peer)| it.roster().name_of(&peer));
-                let (node, source) = (self.0.node.name(), source.unwrap_or_default());
+                let node = self.0.node.name();
+                let source = source.unwrap_or_default();
                 self.0
                     .guests
                     .add_history(&key, format!("{name} was migrated from {source} to {node}"));

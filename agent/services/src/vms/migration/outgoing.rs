@@ -117,8 +117,9 @@ impl Vms {
         order: MigrationOrder,
         job: JobContext,
     ) -> Result<Completion<MigrationResult>, ApiError> {
-        let (start, mut measured, key) =
-            (Instant::now(), Measurements::default(), order.guest.full_key());
+        let start = Instant::now();
+        let mut measured = Measurements::default();
+        let key = order.guest.full_key();
         let node = self
             .0
             .node
@@ -131,14 +132,15 @@ impl Vms {
         {
             return Err(ApiError::new(ErrorCode::Failed, why));
         }
-        let (Measurements { downtime_ms, bytes }, elapsed) = (measured, start.elapsed());
+        let Measurements { downtime_ms, bytes } = measured;
+        let elapsed = start.elapsed();
         if !self.wait_until_listed(&order).await {
             let state = order.guest.state;
             job.report(&format!("warning: {node} does not list {name} as {state} yet: check it with `peerage guest list --on {node}`"));
         }
         if bytes > 0 {
-            let (sent, rate) =
-                (ByteSize(bytes), ByteSize((bytes as f64 / elapsed.as_secs_f64()) as u64));
+            let sent = ByteSize(bytes);
+            let rate = ByteSize((bytes as f64 / elapsed.as_secs_f64()) as u64);
             job.report(&format!(
                 "sent {sent} in {:.1} s, at {rate}/s on average",
                 elapsed.as_secs_f64()
@@ -150,8 +152,9 @@ impl Vms {
             }
             None => format!("{name} was migrated to {node}"),
         };
-        let (GuestKey { engine, key }, node_id, elapsed_ms) =
-            (key, order.target.to_string(), elapsed.as_millis() as u64);
+        let GuestKey { engine, key } = key;
+        let node_id = order.target.to_string();
+        let elapsed_ms = elapsed.as_millis() as u64;
         Ok(Completion::ok(
             summary,
             MigrationResult { node, node_id, engine, key, name, downtime_ms, bytes, elapsed_ms },
@@ -165,7 +168,8 @@ impl Vms {
         &self,
         MigrationOrder { guest, target, .. }: &MigrationOrder,
     ) -> bool {
-        let (guests, key) = (&self.0.guests, guest.full_key());
+        let guests = &self.0.guests;
+        let key = guest.full_key();
         let has_arrived = |it: &Guest| it.state == guest.state && !it.is_migrating();
         let ((), is_listed) = tokio::join!(
             guests.wait_for_listing(key.engine, |all| all.guest(&key).is_none()),
@@ -184,7 +188,8 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else {
             return CheckKind::State.failed("this node is standalone").into();
         };
-        let (guest, name) = (&order.guest, membership.roster().name_of(&order.target));
+        let guest = &order.guest;
+        let name = membership.roster().name_of(&order.target);
         if let Err(why) = check_not_drained(&membership, &order.target) {
             return CheckKind::State.failed(why).into();
         }
@@ -215,7 +220,8 @@ impl Vms {
         is_dry_run: bool,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let MigrationOrder { guest, storage, bwlimit, .. } = order.clone();
-        let (is_running, target) = (!guest.state.is_off(), target.to_owned());
+        let is_running = !guest.state.is_off();
+        let target = target.to_owned();
         let migration = EngineMigration {
             guest: (&guest).into(),
             target,
@@ -241,9 +247,11 @@ impl Vms {
         measured: &mut Measurements,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let failed = |why: ApiError| CheckKind::State.unknown(why);
-        let (settings, key) = (self.settings().await.map_err(failed)?, guest_key(vm));
-        let (node, target, is_dry_run) =
-            (self.0.node.name(), membership.roster().name_of(&order.target), job.is_none());
+        let settings = self.settings().await.map_err(failed)?;
+        let key = guest_key(vm);
+        let node = self.0.node.name();
+        let target = membership.roster().name_of(&order.target);
+        let is_dry_run = job.is_none();
         let mut history = VmHistory::default();
         if !is_dry_run {
             self.record_hosts(membership, vm, order.target).await.map_err(failed)?;
@@ -256,10 +264,8 @@ impl Vms {
             Some(network) => Some(addresses_in(membership, order.target, network).await?),
             None => None,
         };
-        let (route, request) = (
-            addresses.as_deref().map_or(BulkRoute::Direct, BulkRoute::Only),
-            Request::Migrate { vm: vm.clone(), is_dry_run, history },
-        );
+        let route = addresses.as_deref().map_or(BulkRoute::Direct, BulkRoute::Only);
+        let request = Request::Migrate { vm: vm.clone(), is_dry_run, history };
         let control = Control::open(membership, order.target, route, &request).await?;
         let address = canonical(control.bulk.connection.remote_address());
         let connection = match order.bwlimit.map(|it| ByteSize(it.saturating_mul(1024))) {
@@ -278,7 +284,8 @@ impl Vms {
             self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await;
         let worker = worker.map_err(|why| check_of(&node, &why).for_any_target())?;
         job.inspect(|job| job.report(&connection));
-        let (meter, mut id) = (Arc::new(Meter::new(order.bwlimit)), None);
+        let meter = Arc::new(Meter::new(order.bwlimit));
+        let mut id = None;
         let session = Session { membership, control, meter: meter.clone(), is_source: true, job };
         let observe = |event| match event {
             VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
@@ -318,7 +325,8 @@ impl Vms {
         if id.is_none() {
             return Err(cause);
         }
-        let (name, why) = (&order.guest.name, &cause.message);
+        let name = &order.guest.name;
+        let why = &cause.message;
         Err(CheckKind::State.failed(match self.await_outcome(vm).await {
             Some(Outcome::Moved) => {
                 job.inspect(|job| job.report(&format!("warning: the VM has moved, but the migration did not end cleanly: {why}")));

@@ -143,7 +143,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn limit_is_shared_by_all_connections_until_it_is_lifted() {
-        let (meter, start) = (Meter::new(Some(1024)), Instant::now());
+        let meter = Meter::new(Some(1024));
+        let start = Instant::now();
         let connection = || async {
             for _ in 0..256 {
                 meter.pay(16 << 10).await;

@@ -64,9 +64,10 @@ impl Session<'_> {
         mut observe: impl FnMut(VmEvent),
     ) -> SessionEnd {
         let Self { membership, mut control, meter, is_source, job } = self;
-        let (peer, peer_end) = (control.bulk.peer, Mutex::new(PeerEnd::Regular));
-        let ((inputs, queued), accepted) =
-            (mpsc::channel(INPUTS_MAX), Mutex::new(VecDeque::<(SendStream, RecvStream)>::new()));
+        let peer = control.bulk.peer;
+        let peer_end = Mutex::new(PeerEnd::Regular);
+        let (inputs, queued) = mpsc::channel(INPUTS_MAX);
+        let accepted = Mutex::new(VecDeque::<(SendStream, RecvStream)>::new());
         let Control { bulk, send, recv } = &mut control;
         let watchdog = Watchdog::default();
         // This ends the data connections, on which QEMU may block. It is as safe as a partition.

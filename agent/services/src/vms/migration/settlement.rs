@@ -77,7 +77,8 @@ impl Vms {
 
     /// Takes this side as far as it can go alone, and then as far as the other's report allows.
     pub(super) async fn settle(&self, MigrationState { id, peer, phase, .. }: &MigrationState) {
-        let (tracker, mut phase) = (&self.0.migrations, Some(*phase));
+        let tracker = &self.0.migrations;
+        let mut phase = Some(*phase);
         let is_waiting = matches!(
             phase,
             Some(MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready)
@@ -149,12 +150,12 @@ impl Vms {
         peer: &str,
         input: HandoverInput,
     ) -> Result<(Option<MigrationPhase>, Vec<String>), ApiError> {
-        let (tracker, mut lines, mut changed) = (&self.0.migrations, Vec::new(), None);
+        let tracker = &self.0.migrations;
+        let mut lines = Vec::new();
+        let mut changed = None;
         let work = async {
-            let (request, context) = (
-                VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input },
-                self.settings().await?.context_with(|_| true),
-            );
+            let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
+            let context = self.settings().await?.context_with(|_| true);
             let (mut events, _input) = self.start_worker(request, context).await?;
             loop {
                 match events.next().await {
@@ -249,7 +250,8 @@ impl Vms {
             .borrow()
             .get(&state.id)
             .and_then(|it| it.state.problem.clone());
-        let (node, name) = (self.0.node.name(), &state.name);
+        let node = self.0.node.name();
+        let name = &state.name;
         lines.push(problem.clone().unwrap_or_else(|| match resolution {
             Resolution::Keep => format!("{node} now owns {name}"),
             Resolution::Discard => format!("{node} has given {name} up"),

@@ -136,8 +136,8 @@ impl Entry {
     pub(super) fn to_api(&self, roster: &Roster, me: NodeId) -> Migration {
         use MigrationPhase as Phase;
         let MigrationState { id, vm, name, peer, phase, problem, .. } = self.state.clone();
-        let (node, peer) =
-            (roster.name_of(&me), peer.parse().map_or(peer, |it| roster.name_of(&it)));
+        let node = roster.name_of(&me);
+        let peer = peer.parse().map_or(peer, |it| roster.name_of(&it));
         let status = match phase {
             _ if self.is_conflict() => format!(
                 "both {node} and {peer} own the VM, since an operator has decided for one: stop one copy at once, and remove it with --keep-disks"

@@ -58,7 +58,8 @@ impl Watchdog {
 
     /// Returns the timeout once it has passed without any activity or change in `bytes_sent`.
     pub(super) async fn wait_for_stall(&self, bytes_sent: impl Fn() -> u64) -> Duration {
-        let (mut last, mut since) = (None, Instant::now());
+        let mut last = None;
+        let mut since = Instant::now();
         loop {
             let activity = *self.lock();
             let timeout =
@@ -84,7 +85,8 @@ mod tests {
 
     /// Returns the second at which a stall is found. `each_second` returns the bytes sent by then.
     async fn stall_time(kind: DataChannel, each_second: impl Fn(&Watchdog, u64) -> u64) -> u64 {
-        let (watchdog, start) = (Watchdog::default(), Instant::now());
+        let watchdog = Watchdog::default();
+        let start = Instant::now();
         watchdog.on_event(&VmEvent::Stream(kind));
         let stall = watchdog.wait_for_stall(|| each_second(&watchdog, start.elapsed().as_secs()));
         tokio::time::timeout(100 * TIMEOUT, stall).await.unwrap();

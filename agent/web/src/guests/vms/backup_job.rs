@@ -99,7 +99,8 @@ fn to_entries(job: BackupJobDetails) -> Entries {
 }
 
 fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
-    let (labels, job) = (&view.messages().vm_backups, entries.raw("job"));
+    let labels = &view.messages().vm_backups;
+    let job = entries.raw("job");
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {

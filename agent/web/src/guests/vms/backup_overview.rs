@@ -30,10 +30,8 @@ pub(crate) async fn render_backup_panels(view: &View) -> Markup {
 }
 
 fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage) -> Markup {
-    let (labels, may_write) = (
-        &view.messages().vm_backups,
-        view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Root)).is_none(),
-    );
+    let labels = &view.messages().vm_backups;
+    let may_write = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Root)).is_none();
     let columns = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention]
         .map(|it| Column::new("", it));
     html! {
@@ -76,10 +74,8 @@ fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage
 }
 
 fn render_coverage(view: &View, BackupCoverage { vms, missing }: &BackupCoverage) -> Markup {
-    let (labels, may_browse) = (
-        &view.messages().vm_backups,
-        view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Anywhere)).is_none(),
-    );
+    let labels = &view.messages().vm_backups;
+    let may_browse = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Anywhere)).is_none();
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
         .map(|it| Column::new("", it));
     html! {

@@ -41,7 +41,8 @@ pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Respo
 }
 
 async fn render_vm_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
-    let (VmView { view, guest, vm }, labels) = (page, &page.view.messages().vm_backups);
+    let VmView { view, guest, vm } = page;
+    let labels = &page.view.messages().vm_backups;
     let list = view
         .call(ListVmBackups {
             node: Some(guest.node_id.clone()),
@@ -77,12 +78,11 @@ pub(super) async fn show_all_backups(view: View, Query(entries): Query<Entries>)
 
 pub(super) async fn verify_or_remove(view: View, Form(entries): Form<Entries>) -> Response {
     let submit = async {
-        let (node, storage, missing) = (
-            entries.raw("node").to_owned(),
-            entries.raw("storage").to_owned(),
-            view.messages().vms.enter_value,
-        );
-        let (uuid, backup) = (entries.require("vm", missing)?, entries.require("backup", missing)?);
+        let node = entries.raw("node").to_owned();
+        let storage = entries.raw("storage").to_owned();
+        let missing = view.messages().vms.enter_value;
+        let uuid = entries.require("vm", missing)?;
+        let backup = entries.require("backup", missing)?;
         let accepted = match entries.raw("do") {
             "remove" => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
             _ => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
@@ -159,8 +159,8 @@ fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
 }
 
 fn render_row(view: &View, node: &str, found: &VmBackup) -> Markup {
-    let (labels, VmBackup { id: BackupRef { storage, uuid, backup }, origin, .. }) =
-        (&view.messages().vm_backups, found);
+    let labels = &view.messages().vm_backups;
+    let VmBackup { id: BackupRef { storage, uuid, backup }, origin, .. } = found;
     let fields =
         [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
     let row = RowAction { view, url: PATH, fields: &fields };

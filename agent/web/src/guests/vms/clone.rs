@@ -67,9 +67,10 @@ async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError
 }
 
 fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup {
-    let (labels, forms) = (&widgets.view.messages().vms, &widgets.view.messages().forms);
-    let (default, full) =
-        (widgets.default_label(labels.linked_if_possible), ("false", labels.full_clone));
+    let labels = &widgets.view.messages().vms;
+    let forms = &widgets.view.messages().forms;
+    let default = widgets.default_label(labels.linked_if_possible);
+    let full = ("false", labels.full_clone);
     let modes = match vm.template {
         true => choices(&[("", &default), ("true", labels.linked_clone), full], &[]),
         false => choices(&[full], &[]),

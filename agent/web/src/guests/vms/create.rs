@@ -174,7 +174,8 @@ fn render_fields(
     images: &ImageOffers,
 ) -> Markup {
     let view = widgets.view;
-    let (labels, forms) = (&view.messages().vms, &view.messages().forms);
+    let labels = &view.messages().vms;
+    let forms = &view.messages().forms;
     let mut sources = choices(&[("", forms.choose)], &[&images.disks[..], &images.isos].concat());
     sources.push((NONE.to_owned(), labels.no_image.to_owned()));
     let mut networks = choices(&[], &host.networks);
@@ -206,7 +207,8 @@ fn render_fields(
 
 fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -> Markup {
     let view = widgets.view;
-    let (labels, forms) = (&view.messages().vms, &view.messages().forms);
+    let labels = &view.messages().vms;
+    let forms = &view.messages().forms;
     let mut firmwares = choices(&FIRMWARES.map(|it| (it.0, firmware_label(view, it.1))), &[]);
     firmwares.insert(0, (String::new(), widgets.default_label(labels.default_firmware)));
     let fields = html! {

@@ -20,7 +20,8 @@ fn row<'r>(item: &'r str, label: &str, value: Markup) -> Row<'r> {
 
 /// Returns the hardware. A plan leaves out paths and MAC addresses, which are only examples.
 pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, is_plan: bool) -> Vec<Row<'r>> {
-    let (labels, comma) = (&view.messages().vms, view.messages().forms.separator);
+    let labels = &view.messages().vms;
+    let comma = view.messages().forms.separator;
     let mut rows = vec![
         row("memory", view.messages().guests.memory, html! { (vm.memory) }),
         row("cores", labels.processors, html! { ((labels.core_count)(vm.cores)) (comma) (vm.cpu) }),
@@ -51,7 +52,8 @@ pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, is_plan: bool) -
 }
 
 pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row<'static>> {
-    let (labels, comma) = (&view.messages().vms, view.messages().forms.separator);
+    let labels = &view.messages().vms;
+    let comma = view.messages().forms.separator;
     vec![
         row("os", labels.os, html! { (os_label(view, vm.os)) }),
         row("boot", labels.boot, html! { (vm.boot.join(comma)) }),
@@ -61,7 +63,8 @@ pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row<'static>> {
 }
 
 pub(super) fn cloud_init_rows(view: &View, init: &CloudInitDetails) -> Vec<Row<'static>> {
-    let (labels, forms) = (&view.messages().vms, &view.messages().forms);
+    let labels = &view.messages().vms;
+    let forms = &view.messages().forms;
     let addresses =
         html! { (init.addresses.join(forms.separator)) @if init.addresses.is_empty() { "DHCP" } };
     let mut rows = vec![

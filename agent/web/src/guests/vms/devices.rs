@@ -49,7 +49,8 @@ impl Widgets<'_> {
     }
 
     pub(super) fn cpu(&self, host: &VmHost, if_empty: &str) -> Markup {
-        let (labels, mut models) = (&self.view.messages().vms, host.cpus.clone());
+        let labels = &self.view.messages().vms;
+        let mut models = host.cpus.clone();
         models.retain(|model| model != "host" && model != if_empty);
         let all = choices(&[("", if_empty), ("host", "host")], &models);
         self.select("cpu", labels.cpu, &all, labels.cpu_help)
@@ -61,7 +62,8 @@ impl Widgets<'_> {
     }
 
     pub(super) fn disk(&self, host: &VmHost, storage: &str, size: ByteSize) -> Markup {
-        let (labels, size) = (&self.view.messages().vms, self.default_label(&size.to_string()));
+        let labels = &self.view.messages().vms;
+        let size = self.default_label(&size.to_string());
         html! { (self.storage(host, storage)) (self.input("size", labels.disk_size, &size, labels.disk_size_help)) }
     }
 

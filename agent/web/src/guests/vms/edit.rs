@@ -51,7 +51,8 @@ async fn submit(
     if changes == VmChanges::default() {
         return Ok(Redirect::to(&page.hardware_url()).into_response());
     }
-    let (node, uuid) = (guest.node_id.clone(), vm.id.clone());
+    let node = guest.node_id.clone();
+    let uuid = vm.id.clone();
     let task = view.call(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
@@ -71,7 +72,8 @@ async fn render_form(
         EditKind::Cdrom => ImageOffers::load(view, &guest.node).await,
         _ => ImageOffers::default(),
     };
-    let (labels, (title, button)) = (&view.messages().vms, kind.labels(view, vm));
+    let labels = &view.messages().vms;
+    let (title, button) = kind.labels(view, vm);
     let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
     let is_option = matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
     let offers_force =
@@ -103,7 +105,9 @@ fn render_fields(
     host: &VmHost,
     images: &ImageOffers,
 ) -> Markup {
-    let (view, vm, labels) = (&page.view, &page.vm, &page.view.messages().vms);
+    let view = &page.view;
+    let vm = &page.vm;
+    let labels = &page.view.messages().vms;
     let card_fields = |networks: &[String], mac: &str| {
         html! {
             (widgets.select("network", labels.network, &choices(&[], networks), ""))

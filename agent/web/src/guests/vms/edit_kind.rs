@@ -68,7 +68,8 @@ impl<'e> EditKind<'e> {
     /// Returns the heading of the form, and the label of its button.
     pub(super) fn labels(self, view: &View, vm: &VmDetails) -> (String, &'static str) {
         let messages = view.messages();
-        let (labels, forms) = (&messages.vms, &messages.forms);
+        let labels = &messages.vms;
+        let forms = &messages.forms;
         let of_device = |action, name| (format!("{action} {name}"), action);
         let (title, button) = match self {
             Self::Memory => (messages.guests.memory, forms.save),
@@ -138,7 +139,8 @@ impl<'e> EditKind<'e> {
                 let added = text.strip_prefix('+');
                 let size =
                     added.unwrap_or(&text).parse().map_err(|it| EntryError::at("size", it))?;
-                let (disk, relative) = (disk.name.clone(), added.is_some());
+                let disk = disk.name.clone();
+                let relative = added.is_some();
                 changes.grow_disks.push(DiskGrowth { disk, size, relative });
             }
             Self::AttachDisk(disk) => changes.attach_disks.push(disk.name.clone()),

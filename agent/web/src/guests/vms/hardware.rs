@@ -18,7 +18,8 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     let mut recent = warnings_of_change(&page.view).await.unwrap_or_default();
     recent.retain(|warning| !page.vm.warnings.contains(warning));
     page.vm.warnings.extend(recent);
-    let (VmView { view, guest, vm }, url) = (&page, page.hardware_url());
+    let VmView { view, guest, vm } = &page;
+    let url = page.hardware_url();
     let labels = &view.messages().vms;
     let denied = view.render_denied_notice(Verb::GUEST_MODIFY.on(guest.resource()));
     let buttons = html! {
@@ -49,7 +50,8 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
 
 /// Renders the More menu of a libvirt VM, with the actions that the user may take.
 pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
-    let (labels, url) = (&view.messages().vms, guest_url(guest));
+    let labels = &view.messages().vms;
+    let url = guest_url(guest);
     let may = |verb: Verb, resource| view.denial_reason(verb.on(resource)).is_none();
     let may_modify = may(Verb::GUEST_MODIFY, guest.resource());
     let may_clone = may(Verb::GUEST_CLONE, guest.resource())
@@ -93,7 +95,8 @@ fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
 
 /// Returns the address below the Hardware page, and the label, of each button of a row.
 fn row_actions(VmView { view, vm, .. }: &VmView, item: &str) -> Vec<(String, &'static str)> {
-    let (labels, lists) = (&view.messages().vms, &view.messages().lists);
+    let labels = &view.messages().vms;
+    let lists = &view.messages().lists;
     let actions = match (item, vm.disks.iter().find(|disk| disk.name == item)) {
         ("memory" | "cores" | "cdrom" | "boot" | "onboot" | "protection", _) => {
             return vec![(item.to_owned(), lists.edit)];

@@ -54,8 +54,10 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
         Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
-    let (labels, Task { node, node_id, record, .. }) = (&view.messages().vms, &details.task);
-    let (title, outcome) = (action_label(&view, &record.action), details.outcome::<IgnoredAny>());
+    let labels = &view.messages().vms;
+    let Task { node, node_id, record, .. } = &details.task;
+    let title = action_label(&view, &record.action);
+    let outcome = details.outcome::<IgnoredAny>();
     let vm = match record.action.as_str() {
         "guest.remove" => None,
         "guest.migrate" => details.outcome::<MigrationResult>().and_then(Result::ok).map(|it| {
@@ -108,8 +110,8 @@ fn list_of_task(
     view: &View,
     Task { node, node_id, record, .. }: &Task,
 ) -> Option<(&'static str, String)> {
-    let (labels, (engine, key)) =
-        (&view.messages().vm_backups, record.subject.strip_prefix("guest/")?.split_once('/')?);
+    let labels = &view.messages().vm_backups;
+    let (engine, key) = record.subject.strip_prefix("guest/")?.split_once('/')?;
     let of_guest = |page| {
         format!(
             "/guests/{node_id}/{}/{}/{page}",

@@ -71,14 +71,16 @@ pub(super) struct ImageOffers {
 impl ImageOffers {
     /// Lists the storages that are active on the node with this name.
     pub(super) async fn load(view: &View, node: &str) -> Self {
-        let (labels, mut offers) = (&view.messages().vms, Self::default());
+        let labels = &view.messages().vms;
+        let mut offers = Self::default();
         let mut storages = view.visible_items(ListImageStorages {}).await;
         storages.retain(|storage| {
             let path = format!("storage/{}", storage.id);
             storage.nodes.iter().any(|name| name == node)
                 && view.denial_reason(Verb::SETTINGS_USE.on(Resource::Setting(&path))).is_none()
         });
-        let (ids, mut answers) = (Vec::from_iter(storages.into_iter().map(|it| it.id)), Vec::new());
+        let ids = Vec::from_iter(storages.into_iter().map(|it| it.id));
+        let mut answers = Vec::new();
         for batch in ids.chunks(LISTINGS_MAX) {
             let lists = batch.iter().map(|id| {
                 let request = ListImages { node: Some(node.to_owned()), storage: id.clone() };

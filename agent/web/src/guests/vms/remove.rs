@@ -27,7 +27,9 @@ async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError
     if entries.raw("name").trim() != vm.name.trim() {
         return Err(EntryError::at("name", view.messages().vms.wrong_name));
     }
-    let (node, uuid, name) = (guest.node_id.clone(), vm.id.clone(), vm.name.clone());
+    let node = guest.node_id.clone();
+    let uuid = vm.id.clone();
+    let name = vm.name.clone();
     let task =
         view.call(RemoveVm { node, uuid, name, keep_disks: false, dry_run: false }).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
@@ -35,7 +37,8 @@ async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError
 
 fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
-    let (labels, remove) = (&view.messages().vms, view.messages().lists.remove);
+    let labels = &view.messages().vms;
+    let remove = view.messages().lists.remove;
     let protected = html! { (labels.unprotect_first) " " a href={ (page.hardware_url()) "/protection" } { (labels.protection) } };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {

@@ -35,7 +35,8 @@ async fn submit(
     mut request: RestoreVm,
     entries: &Entries,
 ) -> Result<Response, EntryError> {
-    let (in_place, labels) = (entries.is_on("in_place"), &view.messages().vms);
+    let in_place = entries.is_on("in_place");
+    let labels = &view.messages().vms;
     request.options = RestoreOptions {
         in_place,
         name: (!in_place).then(|| entries.require("name", labels.enter_value)).transpose()?,
@@ -58,8 +59,8 @@ async fn render_form(
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
-    let (RestoreVm { node, storage, uuid, backup, .. }, labels) =
-        (request.clone(), &view.messages().vm_backups);
+    let RestoreVm { node, storage, uuid, backup, .. } = request.clone();
+    let labels = &view.messages().vm_backups;
     let list = ListVmBackups {
         node: Some(node.clone()),
         storage: Some(storage),

@@ -51,7 +51,8 @@ pub(super) fn render_draft(view: &View, fields: &Markup, cancel_url: &str) -> Ma
 }
 
 pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) -> Markup {
-    let (labels, VmTask { node, plan, notes, .. }) = (&view.messages().vms, checked);
+    let labels = &view.messages().vms;
+    let VmTask { node, plan, notes, .. } = checked;
     let mut rows = hardware_rows(view, plan, true);
     rows.extend(option_rows(view, plan));
     rows.extend(plan.cloud_init.iter().flat_map(|init| cloud_init_rows(view, init)));

@@ -39,15 +39,15 @@ pub(super) async fn change_snapshots(
 }
 
 async fn submit(view: &View, guest: GetGuest, entries: &Entries) -> Result<Response, EntryError> {
-    let (Guest { node_id: node, engine, key, .. }, snapshot) =
-        (view.call(guest).await?.guest, entries.raw("snapshot").to_owned());
+    let Guest { node_id: node, engine, key, .. } = view.call(guest).await?.guest;
+    let snapshot = entries.raw("snapshot").to_owned();
     let accepted = match entries.raw("do") {
         "rollback" => view.call(RollBackSnapshot { node, engine, key, snapshot }).await,
         "remove" => view.call(RemoveSnapshot { node, engine, key, snapshot }).await,
         _ => {
             let snapshot = entries.require("name", view.messages().vms.enter_value)?;
-            let (description, memory) =
-                (entries.text("description").unwrap_or_default(), entries.is_on("memory"));
+            let description = entries.text("description").unwrap_or_default();
+            let memory = entries.is_on("memory");
             view.call(AddSnapshot { node, engine, key, snapshot, description, memory }).await
         }
     };

@@ -57,7 +57,8 @@ impl<'w> Widgets<'w> {
     }
 
     pub(super) fn input(&self, name: &str, label: &str, if_empty: &str, help: &str) -> Markup {
-        let (is_invalid, is_secret) = (self.is_invalid(name), name == "password");
+        let is_invalid = self.is_invalid(name);
+        let is_secret = name == "password";
         let control = html! {
             input id={ "vm-" (name) } name=(name) type=(if is_secret { "password" } else { "text" }) value=[(!is_secret).then(|| self.entries.raw(name))]
                 placeholder=(if_empty) spellcheck="false" autocapitalize="off" autocomplete=(if is_secret { "new-password" } else { "off" })
@@ -140,8 +141,8 @@ impl RowAction<'_> {
 
     /// Renders a button whose dialog first says what is lost.
     pub(super) fn confirmed(&self, action: &str, label: &str, consequence: &str) -> Markup {
-        let (id, body) =
-            (self.id(action), html! { p.break { (consequence) } (self.inputs(action)) });
+        let id = self.id(action);
+        let body = html! { p.break { (consequence) } (self.inputs(action)) };
         html! {
             button.btn.quiet.s-btn popovertarget=(id) { (label) }
             (Confirmation { id: &id, title: label, action: self.url, body, button: label, is_destructive: true }.render(self.view))

@@ -113,9 +113,10 @@ pub(super) async fn save_realm(view: View, origin: Origin, Form(fields): Form<Fi
 }
 
 async fn save(view: &View, fields: &Fields) -> Result<RealmDetails, ApiError> {
-    let (options, old_rules) = (fields.changed_options()?, original_field_name("rules"));
-    let (map, unmap) =
-        (fields.rules_only_in("rules", &old_rules)?, fields.rules_only_in(&old_rules, "rules")?);
+    let options = fields.changed_options()?;
+    let old_rules = original_field_name("rules");
+    let map = fields.rules_only_in("rules", &old_rules)?;
+    let unmap = fields.rules_only_in(&old_rules, "rules")?;
     let secret = Some(fields.get("secret").to_owned()).filter(|it| !it.is_empty());
     match fields.get("realm") {
         "" => {
@@ -148,7 +149,9 @@ fn render_form(
     fields: &Fields,
     error: Option<&ApiError>,
 ) -> Response {
-    let (labels, kind, realm) = (&view.messages().realms, fields.kind(), fields.get("realm"));
+    let labels = &view.messages().realms;
+    let kind = fields.kind();
+    let realm = fields.get("realm");
     let keywords = Vec::from_iter(
         kind.defaults()
             .into_iter()
@@ -199,8 +202,9 @@ fn render_form(
 }
 
 fn render_inputs(view: &View, fields: &Fields, error: Option<&FieldError<'_>>) -> Markup {
-    let (labels, kind, is_new) =
-        (&view.messages().realms, fields.kind(), fields.get("realm").is_empty());
+    let labels = &view.messages().realms;
+    let kind = fields.kind();
+    let is_new = fields.get("realm").is_empty();
     let input = |name, (label, help)| Input {
         help,
         is_required: kind.required().contains(&name),

@@ -20,7 +20,8 @@ pub(super) const FORM_PATH: &str = "/edit-realm";
 pub(super) const MANAGE: Right<'static> = Verb::modify(Area::Access).on(Resource::Root);
 
 pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
-    let (labels, may_manage) = (&view.messages().realms, view.denial_reason(MANAGE).is_none());
+    let labels = &view.messages().realms;
+    let may_manage = view.denial_reason(MANAGE).is_none();
     let realms = match view.call(ListRealms {}).await {
         Ok(realms) => realms,
         Err(error) => return view.render_error(&error),
@@ -133,7 +134,8 @@ pub(super) fn render_findings(view: &View, findings: &[Finding]) -> Markup {
 }
 
 pub(super) fn render_redirect_urls(view: &View, urls: impl IntoIterator<Item = String>) -> Markup {
-    let (labels, urls) = (&view.messages().realms, std::collections::BTreeSet::from_iter(urls));
+    let labels = &view.messages().realms;
+    let urls = std::collections::BTreeSet::from_iter(urls);
     html! {
         section.panel #redirects {
             header { h2 { (labels.redirects) } }

@@ -52,7 +52,8 @@ pub(super) async fn run_action(
         Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
-    let (realm, text) = (details.realm.clone(), |name| fields.non_empty_value(name));
+    let realm = details.realm.clone();
+    let text = |name| fields.non_empty_value(name);
     let result = match fields.field_value("do") {
         "sync" => view.call(SyncRealm { realm, force: false }).await.map(|_| None),
         "link" => view
@@ -92,9 +93,10 @@ async fn render_page(
     fields: &SubmittedFields,
     result: Result<Vec<Finding>, ApiError>,
 ) -> Response {
-    let (labels, may_manage) = (&view.messages().realms, view.denial_reason(MANAGE).is_none());
-    let (findings, is_directory) =
-        (result.as_ref().unwrap_or(&realm.problems), realm.kind.is_directory());
+    let labels = &view.messages().realms;
+    let may_manage = view.denial_reason(MANAGE).is_none();
+    let findings = result.as_ref().unwrap_or(&realm.problems);
+    let is_directory = realm.kind.is_directory();
     let own_url =
         origin.filter(|_| returns_to_origin(realm)).map(|it| redirect_url(&it, &realm.realm));
     let users = render_users(view, realm, fields).await;
@@ -129,8 +131,8 @@ async fn render_page(
 }
 
 async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
-    let (labels, mut users) =
-        (&view.messages().realms, view.visible_items(Detailed(ListUsers {})).await);
+    let labels = &view.messages().realms;
+    let mut users = view.visible_items(Detailed(ListUsers {})).await;
     users.retain(|it| it.realm.as_ref().is_some_and(|it| it.name == realm.realm));
     let input = |name, label, help| Input::new(name, label, fields.field_value(name)).help(help);
     let key = match realm.kind.is_directory() {
@@ -172,7 +174,8 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
 }
 
 fn render_options(view: &View, realm: &RealmDetails) -> Markup {
-    let (labels, options) = (&view.messages().realms, realm.options.to_map());
+    let labels = &view.messages().realms;
+    let options = realm.options.to_map();
     let texts = realm.kind.defaults().into_iter().filter_map(|(name, _)| {
         Some((option_texts(view, name).0, options.get(name)?.as_str()?.to_owned()))
     });

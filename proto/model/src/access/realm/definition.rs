@@ -87,7 +87,8 @@ impl Realm {
             options.autocreate = options.autocreate.min(other.options.autocreate);
             rules = &rules & &other.rules;
         }
-        let (options, secret) = (options.with_defaults(kind), record.value(SECRET).cloned());
+        let options = options.with_defaults(kind);
+        let secret = record.value(SECRET).cloned();
         Some(Self { name: name.to_owned(), kind, options, rules, secret, is_contested })
     }
 

@@ -40,7 +40,9 @@ impl RealmOptions {
     /// # Errors
     /// The first problem. Its message begins with the option.
     pub fn validate(&self, kind: RealmType) -> Result<(), RealmError> {
-        let (map, known, type_name) = (self.to_map(), kind.defaults(), kind.as_str());
+        let map = self.to_map();
+        let known = kind.defaults();
+        let type_name = kind.as_str();
         for (name, text) in map.iter().filter_map(|(name, value)| Some((name, value.as_str()?))) {
             if !known.iter().any(|it| it.0 == name) {
                 return Err(RealmError(format!(

@@ -25,7 +25,8 @@ fn ada(groups: &[&str]) -> Identity {
 
 /// Returns two sides that have the realm, whose group `admins` has all privileges.
 fn two_sides() -> (Side, Side) {
-    let (mut one, mut other) = (partition_side(1), partition_side(2));
+    let mut one = partition_side(1);
+    let mut other = partition_side(2);
     one.add_group(OPS, "ops");
     one.add_grant(&admin_grant(Grantee::Group(OPS)));
     one.store_realm(&corp());
@@ -42,7 +43,8 @@ impl Side {
     }
 
     fn change_users(&mut self, plan: impl FnOnce(RealmUsers<'_>) -> Planned) -> UserId {
-        let (replica, access) = (&self.replica, &Access::of(&self.replica));
+        let replica = &self.replica;
+        let access = &Access::of(&self.replica);
         let (id, edits) = plan(RealmUsers {
             replica,
             access,
@@ -172,8 +174,8 @@ fn every_node_of_a_thousand_steps_in_within_a_minute_and_the_last_one_first() {
 #[test]
 fn tokens_of_a_leaver_are_revoked_after_a_day() {
     let (mut side, _) = two_sides();
-    let (id, token) =
-        (side.sign_in(&["admins"]), ApiToken::new(TokenId([1; 16]), Default::default()));
+    let id = side.sign_in(&["admins"]);
+    let token = ApiToken::new(TokenId([1; 16]), Default::default());
     side.write_edit(
         Subject::Token(token.id).path(),
         Token::create_edit("ci", id, &token, &[Scope::Read], None, &audit_stamp()),

@@ -79,7 +79,8 @@ fn missing_route_fails_only_if_no_node_can_reach() {
 }
 
 fn lease_request(token: &str) -> ChallengeRequest {
-    let (hosts, tokens) = (vec!["a.test".into()], vec![token.into()]);
+    let hosts = vec!["a.test".into()];
+    let tokens = vec![token.into()];
     ChallengeRequest::Lease {
         id: 7,
         plugin: "web".into(),

@@ -15,8 +15,8 @@ fn host(name: &str, addresses: &str) -> Host {
 }
 
 fn cluster_of_a() -> Cluster {
-    let (me, others) =
-        (host("a", "10.0.0.1 fd00::1"), vec![host("b", "fd00::2 10.0.0.2"), host("c", "10.0.0.3")]);
+    let me = host("a", "10.0.0.1 fd00::1");
+    let others = vec![host("b", "fd00::2 10.0.0.2"), host("c", "10.0.0.3")];
     Cluster {
         own_addresses: me.addresses.iter().copied().collect(),
         me,
@@ -62,7 +62,8 @@ fn refusal_withholds_one_element_until_its_document_changes() {
     let mut all = documents(json!({
         "br0": {"type": "bridge", "bridge_ports": ["eth0", "eth1"], "nodes": ["a"], "cidr": "10.8.0.2/24", "gateway": "10.8.0.1"},
     }));
-    let (plan, mut checkpoint) = (plan_for_host(&all, &cluster_of_a()).plan, Checkpoint::default());
+    let plan = plan_for_host(&all, &cluster_of_a()).plan;
+    let mut checkpoint = Checkpoint::default();
     let elements = Vec::from_iter(plan.elements());
     for element in [&elements[0], &elements[2]] {
         assert!(checkpoint.refuse(element.clone(), "no".to_owned(), &all));

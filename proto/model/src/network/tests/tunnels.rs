@@ -142,7 +142,8 @@ fn zone_alone_reports_an_unknown_name_and_an_omitted_node_fails() {
 fn peer_stays_after_a_rename() {
     let all =
         documents(json!({"z": {"type": "vxlan", "peers": ["a", "b"]}, "lan": new_vnet("z", 7)}));
-    let (mut cluster, mut checkpoint) = (cluster_of_a(), Checkpoint::default());
+    let mut cluster = cluster_of_a();
+    let mut checkpoint = Checkpoint::default();
     checkpoint.track_peer_names(&all, &mut cluster);
     let before = plan_for_host(&all, &cluster).plan;
     let mut renamed = cluster_of_a();

@@ -198,7 +198,8 @@ impl Alerts {
         checks.retain(|_, it| !observation.is_off(it.kind, &it.name));
         self.subjects.retain(|_, it| !observation.is_off(it.kind, &it.name));
 
-        let (mut present, mut removable) = (BTreeSet::new(), BTreeSet::new());
+        let mut present = BTreeSet::new();
+        let mut removable = BTreeSet::new();
         for device in observation.devices {
             removable.extend(device.is_removable.then(|| id_of(device.kind, &device.identity)));
             present.insert(id_of(device.kind, &device.identity));

@@ -162,7 +162,8 @@ pub(super) struct Check {
 
 impl Check {
     fn new(kind: AlertKind, name: &str, verdict: Verdict) -> Self {
-        let (identity, name) = (name.to_owned(), name.to_owned());
+        let identity = name.to_owned();
+        let name = name.to_owned();
         Self { kind, identity, name, verdict, delay: Duration::ZERO }
     }
 }
@@ -244,7 +245,8 @@ impl Observation<'_> {
         let storages = self.storages.iter();
         shares.extend(storages.map(|it| (AlertKind::Storage, &*it.id, ratio(it.used, it.total))));
         let check = |(kind, name, share): (AlertKind, &str, Option<f64>)| {
-            let (percent, threshold) = (share? * 100.0, self.threshold(kind)?);
+            let percent = share? * 100.0;
+            let threshold = self.threshold(kind)?;
             let verdict = match percent {
                 _ if percent > threshold.above => {
                     Verdict::Bad(usage_problem(kind, name, percent, threshold.above))

@@ -52,7 +52,8 @@ impl Host {
 
     fn observe_usage(&mut self, used: u64) -> (usize, usize) {
         self.figures[Figure::Cpu] = Some(used as f64 / 100.0);
-        let (mount, available) = ("/".into(), 100 - used);
+        let mount = "/".into();
+        let available = 100 - used;
         self.file_systems =
             vec![FileSystem { mount, used, total: 105, available, ..FileSystem::default() }];
         self.observe()

@@ -219,8 +219,8 @@ fn false_down_reports_do_not_take_a_node_down() {
         }
         let victim = net.detector_mut(1).own_update();
         for to in [0, 3, 4] {
-            let (now, datagram) =
-                (net.now(), net.gossip_datagram(2, to, victim.with_state(State::Down)));
+            let now = net.now();
+            let datagram = net.gossip_datagram(2, to, victim.with_state(State::Down));
             let outputs = net
                 .detector_mut(to)
                 .on_datagram(now, node_id(2), &datagram)
@@ -659,8 +659,9 @@ fn mass_suspicion_probes_only_the_active_view() {
     let updates = (1..20)
         .map(|node| net.detector_mut(node).own_update().with_state(State::Suspect))
         .collect();
-    let (src, dst, now) =
-        (net.detector_mut(31).generation, net.detector_mut(0).generation, net.now());
+    let src = net.detector_mut(31).generation;
+    let dst = net.detector_mut(0).generation;
+    let now = net.now();
     let datagram_bytes =
         Datagram { src, incarnation: 0, dst, message: Message::Gossip, updates }.encode();
     let outputs =
@@ -670,7 +671,8 @@ fn mass_suspicion_probes_only_the_active_view() {
 
 #[test]
 fn update_before_admission_is_buffered_briefly() {
-    let (alive, dead) = (&[State::Alive][..], &[State::Alive, State::Down][..]);
+    let alive = &[State::Alive][..];
+    let dead = &[State::Alive, State::Down][..];
     for (reported, later, state) in [
         (alive, SECOND, State::Alive),
         (alive, 11 * SECOND, State::Unknown),
@@ -679,10 +681,9 @@ fn update_before_admission_is_buffered_briefly() {
         let mut net = Network::converged(29, 5);
         let generation = Generation { node: node_id(5), boot: 1, renewal: 0 };
         for state in reported.iter().copied() {
-            let (now, datagram_bytes) = (
-                net.now(),
-                net.gossip_datagram(1, 0, MemberUpdate { generation, incarnation: 0, state }),
-            );
+            let now = net.now();
+            let datagram_bytes =
+                net.gossip_datagram(1, 0, MemberUpdate { generation, incarnation: 0, state });
             let _ = net
                 .detector_mut(0)
                 .on_datagram(now, node_id(1), &datagram_bytes)

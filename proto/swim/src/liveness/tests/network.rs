@@ -131,7 +131,8 @@ impl Network {
         to: usize,
         update: MemberUpdate,
     ) -> Vec<u8> {
-        let (src, dst) = (self.detector_mut(from).generation, self.detector_mut(to).generation);
+        let src = self.detector_mut(from).generation;
+        let dst = self.detector_mut(to).generation;
         Datagram { src, incarnation: 0, dst, message: Message::Gossip, updates: vec![update] }
             .encode()
     }
@@ -234,7 +235,8 @@ impl Network {
         if self.refusing && self.detectors[datagram.to].is_none() {
             self.report_evidence(datagram.from, datagram.to, Evidence::Refused);
         }
-        let (InFlight { from, to, bytes }, rtt) = (datagram, 2 * self.delay + 4 * MS);
+        let InFlight { from, to, bytes } = datagram;
+        let rtt = 2 * self.delay + 4 * MS;
         let Some(core) = self.detectors[to].as_mut() else { return true };
         core.overlay.record_rtt(node_id(from), rtt);
         let outputs = match bytes.is_empty() {

@@ -90,7 +90,8 @@ fn neighbours_send_heartbeats_out_of_phase() {
             }
         }
         for node in 0..nodes {
-            let (own, next) = (heartbeats[&node], heartbeats[&((node + 1) % nodes)]);
+            let own = heartbeats[&node];
+            let next = heartbeats[&((node + 1) % nodes)];
             let apart = own.abs_diff(next).min(config::HEARTBEAT_INTERVAL - own.abs_diff(next));
             assert!(apart >= 130 * MS, "{nodes} nodes, seed {seed}: {apart:?}");
         }
@@ -109,6 +110,7 @@ fn endless_phase_shifts_add_little_traffic() {
         net.run_for(600 * SECOND);
         net.sent_count
     };
-    let (near, far) = (sent(Duration::ZERO), sent(213 * MS));
+    let near = sent(Duration::ZERO);
+    let far = sent(213 * MS);
     assert!(far <= near + near / 20, "{far} against {near}");
 }

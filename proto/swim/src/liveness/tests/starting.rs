@@ -66,8 +66,8 @@ impl SingleDetector {
         message: Message,
         updates: Vec<MemberUpdate>,
     ) {
-        let (src, dst) =
-            (Generation { node: member_id(number), boot, renewal: 0 }, self.core.generation);
+        let src = Generation { node: member_id(number), boot, renewal: 0 };
+        let dst = self.core.generation;
         let bytes = Datagram { src, incarnation: 0, dst, message, updates }.encode();
         let outputs = self.core.on_datagram(self.now, src.node, &bytes).expect("it is a member");
         self.record_outputs(outputs);

@@ -23,7 +23,8 @@ fn deliver_state_report(
     net.broken_links = (1..32).map(|to| (0, to)).collect();
     net.run_for(after);
     let update = net.detector_mut(target).own_update().with_state(state);
-    let (now, datagram) = (net.now(), net.gossip_datagram(from, 0, update));
+    let now = net.now();
+    let datagram = net.gossip_datagram(from, 0, update);
     let outputs =
         net.detector_mut(0).on_datagram(now, node_id(from), &datagram).expect("it is heard");
     net.handle_outputs(0, outputs);
@@ -34,7 +35,8 @@ fn deliver_state_report(
 #[test]
 fn refusal_triggers_probes_only_within_the_active_view() {
     let (mut net, other) = sparse_network();
-    let (now, core) = (net.now(), net.detector_mut(0));
+    let now = net.now();
+    let core = net.detector_mut(0);
     assert_eq!(core.on_evidence(now, node_id(other), Evidence::Refused).send, []);
     let kept = core.active_view().members.iter().copied().find(|node| !core.is_monitoring(*node));
     let asked = core.on_evidence(now, kept.expect("it watches two"), Evidence::Refused).send;

@@ -77,10 +77,10 @@ impl<'a> AccessWriter<'a> {
         client: &'a Client,
         report: &'a mut Report,
     ) -> Result<Self, ApiError> {
-        let (users, groups) =
-            (client.call(&ListUsers {}).await?, client.call(&ListGroups {}).await?);
-        let (roles, grants) =
-            (client.call(&ListRoles {}).await?, client.call(&ListGrants {}).await?);
+        let users = client.call(&ListUsers {}).await?;
+        let groups = client.call(&ListGroups {}).await?;
+        let roles = client.call(&ListRoles {}).await?;
+        let grants = client.call(&ListGrants {}).await?;
         Ok(Self { config, client, report, users, groups, roles, grants })
     }
 
@@ -191,7 +191,8 @@ impl<'a> AccessWriter<'a> {
                         self.report.skip(&item, "the group has more privileges than in Proxmox VE");
                     }
                     None => {
-                        let (user, join) = (user.clone(), vec![name.clone()]);
+                        let user = user.clone();
+                        let join = vec![name.clone()];
                         self.add(&item, "", &SetUser { user, join, ..SetUser::default() }).await?;
                     }
                 }
@@ -251,7 +252,8 @@ impl<'a> AccessWriter<'a> {
         let rights = BTreeSet::from_iter(role.rights.iter().map(|right| (*right).to_owned()));
         let Some(existing) = self.roles.iter().find(|it| it.name.eq_ignore_ascii_case(role.name))
         else {
-            let (name, comment) = (role.name.to_owned(), Some(MARK.to_owned()));
+            let name = role.name.to_owned();
+            let comment = Some(MARK.to_owned());
             let request = AddRole { name, comment, rights: rights.into_iter().collect() };
             return self.add(&item, "", &request).await;
         };

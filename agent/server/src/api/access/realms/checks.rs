@@ -78,8 +78,8 @@ impl Agent {
             )];
         }
         let check = |realm: Arc<Realm>| async move {
-            let (name, checked) =
-                (&realm.name, timeout(DOCTOR_TIMEOUT, self.check_realm(&realm, None, None)).await);
+            let name = &realm.name;
+            let checked = timeout(DOCTOR_TIMEOUT, self.check_realm(&realm, None, None)).await;
             let mut findings = checked.unwrap_or_else(|_| {
                 vec![Finding::failed(
                     "connection",

@@ -74,9 +74,11 @@ impl Agent {
 
     /// Returns what the replica shows to be wrong, without asking the provider.
     pub(super) fn known_problems(&self, realm: &Realm) -> Vec<Finding> {
-        let (policy, name, mut problems) =
-            (self.sign_in.rights().policy(), &realm.name, Vec::new());
-        let (access, status) = (&policy.access, policy.access.realms().status(realm));
+        let policy = self.sign_in.rights().policy();
+        let name = &realm.name;
+        let mut problems = Vec::new();
+        let access = &policy.access;
+        let status = policy.access.realms().status(realm);
         if realm.is_contested {
             problems.push(Finding::failed(
                 "conflict",
@@ -89,15 +91,16 @@ impl Agent {
         if !realm.is_in_use() {
             return problems;
         }
-        let (test, revision) = (format!("run `peerage realm test {name}`"), realm.revision());
+        let test = format!("run `peerage realm test {name}`");
+        let revision = realm.revision();
         let is_late =
             status.success.as_ref().zip(realm.sync_interval()).is_some_and(|(last, interval)| {
                 policy.now_ms.saturating_sub(last.at_ms)
                     > (interval + SYNC_GRACE).as_millis() as u64
             });
         if let Some(failure) = status.failure.filter(|it| it.revision == revision) {
-            let (node, why) =
-                (policy.roster.name_of(&failure.node), failure.problem.unwrap_or_default());
+            let node = policy.roster.name_of(&failure.node);
+            let why = failure.problem.unwrap_or_default();
             problems.push(Finding::failed(
                 "sync",
                 format!("the last sync failed on {node}: {why}"),

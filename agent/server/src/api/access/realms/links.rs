@@ -140,7 +140,8 @@ fn provider_key(
 }
 
 fn user_details(account: &Account, access: &Access) -> UserDetails {
-    let (realms, id) = (access.realms(), &account.id);
+    let realms = access.realms();
+    let id = &account.id;
     let realm = realms.link(id).zip(realms.user_state(id)).map(|(link, state)| {
         let [sure, _] = realms.mapped_groups(id);
         UserRealm {

@@ -111,8 +111,8 @@ fn apply_changes(
         .and_then(|()| check_realm_syntax(&realm.options))
         .map_err(bad_request)?;
     change_rules(&mut realm, tx.access, &changes)?;
-    let (destinations, mut sealer) =
-        (realm.options.destinations(), Sealer::new(tx.replica, &tx.policy.roster));
+    let destinations = realm.options.destinations();
+    let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
     let is_anonymous = realm.kind.is_directory() && realm.options.bind_dn.is_none();
     realm.secret = match changes.secret {
         Some(value) if value.is_empty() => None,
