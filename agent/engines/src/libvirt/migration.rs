@@ -1,6 +1,8 @@
 //! The phases of libvirt's migration protocol 3, and the calls that watch and end them.
 //!
-//! libvirt ties a migration to the connection that began it, so each side's phases must share one.
+//! The phases are Begin (source), Prepare (target), Perform (source), Finish (target) and Confirm
+//! (source). libvirt ties a migration to the connection that began it, so all phases of one side
+//! must use the same connection.
 
 use std::collections::BTreeMap;
 
@@ -22,17 +24,45 @@ const PERFORM: u32 = 305;
 const FINISH: u32 = 306;
 const CONFIRM: u32 = 307;
 
-/// `virDomainMigrateFlags`: live, paused on the target, protected from changes, aborted by an I/O
-/// error, and with auto-converge. Also "unsafe", because libvirt only guesses from the type of a file
-/// system whether it is shared, which the caller has tested.
-const FLAGS: u32 = 1 | 1 << 5 | 1 << 8 | 1 << 12 | 1 << 13 | 1 << 9;
+/// Bits of `virDomainMigrateFlags`.
+const MIGRATE_LIVE: u32 = 1;
+const MIGRATE_PAUSED: u32 = 1 << 5;
+const MIGRATE_CHANGE_PROTECTION: u32 = 1 << 8;
+const MIGRATE_UNSAFE: u32 = 1 << 9;
+const MIGRATE_ABORT_ON_ERROR: u32 = 1 << 12;
+const MIGRATE_AUTO_CONVERGE: u32 = 1 << 13;
+
+/// The flags of every migration. They include "unsafe", because libvirt only guesses from the type
+/// of a file system whether it is shared. The caller has tested whether it really is.
+const FLAGS: u32 = MIGRATE_LIVE
+    | MIGRATE_PAUSED
+    | MIGRATE_CHANGE_PROTECTION
+    | MIGRATE_UNSAFE
+    | MIGRATE_ABORT_ON_ERROR
+    | MIGRATE_AUTO_CONVERGE;
 
 /// The flag that copies disks. The guest's writes are mirrored in the background: with synchronous
-/// writes (`1 << 18`), QEMU 7.2 corrupts its heap if the mirror is cancelled during one.
+/// writes (`1 << 18`), QEMU 7.2 corrupts its heap if the mirror is cancelled during a write.
 const COPY_FLAG: u32 = 1 << 6;
 
-/// The `virTypedParameterType` of a string.
-const STRING: u32 = 7;
+/// Values of `virTypedParameterType`.
+const TYPE_INT: u32 = 1;
+const TYPE_UINT: u32 = 2;
+const TYPE_LLONG: u32 = 3;
+const TYPE_ULLONG: u32 = 4;
+const TYPE_DOUBLE: u32 = 5;
+const TYPE_BOOLEAN: u32 = 6;
+const TYPE_STRING: u32 = 7;
+
+/// Values of `virDomainState`.
+const STATE_RUNNING: u32 = 1;
+const STATE_PAUSED: u32 = 3;
+const STATE_SHUTOFF: u32 = 5;
+
+/// Values of `virDomainPausedReason`.
+const PAUSED_UNKNOWN: u32 = 0;
+const PAUSED_USER: u32 = 1;
+const PAUSED_MIGRATION: u32 = 2;
 
 /// The arguments that one side passes to all of its phases.
 #[derive(Debug, Clone)]
@@ -41,7 +71,7 @@ pub struct MigrationParameters {
     pub id: VmId,
     /// Its name.
     pub name: String,
-    /// The XML with which it runs on the target. The source only compares it with its own.
+    /// The domain's XML on the target. The source only compares this XML with its own.
     pub xml: String,
     /// The Unix socket for the memory.
     pub memory_socket: String,
@@ -60,7 +90,7 @@ pub enum RunState {
     Running,
     /// A user has paused it.
     PausedByUser,
-    /// A migration has paused it, or libvirt no longer knows what has.
+    /// A migration has paused it, or libvirt no longer knows why it is paused.
     PausedByMigration,
     /// It is halted by an error, asleep, starting or shutting down.
     Other,
@@ -71,33 +101,43 @@ impl MigrationParameters {
         if self.disks.is_empty() { FLAGS } else { FLAGS | COPY_FLAG }
     }
 
-    /// Appends the typed parameters and, except for Begin, the cookie. Then the flags.
-    fn encode(&self, to: XdrWriter, cookie: Option<&str>) -> XdrWriter {
-        let [memory, disks] =
-            [&self.memory_socket, &self.disks_socket].map(|it| format!("unix://{it}"));
-        let mut all = vec![
+    /// Appends the typed parameters, the cookie and the flags. Only Begin has no cookie argument.
+    fn encode(&self, mut writer: XdrWriter, cookie: Option<&str>) -> XdrWriter {
+        let memory_uri = unix_uri(&self.memory_socket);
+        let disks_uri = unix_uri(&self.disks_socket);
+        let mut parameters = vec![
             ("destination_name", &self.name),
             ("destination_xml", &self.xml),
-            ("migrate_uri", &memory),
+            ("migrate_uri", &memory_uri),
         ];
-        all.extend((!self.disks.is_empty()).then_some(("disks_uri", &disks)));
-        all.extend(self.disks.iter().map(|it| ("migrate_disks", it)));
-        let to = all.iter().fold(to.put_u32(all.len() as u32), |to, (name, value)| {
-            to.put_string(name).put_u32(STRING).put_string(value)
-        });
-        let to = match cookie {
-            None => to,
-            Some("") => to.put_u32(0),
-            Some(cookie) => to.put_string(&format!("{cookie}\0")),
+        if !self.disks.is_empty() {
+            parameters.push(("disks_uri", &disks_uri));
+        }
+        for disk in &self.disks {
+            parameters.push(("migrate_disks", disk));
+        }
+
+        writer = writer.put_u32(parameters.len() as u32);
+        for (name, value) in parameters {
+            writer = writer.put_string(name).put_u32(TYPE_STRING).put_string(value);
+        }
+
+        // A cookie is sent with a terminating NUL, unless it is empty.
+        writer = match cookie {
+            None => writer,
+            Some("") => writer.put_u32(0),
+            Some(cookie) => writer.put_string(&format!("{cookie}\0")),
         };
-        to.put_u32(self.flags())
+        writer.put_u32(self.flags())
     }
 }
 
 impl LibvirtAdmin {
     /// Begins a migration on its source, and returns the cookie for Prepare.
     pub async fn begin_migration(&mut self, parameters: &MigrationParameters) -> Result<String> {
-        read_cookie(self.call(BEGIN, parameters.encode(domain(&parameters.id), None)).await?)
+        let arguments = parameters.encode(domain(&parameters.id), None);
+        let reply = self.call(BEGIN, arguments).await?;
+        read_cookie(reply)
     }
 
     /// Starts the target's QEMU, and returns the cookie for Perform.
@@ -106,9 +146,9 @@ impl LibvirtAdmin {
         parameters: &MigrationParameters,
         cookie: &str,
     ) -> Result<String> {
-        read_cookie(
-            self.call(PREPARE, parameters.encode(XdrWriter::default(), Some(cookie))).await?,
-        )
+        let arguments = parameters.encode(XdrWriter::default(), Some(cookie));
+        let reply = self.call(PREPARE, arguments).await?;
+        read_cookie(reply)
     }
 
     /// Sends the disks and the memory, and returns the cookie for Finish. The source is then paused.
@@ -117,48 +157,47 @@ impl LibvirtAdmin {
         parameters: &MigrationParameters,
         cookie: &str,
     ) -> Result<String> {
-        let no_connection_uri = domain(&parameters.id).put_u32(0);
-        read_cookie(self.call(PERFORM, parameters.encode(no_connection_uri, Some(cookie))).await?)
+        // The 0 says that the optional URI of the target's libvirt is absent.
+        let leading_arguments = domain(&parameters.id).put_u32(0);
+        let arguments = parameters.encode(leading_arguments, Some(cookie));
+        let reply = self.call(PERFORM, arguments).await?;
+        read_cookie(reply)
     }
 
-    /// Waits until the target's QEMU has loaded everything, and leaves it paused. Without a cookie it
-    /// ends that QEMU instead, and returns the error of one that has exited by itself.
+    /// Waits until the target's QEMU has loaded everything, and leaves it paused.
+    ///
+    /// Without a cookie, ends the target's QEMU instead. If QEMU has already exited by itself, its
+    /// error is returned.
     pub async fn finish_migration(
         &mut self,
         parameters: &MigrationParameters,
         cookie: Option<&str>,
     ) -> Result<()> {
         let arguments = parameters.encode(XdrWriter::default(), Some(cookie.unwrap_or_default()));
-        self.call(FINISH, arguments.put_u32(cookie.is_none().into())).await.map(drop)
+        let is_cancelled = cookie.is_none();
+        self.call(FINISH, arguments.put_u32(is_cancelled.into())).await.map(drop)
     }
 
     /// Ends the source's QEMU after a successful migration.
     pub async fn confirm_migration(&mut self, parameters: &MigrationParameters) -> Result<()> {
-        self.call(CONFIRM, parameters.encode(domain(&parameters.id), Some("")).put_u32(0))
-            .await
-            .map(drop)
+        let arguments = parameters.encode(domain(&parameters.id), Some(""));
+        let is_cancelled = false;
+        self.call(CONFIRM, arguments.put_u32(is_cancelled.into())).await.map(drop)
     }
 
     /// Returns the numbers that describe a domain's current job, or `None` if it has none.
     pub async fn job_statistics(&mut self, id: &VmId) -> Result<Option<BTreeMap<String, u64>>> {
         let mut reply = self.call(GET_JOB_STATS, domain(id).put_u32(0)).await?;
         let has_job = reply.read_u32()? != 0;
-        let mut numbers = BTreeMap::new();
-        for _ in 0..reply.read_u32()? {
+
+        let mut statistics = BTreeMap::new();
+        let count = reply.read_u32()?;
+        for _ in 0..count {
             let name = reply.read_string()?;
-            let number = match reply.read_u32()? {
-                1 | 2 | 6 => reply.read_u32()?.into(),
-                3..=5 => reply.read_u64()?,
-                STRING => reply.read_string().map(|_| 0)?,
-                kind => {
-                    return Err(EngineError::failed(format!(
-                        "it has sent a value of the unknown type {kind}"
-                    )));
-                }
-            };
-            numbers.insert(name, number);
+            let number = read_typed_number(&mut reply)?;
+            statistics.insert(name, number);
         }
-        Ok(has_job.then_some(numbers))
+        if has_job { Ok(Some(statistics)) } else { Ok(None) }
     }
 
     /// Asks a domain's current job to end.
@@ -174,16 +213,23 @@ impl LibvirtAdmin {
 
     /// Returns whether a domain executes (`virDomainState` and `virDomainPausedReason`).
     pub async fn run_state(&mut self, id: &VmId) -> Result<RunState> {
+        // Keep `is_domain_missing` from seeing the error of an earlier call.
         self.0.error_code = 0;
         let mut reply = match self.call(GET_STATE, domain(id).put_u32(0)).await {
             Err(_) if self.is_domain_missing() => return Ok(RunState::Off),
             reply => reply?,
         };
-        Ok(match (reply.read_u32()?, reply.read_u32()?) {
-            (1, _) => RunState::Running,
-            (3, 1) => RunState::PausedByUser,
-            (3, 0 | 2) => RunState::PausedByMigration,
-            (5, _) => RunState::Off,
+
+        let state = reply.read_u32()?;
+        let reason = reply.read_u32()?;
+        Ok(match state {
+            STATE_RUNNING => RunState::Running,
+            STATE_PAUSED => match reason {
+                PAUSED_USER => RunState::PausedByUser,
+                PAUSED_UNKNOWN | PAUSED_MIGRATION => RunState::PausedByMigration,
+                _ => RunState::Other,
+            },
+            STATE_SHUTOFF => RunState::Off,
             _ => RunState::Other,
         })
     }
@@ -211,6 +257,24 @@ impl LibvirtAdmin {
     }
 }
 
+fn unix_uri(socket: &str) -> String {
+    format!("unix://{it}", it = socket)
+}
+
+/// Reads the type and the value of a typed parameter. A double yields its bits, and a string 0.
+fn read_typed_number(reply: &mut XdrReader) -> Result<u64> {
+    match reply.read_u32()? {
+        TYPE_INT | TYPE_UINT | TYPE_BOOLEAN => reply.read_u32().map(u64::from),
+        TYPE_LLONG | TYPE_ULLONG | TYPE_DOUBLE => reply.read_u64(),
+        TYPE_STRING => {
+            reply.read_string()?;
+            Ok(0)
+        }
+        kind => Err(EngineError::failed(format!("it has sent a value of the unknown type {kind}"))),
+    }
+}
+
+/// Reads the cookie that a phase returns, without its terminating NUL.
 fn read_cookie(mut reply: XdrReader) -> Result<String> {
     Ok(reply.read_string()?.trim_end_matches('\0').to_owned())
 }
