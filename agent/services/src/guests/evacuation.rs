@@ -1,5 +1,8 @@
 //! The steps of a drain that migrates VMs instead of stopping them, and of the resume that brings
 //! them back.
+//!
+//! The drain records each VM as a [`MovedGuest`] before it migrates the VM. The resume reads those
+//! records to find the VMs that are still on other nodes.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +16,11 @@ use peerage_types::id::NodeId;
 use super::Guests;
 use super::drain_request::{Drain, drain_step, write_maintenance_edit};
 
-/// How many nodes are tried after migrations that have passed their checks and then failed.
+/// Maximum number of migrations that a drain attempts for one VM, each to a different node.
 const ATTEMPTS_MAX: usize = 2;
 
-/// What a VM counts as on its target while its use of memory is unknown or less, in bytes.
+/// The least memory that a VM is assumed to need on its target, in bytes. It also applies if the
+/// VM's memory usage is unknown.
 const MEMORY_MIN: u64 = 1 << 30;
 
 /// Returns whether the drain was cancelled, or interrupted by a resume.
@@ -51,26 +55,33 @@ pub(crate) trait Migrator: Send + Sync {
 
 /// What has become of a VM that a drain wanted to migrate.
 pub(crate) enum Departure {
+    /// The VM was migrated.
     Moved(String),
     /// No node passes the checks, so the VM is stopped.
     Impossible(String),
-    /// It keeps running, since the failure may be temporary.
+    /// The VM keeps running, since the failure may be temporary.
     Failed(String),
 }
 
 impl Departure {
-    /// Ends a step with it.
+    /// Writes this result into the outcome and the message of a step.
     pub(super) fn describe(self, step: &mut DrainStep) {
-        (step.outcome, step.message) = match self {
-            Self::Moved(message) => (StepOutcome::Done, message),
-            Self::Impossible(why) => (step.outcome, not_migrated(&step.message, &why)),
-            Self::Failed(why) => (StepOutcome::Failed, why),
-        };
+        match self {
+            Self::Moved(message) => {
+                step.outcome = StepOutcome::Done;
+                step.message = message;
+            }
+            Self::Impossible(why) => step.message = not_migrated(&step.message, &why),
+            Self::Failed(why) => {
+                step.outcome = StepOutcome::Failed;
+                step.message = why;
+            }
+        }
     }
 }
 
 impl Guests {
-    /// Changes the plan of a drain to one that migrates, and returns the keys of the guests that move.
+    /// Changes the plan of a drain so that it migrates VMs. Returns the keys of the VMs that move.
     #[doc(hidden)]
     pub async fn plan_departures(
         &self,
@@ -83,12 +94,15 @@ impl Guests {
         evacuation.plan_departures(&mut plan.steps).await
     }
 
-    /// Changes the plan of a drain to say which guests may migrate, without the checks, which take long.
+    /// Changes the plan of a drain to say which guests may migrate. Skips the migration checks,
+    /// because they are slow.
     #[doc(hidden)]
     pub fn mark_departures(&self, membership: &Membership, plan: &mut DrainReport) {
         let Some(evacuation) = self.drains.evacuation(self, membership) else { return };
-        for step in plan.steps.iter_mut().filter(|it| evacuation.movable(it).is_some()) {
-            step.message = format!("it is migrated if possible; otherwise {}", step.message);
+        for step in &mut plan.steps {
+            if evacuation.movable(step).is_some() {
+                step.message = format!("it is migrated if possible; otherwise {}", step.message);
+            }
         }
     }
 
@@ -112,26 +126,38 @@ pub(super) struct Evacuation<'a> {
 }
 
 impl Evacuation<'_> {
-    /// Returns the guest of a step, if it is a VM that its engine can migrate. One that the plan
-    /// leaves to its manager stays there, but one that is only paused can move.
+    /// Returns the guest of a step, if it is a VM that its engine can migrate.
+    ///
+    /// A VM that the plan leaves to its manager does not move. A paused libvirt VM can move even
+    /// though the plan would not stop it.
     pub(super) fn movable(&self, step: &DrainStep) -> Option<Guest> {
         let inventory = self.guests.inventory();
         let guest = inventory.guest(&GuestKey { engine: step.engine, key: step.key.clone() })?;
+
         let is_paused = guest.engine == Engine::Libvirt
             && guest.state == State::Paused
             && !guest.is_migrating();
         let can_move = guest.kind == Kind::Vm
             && [Engine::Libvirt, Engine::Pve, Engine::Incus].contains(&guest.engine);
-        (can_move && !guest.state.is_off() && (step.outcome == StepOutcome::Planned || is_paused))
-            .then(|| guest.clone())
+        if !can_move || guest.state.is_off() {
+            return None;
+        }
+        if step.outcome != StepOutcome::Planned && !is_paused {
+            return None;
+        }
+        Some(guest.clone())
     }
 
-    /// Notes which VMs can move, as the plan that a user has confirmed has shown.
+    /// Records which VMs can move at the start of the drain. The user has confirmed a plan that
+    /// migrates these VMs, so they must not be stopped if a later check fails.
     pub(super) async fn promise(&mut self, steps: &[DrainStep]) {
         self.promised = self.plan_departures(&mut steps.to_vec()).await;
+        // Planning has counted each VM towards a target, and `send` will count it again.
         self.assigned.clear();
     }
 
+    /// Chooses a target for each movable VM, and updates its step. Returns the keys of the VMs
+    /// that are planned to move.
     async fn plan_departures(&mut self, steps: &mut [DrainStep]) -> Vec<String> {
         let mut keys = Vec::new();
         for step in steps {
@@ -139,16 +165,15 @@ impl Evacuation<'_> {
             match self.migrator.choose_target(&guest, &self.assigned, &[]).await {
                 Ok(target) => {
                     let node = self.assign(&guest, target);
-                    (step.outcome, step.message) =
-                        (StepOutcome::Planned, format!("it is migrated to {node}"));
+                    step.outcome = StepOutcome::Planned;
+                    step.message = format!("it is migrated to {node}");
                     keys.push(step.key.clone());
                 }
                 Err(Departure::Failed(why)) => {
-                    (step.outcome, step.message) = (
-                        StepOutcome::Planned,
-                        format!(
-                            "it is migrated if its checks pass by then, and otherwise keeps running: {why}"
-                        ),
+                    step.outcome = StepOutcome::Planned;
+                    step.message = format!(
+                        "it is migrated if its checks pass by then, and otherwise keeps running: \
+                         {why}"
                     );
                     keys.push(step.key.clone());
                 }
@@ -158,19 +183,24 @@ impl Evacuation<'_> {
         keys
     }
 
+    /// Migrates a VM away from this node, trying up to [`ATTEMPTS_MAX`] targets.
     pub(super) async fn send(
         &mut self,
         drain: &Drain,
         guest: &Guest,
         is_stopped: StopCheck<'_>,
     ) -> Departure {
-        let mut failed = Vec::new();
-        let mut failure = None;
-        while failed.len() < ATTEMPTS_MAX && !is_stopped() {
-            let target = match self.migrator.choose_target(guest, &self.assigned, &failed).await {
-                _ if is_stopped() => break,
+        let mut failed_targets = Vec::new();
+        let mut last_error = None;
+        while failed_targets.len() < ATTEMPTS_MAX && !is_stopped() {
+            let choice = self.migrator.choose_target(guest, &self.assigned, &failed_targets).await;
+            if is_stopped() {
+                break;
+            }
+            let target = match choice {
                 Ok(target) => target,
-                Err(_) if failure.is_some() => break,
+                // Report why the migration failed, and not that no other target is left.
+                Err(_) if last_error.is_some() => break,
                 Err(Departure::Impossible(why) | Departure::Failed(why))
                     if self.promised.contains(&guest.full_key().key) =>
                 {
@@ -180,85 +210,101 @@ impl Evacuation<'_> {
                 }
                 Err(departure) => return departure,
             };
-            let moved =
+
+            // Write the record first, so that a resume finds the VM even after a crash.
+            let record =
                 MovedGuest { moved: guest.full_key(), name: guest.name.clone(), to: target };
-            if let Err(error) = write_maintenance_edit(drain, moved.edit(&self.membership.me)).await
-            {
+            let edit = record.edit(&self.membership.me);
+            if let Err(error) = write_maintenance_edit(drain, edit).await {
                 return Departure::Failed(error.message);
             }
-            match self.migrator.migrate(guest, target, &by(drain), is_stopped).await {
+
+            match self.migrator.migrate(guest, target, &requester(drain), is_stopped).await {
                 Ok(()) => {
-                    return Departure::Moved(format!(
-                        "it was migrated to {}",
-                        self.assign(guest, target)
-                    ));
+                    let node = self.assign(guest, target);
+                    return Departure::Moved(format!("it was migrated to {}", node));
                 }
-                Err(why) => failure = Some(why),
+                Err(why) => {
+                    last_error = Some(why);
+                    failed_targets.push(target);
+                }
             }
-            failed.push(target);
         }
-        Departure::Failed(failure.unwrap_or_else(|| "the operation was cancelled".to_owned()))
+        Departure::Failed(last_error.unwrap_or_else(|| "the operation was cancelled".to_owned()))
     }
 
-    /// Counts a VM towards its target, and returns that node's name.
+    /// Adds a VM's memory to the total of its target, and returns the target's name.
     fn assign(&mut self, guest: &Guest, target: NodeId) -> String {
         let loads = self.guests.local_loads();
-        let used = loads
-            .iter()
-            .find(|(key, _)| *key == guest.full_key())
-            .and_then(|(_, load)| load.memory_bytes());
-        *self.assigned.entry(target).or_default() += used.unwrap_or_default().max(MEMORY_MIN);
+        let used_bytes = match loads.iter().find(|(key, _)| *key == guest.full_key()) {
+            Some((_, load)) => load.memory_bytes().unwrap_or_default(),
+            None => 0,
+        };
+        *self.assigned.entry(target).or_default() += used_bytes.max(MEMORY_MIN);
         self.membership.roster().name_of(&target)
     }
 
-    /// Returns the guests that the drain has migrated and that are still away, each with its node.
-    /// A later migration may have moved it on.
+    /// Returns the guests that the drain has migrated and that are still away, each with its
+    /// current node. A later migration may have moved a guest on from the drain's target.
     async fn absent_guests(&self) -> Vec<(MovedGuest, NodeId)> {
         let me = self.membership.me;
-        let mut absent = Vec::new();
         let access = self.membership.replica.views().borrow().access.clone();
-        let moved =
+        let records =
             self.membership.replica.read(move |replica| MovedGuest::all(replica, &me)).await;
-        for guest in moved.unwrap_or_default() {
+
+        let mut absent = Vec::new();
+        for guest in records.unwrap_or_default() {
             let hosts =
                 access.pve_hosts().hosts_of(&guest.to, guest.moved.engine, &guest.moved.key);
-            hosts.iter().for_each(|host| self.guests.refresh(*host));
-            let all = self.guests.fetch_guests(&hosts).await;
-            let has = |host: &&NodeId| {
-                all.get(*host).is_some_and(|it| it.inventory.guest(&guest.moved).is_some())
-            };
-            let is_known =
-                hosts.iter().all(|host| all.get(host).is_some_and(|it| it.age.is_none()));
-            let host = hosts.iter().find(has).copied().or((!is_known).then_some(guest.to));
-            if let Some(host) = host.filter(|_| !has(&&me)) {
+            if let Some(host) = self.find_remote_host(&guest, &hosts).await {
                 absent.push((guest, host));
             }
         }
         absent
     }
 
-    async fn plan_returns(&self, migrates: bool) -> Vec<DrainStep> {
-        let step = |(MovedGuest { moved, name, .. }, host)| {
-            let node = self.membership.roster().name_of(&host);
-            match migrates {
-                true => drain_step(
-                    &moved,
-                    &name,
-                    StepOutcome::Planned,
-                    format!("it is migrated back from {node}"),
-                ),
-                false => drain_step(
-                    &moved,
-                    &name,
-                    StepOutcome::Left,
-                    format!("the drain has migrated it, and it stays on {node}"),
-                ),
-            }
+    /// Returns which of `hosts` has a guest, or `None` if the guest is on this node or is gone.
+    async fn find_remote_host(&self, guest: &MovedGuest, hosts: &[NodeId]) -> Option<NodeId> {
+        for host in hosts {
+            self.guests.refresh(*host);
+        }
+        let reports = self.guests.fetch_guests(hosts).await;
+        let has_guest = |host: &NodeId| {
+            reports.get(host).is_some_and(|report| report.inventory.guest(&guest.moved).is_some())
         };
-        self.absent_guests().await.into_iter().map(step).collect()
+
+        if has_guest(&self.membership.me) {
+            return None;
+        }
+        if let Some(host) = hosts.iter().copied().find(has_guest) {
+            return Some(host);
+        }
+
+        // Only current inventories prove that the guest is gone. Without them, assume that it is
+        // still where the drain sent it.
+        let is_current =
+            |host: &NodeId| reports.get(host).is_some_and(|report| report.age.is_none());
+        if hosts.iter().all(is_current) { None } else { Some(guest.to) }
     }
 
-    /// Brings the guests back. One that stays away gets the outcome `on_failure`.
+    /// Returns a step of the resume for each guest that is still away.
+    async fn plan_returns(&self, migrates: bool) -> Vec<DrainStep> {
+        let mut steps = Vec::new();
+        for (guest, host) in self.absent_guests().await {
+            let node = self.membership.roster().name_of(&host);
+            let step = if migrates {
+                let message = format!("it is migrated back from {node}");
+                drain_step(&guest.moved, &guest.name, StepOutcome::Planned, message)
+            } else {
+                let message = format!("the drain has migrated it, and it stays on {node}");
+                drain_step(&guest.moved, &guest.name, StepOutcome::Left, message)
+            };
+            steps.push(step);
+        }
+        steps
+    }
+
+    /// Brings the guests back. A guest that stays away gets the outcome `on_failure`.
     pub(super) async fn fetch_all(
         &self,
         drain: &Drain,
@@ -266,32 +312,34 @@ impl Evacuation<'_> {
         on_failure: StepOutcome,
     ) -> Vec<DrainStep> {
         let absent = self.absent_guests().await;
-        let mut steps = Vec::new();
-        let by = by(drain);
+        let by = requester(drain);
         let total = absent.len() as u64;
-        for (number, (MovedGuest { moved, name, .. }, host)) in (1..).zip(absent) {
+
+        let mut steps = Vec::new();
+        for (number, (guest, host)) in (1..).zip(absent) {
             job.set_progress(number - 1, total);
             job.report(&format!("bringing back guest {number} of {total}"));
             let fetched = tokio::select! {
                 biased;
                 () = job.cancelled() => Err("the operation was cancelled".to_owned()),
-                fetched = self.migrator.fetch(&moved, host, &by) => fetched,
+                fetched = self.migrator.fetch(&guest.moved, host, &by) => fetched,
             };
+
             let node = self.membership.roster().name_of(&host);
-            steps.push(match fetched {
-                Ok(()) => drain_step(
-                    &moved,
-                    &name,
-                    StepOutcome::Done,
-                    format!("it was migrated back from {node}"),
-                ),
-                Err(why) => drain_step(
-                    &moved,
-                    &name,
-                    on_failure,
-                    format!("it was not migrated back from {node}, where a resume without --migrate leaves it: {why}"),
-                ),
-            });
+            let step = match fetched {
+                Ok(()) => {
+                    let message = format!("it was migrated back from {node}");
+                    drain_step(&guest.moved, &guest.name, StepOutcome::Done, message)
+                }
+                Err(why) => {
+                    let message = format!(
+                        "it was not migrated back from {node}, where a resume without --migrate \
+                         leaves it: {why}"
+                    );
+                    drain_step(&guest.moved, &guest.name, on_failure, message)
+                }
+            };
+            steps.push(step);
         }
         steps
     }
@@ -302,6 +350,7 @@ pub(super) fn not_migrated(message: &str, why: &str) -> String {
     format!("{message}; it cannot be migrated: {why}")
 }
 
-fn by(drain: &Drain) -> String {
+/// Describes who has asked for the migrations of a drain or a resume.
+fn requester(drain: &Drain) -> String {
     format!("{}, for the maintenance,", drain.by)
 }
