@@ -1,7 +1,8 @@
-//! The ISO and disk images on storages.
+//! The API operations on the ISO and disk images on storages.
 //!
-//! Any of several privileges allows listing them, so the handlers check that. The two lists
-//! themselves ask only for what every user has.
+//! Any of several privileges allows listing images, but an operation can declare only one. The two
+//! list operations therefore declare a privilege that every user has, and their handlers check the
+//! real ones.
 
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ pub const UPLOAD_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 /// The data in one message of an upload, in bytes.
 pub const UPLOAD_CHUNK_BYTES: usize = 128 * 1024;
 
+/// The prefix of the path of a storage's document. A [`StorageId`] stores the whole path, so that a
+/// [`Resource`] can borrow it.
 const SECTION: &str = "storage/";
 
 /// The ID of a storage.
@@ -252,6 +255,7 @@ impl Operation for RemoveImage {
 }
 
 /// Deserializes a number in a query, where it is a string.
-fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    String::deserialize(from)?.parse().map(Some).map_err(de::Error::custom)
+fn deserialize_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    text.parse().map(Some).map_err(de::Error::custom)
 }

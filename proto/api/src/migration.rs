@@ -1,4 +1,6 @@
-//! Migrating guests between nodes, and resolving a migration that is in doubt.
+//! The API operations that migrate guests between nodes, and that resolve a migration in doubt.
+//!
+//! A migration is in doubt if it was interrupted, and one side can neither finish nor undo it yet.
 
 use std::time::Duration;
 
@@ -208,16 +210,29 @@ pub struct ResolvedMigration {
 pub fn explain_no_target(candidates: &[MigrationCandidate]) -> String {
     /// Maximum number of nodes whose reasons are listed.
     const REASONS_MAX: usize = 3;
-    let reasons =
-        Vec::from_iter(candidates.iter().filter_map(|it| Some((&it.node, it.checks.failure()?))));
-    match &reasons[..] {
-        [] => "there is no other node that you may migrate it to".to_owned(),
-        [(_, first), rest @ ..] if rest.iter().all(|(_, why)| why == first) => first.clone(),
-        _ => {
-            let describe = |(node, why): &(&String, String)| {
-                if why.contains(*node) { why.clone() } else { format!("{node}: {why}") }
-            };
-            Vec::from_iter(reasons.iter().take(REASONS_MAX).map(describe)).join("; ")
+
+    let mut failures = Vec::new();
+    for candidate in candidates {
+        if let Some(why) = candidate.checks.failure() {
+            failures.push((candidate.node.as_str(), why));
         }
     }
+
+    let Some((_, first_reason)) = failures.first() else {
+        return "there is no other node that you may migrate it to".to_owned();
+    };
+    if failures.iter().all(|(_, why)| why == first_reason) {
+        return first_reason.clone();
+    }
+
+    // The reasons differ, so each must name its node.
+    let mut reasons = Vec::new();
+    for (node, why) in failures.into_iter().take(REASONS_MAX) {
+        if why.contains(node) {
+            reasons.push(why);
+        } else {
+            reasons.push(format!("{node}: {why}"));
+        }
+    }
+    reasons.join("; ")
 }

@@ -1,4 +1,4 @@
-//! Creating, changing, cloning and removing the VMs that peerage manages.
+//! The API operations that create, change, clone and remove the VMs that peerage manages.
 
 pub use peerage_guest::vm::{
     ByteSize, CloneOptions, CloudInitDetails, CloudInitOptions, DiskDetails, DiskGrowth,
@@ -82,7 +82,10 @@ impl Operation for CreateVm {
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
-        self.node.as_deref().map_or(Resource::Anywhere, Resource::Node)
+        match &self.node {
+            Some(node) => Resource::Node(node),
+            None => Resource::Anywhere,
+        }
     }
 
     fn is_dry_run(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Making, listing, verifying, restoring and removing backups.
+//! The API operations that make, list, verify, restore and remove the backups of VMs.
 //!
 //! Each needs `guest.backup` on the VM, and `settings.use` on the storage. The backup of a VM whose
 //! node is not a member needs `guest.backup` on everything.
@@ -90,9 +90,14 @@ pub struct VmBackupList {
     pub problems: Vec<String>,
 }
 
-/// Declares an operation on one backup.
+/// Declares an operation on one backup: a struct with the fields that identify the backup, and its
+/// [`Operation`] impl. `$fields` are added to the struct, and `$methods` to the impl.
 macro_rules! on_backup {
-    ($(#[$doc:meta])* $name:ident -> $answer:ty, $path:literal, { $($fields:tt)* } $($methods:tt)*) => {
+    (
+        $(#[$doc:meta])*
+        $name:ident -> $answer:ty, $path:literal, { $($fields:tt)* }
+        $($methods:tt)*
+    ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! Which jobs cover a VM, and whether its backups are up to date.
+//! Backup coverage: which jobs select a VM, and whether its backups are up to date.
 
 use peerage_guest::vm::VmId;
 use peerage_model::access::{Area, Resource, Verb};
@@ -18,7 +18,8 @@ const OVERDUE_MS: u64 = 6 * 3_600_000;
 /// How long a failure outside of a job is reported, unless a backup succeeds.
 const FAILURE_LIFETIME_MS: u64 = 24 * 3_600_000;
 
-/// The keys of a job's filters. The others can change without a user, and drop a VM from its job.
+/// The keys that a job's filters may use. Other keys, such as a VM's state, can change without any
+/// action by a user, which would drop the VM from its job.
 const KEYS: [&str; 5] = ["id", "name", "node", "node-tag", "tag"];
 
 /// Lists the libvirt VMs, each with its backup jobs and its last good backup. It reads no storage,
@@ -116,28 +117,41 @@ impl BackupState {
     }
 }
 
-/// Returns the state of a VM that these jobs select, and what has failed.
+/// Returns the backup state of a VM that `jobs` select, and the message of a failure.
+///
+/// Each job has its own state, as does a recent failure outside of a job. The most urgent wins.
 pub fn assess<'j>(
     jobs: impl Iterator<Item = (&'j String, &'j BackupJob)>,
     record: &BackupRecord,
     now_ms: u64,
 ) -> (BackupState, Option<String>) {
-    let of_jobs = jobs.filter_map(|(id, job)| {
+    let mut states = Vec::new();
+    for (id, job) in jobs {
         let run = record.runs.get(id).cloned().unwrap_or_default();
-        let late_ms = job.next_run_ms(&run, now_ms).map(|it| now_ms.checked_sub(it))?;
-        let state = match late_ms {
-            _ if run.problem.is_some() => BackupState::Failed,
-            Some(OVERDUE_MS..) => BackupState::Overdue,
-            Some(_) => BackupState::Due,
-            None if record.last.contains_key(&job.storage) => BackupState::Ok,
-            None => BackupState::Scheduled,
+        // A job without a next run does not cover the VM.
+        let Some(next_run_ms) = job.next_run_ms(&run, now_ms) else { continue };
+        let state = if run.problem.is_some() {
+            BackupState::Failed
+        } else if now_ms.saturating_sub(next_run_ms) >= OVERDUE_MS {
+            BackupState::Overdue
+        } else if now_ms >= next_run_ms {
+            BackupState::Due
+        } else if record.last.contains_key(&job.storage) {
+            BackupState::Ok
+        } else {
+            BackupState::Scheduled
         };
-        Some((state, run.problem))
-    });
-    let failure =
-        record.failure.iter().filter(|it| now_ms.abs_diff(it.at_ms) < FAILURE_LIFETIME_MS);
-    let all = of_jobs.chain(failure.map(|it| (BackupState::Failed, Some(it.message.clone()))));
-    all.min_by_key(|it| it.0).unwrap_or((BackupState::Uncovered, None))
+        states.push((state, run.problem));
+    }
+
+    if let Some(failure) = &record.failure
+        && now_ms.abs_diff(failure.at_ms) < FAILURE_LIFETIME_MS
+    {
+        states.push((BackupState::Failed, Some(failure.message.clone())));
+    }
+
+    let most_urgent = states.into_iter().min_by_key(|(state, _)| *state);
+    most_urgent.unwrap_or((BackupState::Uncovered, None))
 }
 
 /// The VMs that a job selects.
@@ -151,29 +165,36 @@ impl JobFilter {
     /// Parses the filters of a job.
     ///
     /// # Errors
-    /// One has a term that a job cannot use.
+    /// A filter has a term that a job cannot use.
     pub fn of(job: &BackupJob) -> Result<Self, String> {
-        let parse = |text: &str| {
-            let is_valid = |term: &str| term.split_once(':').is_some_and(|it| KEYS.contains(&it.0));
-            match !text.trim().is_empty() && text.to_lowercase().split_whitespace().all(is_valid) {
-                true => Target::of_guests(text),
-                false => Err(format!(
-                    "{:?} is not a filter for a backup job: write one such as tag:prod or name:web,db, with the keys {}",
-                    format!("{text:.80}"),
-                    KEYS.join(", ")
-                )),
-            }
-        };
-        Ok(Self {
-            target: if job.target == "all" { Target::default() } else { parse(&job.target)? },
-            exclude: (!job.exclude.is_empty()).then(|| parse(&job.exclude)).transpose()?,
-        })
+        let target =
+            if job.target == "all" { Target::default() } else { parse_filter(&job.target)? };
+        let exclude = if job.exclude.is_empty() { None } else { Some(parse_filter(&job.exclude)?) };
+        Ok(Self { target, exclude })
     }
 
     /// Returns whether the job selects a VM.
     pub fn matches(&self, vm: &impl Subject) -> bool {
-        self.target.matches(vm) && !self.exclude.as_ref().is_some_and(|it| it.matches(vm))
+        self.target.matches(vm) && !self.exclude.as_ref().is_some_and(|exclude| exclude.matches(vm))
     }
+}
+
+/// Parses a filter that has at least one term, and uses only [`KEYS`].
+fn parse_filter(text: &str) -> Result<Target, String> {
+    let has_only_allowed_terms = text.to_lowercase().split_whitespace().all(is_allowed_term);
+    if text.trim().is_empty() || !has_only_allowed_terms {
+        return Err(format!(
+            "{:?} is not a filter for a backup job: write one such as tag:prod or name:web,db, \
+             with the keys {}",
+            format!("{text:.80}"),
+            KEYS.join(", ")
+        ));
+    }
+    Target::of_guests(text)
+}
+
+fn is_allowed_term(term: &str) -> bool {
+    term.split_once(':').is_some_and(|(key, _)| KEYS.contains(&key))
 }
 
 #[cfg(test)]
@@ -214,7 +235,7 @@ mod tests {
         let run = JobRun { problem: Some("full".to_owned()), ..JobRun::default() };
         let record =
             BackupRecord { runs: [("nightly".to_owned(), run)].into(), ..BackupRecord::default() };
-        assert_eq!([true, false].map(|it| state(it, &record, 30)), [Failed, Uncovered]);
+        assert_eq!([true, false].map(|enabled| state(enabled, &record, 30)), [Failed, Uncovered]);
     }
 
     #[test]

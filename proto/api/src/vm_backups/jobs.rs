@@ -1,5 +1,7 @@
-//! Backup jobs. A job can select any VM, so writing one needs `guest.backup` on everything, and
-//! `settings.use` on its storage.
+//! The API operations on backup jobs.
+//!
+//! A job can select any VM, so writing a job needs `guest.backup` on everything, and `settings.use`
+//! on the job's storage.
 
 use peerage_model::access::{Area, Resource, Verb};
 use schemars::JsonSchema;
@@ -78,9 +80,13 @@ pub struct JobOptions {
     pub comment: Option<String>,
 }
 
-/// Declares an operation that writes a job, and returns it.
+/// Declares an operation that writes a job and responds with that job. Its struct has the job's ID
+/// and `$fields`. `$action` is the name under which the task log records the operation.
 macro_rules! write_job {
-    ($(#[$doc:meta])* $name:ident, $method:ident $path:literal, $action:literal, { $($fields:tt)* }) => {
+    (
+        $(#[$doc:meta])*
+        $name:ident, $method:ident $path:literal, $action:literal, { $($fields:tt)* }
+    ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]

@@ -1,4 +1,4 @@
-//! The backups of VMs, and the jobs that make them.
+//! The API operations on the backups of VMs, and on the jobs that make them.
 
 mod backups;
 mod coverage;
