@@ -28,28 +28,45 @@ impl ConsoleDevices {
     pub fn parse(xml: &str) -> Result<Self, DomainXmlError> {
         let document = Document::parse(xml)?;
         let domain = document.root_element();
-        let devices = |name| children(domain, "devices").flat_map(move |it| children(it, name));
-        let serial = devices("console")
-            .chain(devices("serial"))
-            .find(|it| it.attribute("type") == Some("pty"));
-        let alias = |device| Some(children(device, "alias").next()?.attribute("name")?.to_owned());
-        let vnc = devices("graphics").position(|it| it.attribute("type") == Some("vnc"));
-        Ok(Self {
-            serial: serial.map(alias).ok_or(match devices("serial").next() {
-                Some(_) => UnsupportedError::OtherSerialType,
-                None => UnsupportedError::NoPty,
-            }),
-            vnc: vnc.map(|index| index as u32).ok_or(UnsupportedError::NoVnc),
-            is_container: domain.attribute("type") == Some("lxc"),
-        })
+
+        let pty = devices(domain, "console")
+            .chain(devices(domain, "serial"))
+            .find(|device| device.attribute("type") == Some("pty"));
+        let has_serial_port = devices(domain, "serial").next().is_some();
+        let serial = match pty {
+            Some(device) => Ok(alias_of(device)),
+            None if has_serial_port => Err(UnsupportedError::OtherSerialType),
+            None => Err(UnsupportedError::NoPty),
+        };
+
+        let vnc_index =
+            devices(domain, "graphics").position(|device| device.attribute("type") == Some("vnc"));
+        let vnc = match vnc_index {
+            Some(index) => Ok(index as u32),
+            None => Err(UnsupportedError::NoVnc),
+        };
+
+        let is_container = domain.attribute("type") == Some("lxc");
+        Ok(Self { serial, vnc, is_container })
     }
 }
 
+/// Returns the devices of a domain that have the tag `name`.
+fn devices<'a, 'x>(domain: Node<'a, 'x>, name: &'static str) -> impl Iterator<Item = Node<'a, 'x>> {
+    children(domain, "devices").flat_map(move |section| children(section, name))
+}
+
+fn alias_of(device: Node<'_, '_>) -> Option<String> {
+    let alias = children(device, "alias").next()?;
+    alias.attribute("name").map(str::to_owned)
+}
+
+/// Returns the direct children of `parent` that have the tag `name`.
 fn children<'a, 'x>(
     parent: Node<'a, 'x>,
     name: &'static str,
 ) -> impl Iterator<Item = Node<'a, 'x>> {
-    parent.children().filter(move |it| it.has_tag_name(name))
+    parent.children().filter(move |child| child.has_tag_name(name))
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! The operations on a guest, and their results.
+//!
+//! Each operation also defines its timeout, the capability that the helper's allowlist must grant,
+//! and the checks of its names.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -63,7 +66,7 @@ pub struct EngineMigration {
 }
 
 impl EngineMigration {
-    /// How long the engine is waited for. It goes on by itself after that.
+    /// How long to wait for the engine. After this timeout, the engine continues on its own.
     pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
     /// Returns the member of the engine's cluster that is the target, with or without its domain.
@@ -71,9 +74,14 @@ impl EngineMigration {
         &self,
         members: impl Iterator<Item = &'m str> + Clone,
     ) -> Option<&'m str> {
-        let short = self.target.split('.').next().unwrap_or_default();
-        let find = |name: &str| members.clone().find(|it| it.eq_ignore_ascii_case(name));
-        find(&self.target).or_else(|| find(short))
+        let short_name = self.target.split('.').next().unwrap_or_default();
+        // A match of the full name takes precedence.
+        for name in [self.target.as_str(), short_name] {
+            if let Some(member) = members.clone().find(|member| member.eq_ignore_ascii_case(name)) {
+                return Some(member);
+            }
+        }
+        None
     }
 }
 
@@ -89,7 +97,7 @@ pub struct EngineSnapshot {
 }
 
 impl EngineSnapshot {
-    /// How long the engine is waited for.
+    /// How long to wait for the engine.
     pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 }
 
@@ -184,31 +192,51 @@ impl GuestOperation {
             Self::Power(order) if order.source.engine == Engine::Libvirt => {
                 check_argument(&order.id)
             }
-            Self::Power(order) => check_argument(&order.name).and(check_argument(&order.id)),
-            Self::ReadLog(query) => check_file_name(&query.name).and(check_file_name(&query.id)),
+            Self::Power(order) => {
+                check_argument(&order.name)?;
+                check_argument(&order.id)
+            }
+            Self::ReadLog(query) => {
+                check_file_name(&query.name)?;
+                check_file_name(&query.id)
+            }
             Self::ListConsoles(guest) | Self::ListAddresses(guest) | Self::ListSnapshots(guest) => {
                 guest.validate()
             }
             Self::ChangeSnapshots(request) => {
-                request.guest.validate().and(check_argument(request.change.name()))
+                request.guest.validate()?;
+                check_argument(request.change.name())
             }
             Self::Migrate(EngineMigration { guest, target, storage, .. }) => {
-                [&guest.id, target].into_iter().chain(storage).try_for_each(|it| check_argument(it))
+                guest.validate()?;
+                check_argument(target)?;
+                if let Some(storage) = storage {
+                    check_argument(storage)?;
+                }
+                Ok(())
             }
         }
     }
 }
 
+/// Rejects a name that a program could take for an option or a path.
 fn check_argument(text: &str) -> Result<(), GuestError> {
     let is_valid =
         text.starts_with(|c: char| c.is_alphanumeric() || c == '_') && !text.contains(['/', '\0']);
-    is_valid.then_some(()).ok_or_else(|| GuestError::InvalidName(text.to_owned()))
+    if !is_valid {
+        return Err(GuestError::InvalidName(text.to_owned()));
+    }
+    Ok(())
 }
 
-/// Also rejects wildcards, which journalctl would expand in the name of a unit.
+/// Rejects a name that is a path or starts with a dot. Also rejects wildcards, which journalctl
+/// would expand in the name of a unit.
 fn check_file_name(text: &str) -> Result<(), GuestError> {
     let is_valid = !text.starts_with('.') && !text.contains(['/', '\0', '*', '?', '[']);
-    is_valid.then_some(()).ok_or_else(|| GuestError::InvalidName(text.to_owned()))
+    if !is_valid {
+        return Err(GuestError::InvalidName(text.to_owned()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

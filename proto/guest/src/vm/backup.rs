@@ -92,7 +92,7 @@ pub struct VmBackup {
 impl VmBackup {
     /// Returns how users name it: `STORAGE/VM/TIME`.
     pub fn label(&self) -> String {
-        let time = self.id.backup.as_str().rsplit_once('-').unwrap_or_default().0;
+        let (time, _cluster) = self.id.backup.as_str().rsplit_once('-').unwrap_or_default();
         format!("{}/{}/{time}", self.id.storage, self.name)
     }
 }
@@ -101,15 +101,16 @@ impl VmBackup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupRequest {
-    /// Lists those on the storage with this ID: all, or those of the VMs with this name or UUID.
+    /// Lists the backups on the storage with this ID. The second field limits the list to the VMs
+    /// with that name or UUID.
     List(String, Option<String>),
-    /// Makes one.
+    /// Makes a backup.
     Create(BackupOrder),
-    /// Reads one again, with those that it is based on.
+    /// Reads a backup again, together with the backups that it is based on.
     Verify(BackupRef),
-    /// Deletes one that no other is based on.
+    /// Deletes a backup that no other backup is based on.
     Remove(BackupRef),
-    /// Restores one, and returns the VM instead of a [`BackupReport`].
+    /// Restores a backup, and returns the VM instead of a [`BackupReport`].
     Restore(BackupRef, RestoreOptions),
 }
 
@@ -130,7 +131,7 @@ pub struct BackupOrder {
     pub vm: VmId,
     /// The ID of the storage.
     pub storage: String,
-    /// Whether to begin a new chain.
+    /// Whether to make a full backup, which begins a new chain of incremental backups.
     pub is_full: bool,
     /// Whether to freeze the guest's file systems.
     pub freezes: bool,
@@ -143,7 +144,8 @@ pub struct BackupOrder {
 pub struct JobOrder {
     /// The job's ID.
     pub id: String,
-    /// The time of the run. A good backup for it that the storage already has is not made again.
+    /// The time of the run. If the storage already has a good backup for this run, no second
+    /// backup is made.
     pub run_ms: u64,
     /// Which of the job's backups are kept afterwards.
     pub retention: Retention,
@@ -174,12 +176,12 @@ pub struct RestoreOptions {
 /// The backups that a worker has seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupReport {
-    /// Those of the list, or else those of the request's VM after the request.
+    /// The backups that were listed. For any other request, the backups that its VM has afterwards.
     pub backups: Vec<VmBackup>,
     /// Whether the list has reached a limit.
     pub is_partial: bool,
     /// The backup that was made.
     pub created: Option<BackupName>,
-    /// What has failed after that, or what a verification has found.
+    /// What has failed after the backup was made, or what a verification has found.
     pub problem: Option<String>,
 }

@@ -131,8 +131,9 @@ pub struct VmResult {
 }
 
 impl From<VmDetails> for VmResult {
-    fn from(VmDetails { id, name, running, pending, .. }: VmDetails) -> Self {
-        Self { id, name, running, pending: pending.into_iter().map(|it| it.item).collect() }
+    fn from(vm: VmDetails) -> Self {
+        let pending = vm.pending.into_iter().map(|change| change.item).collect();
+        Self { id: vm.id, name: vm.name, running: vm.running, pending }
     }
 }
 

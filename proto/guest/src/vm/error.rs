@@ -28,13 +28,13 @@ pub enum VmErrorKind {
     Unmanaged,
     /// The name is taken.
     Exists,
-    /// The state of the VM, the storage or the host forbids it.
+    /// The state of the VM, the storage or the host forbids the request.
     Refused,
-    /// It would discard changes that were made with virsh.
+    /// The request would discard changes that were made with virsh.
     NeedsForce,
     /// Another operation is in progress.
     Busy,
-    /// The agent has cancelled it, and it was undone.
+    /// The agent has cancelled the request, and its changes were undone.
     Cancelled,
     /// The worker has died, or could not clean up. [`VmRequest::Recover`](super::VmRequest::Recover)
     /// must follow.

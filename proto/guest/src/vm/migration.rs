@@ -67,7 +67,7 @@ pub struct MigrationState {
     pub peer: String,
     /// This side's phase.
     pub phase: MigrationPhase,
-    /// Whether a worker is at work on it.
+    /// Whether a worker is working on the migration.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub is_active: bool,
     /// Why the last attempt to finish or undo it has failed.
@@ -75,7 +75,7 @@ pub struct MigrationState {
     pub problem: Option<String>,
 }
 
-/// What moves one side of a migration on.
+/// An input to the state machine of one side of a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HandoverInput {
@@ -225,10 +225,11 @@ pub struct MigrationCheck {
 }
 
 impl MigrationCheck {
-    /// Marks a refusal as one that does not depend on the target.
+    /// Marks a failed check as independent of the target, unless the failure is temporary.
     #[must_use]
     pub fn for_any_target(self) -> Self {
-        Self { any_target: self.result == CheckResult::Failed && !self.temporary, ..self }
+        let is_refusal = self.result == CheckResult::Failed && !self.temporary;
+        Self { any_target: is_refusal, ..self }
     }
 }
 
@@ -244,19 +245,23 @@ pub struct MigrationChecks {
 impl MigrationChecks {
     /// Returns the messages of the failed checks, or `None` if the migration is possible.
     pub fn failure(&self) -> Option<String> {
-        let failed = self.checks.iter().filter(|it| it.result == CheckResult::Failed);
-        let messages = Vec::from_iter(failed.map(|it| it.message.as_str()));
-        (!messages.is_empty()).then(|| messages.join("; "))
+        let messages: Vec<&str> = self
+            .checks
+            .iter()
+            .filter(|check| check.result == CheckResult::Failed)
+            .map(|check| check.message.as_str())
+            .collect();
+        if messages.is_empty() { None } else { Some(messages.join("; ")) }
     }
 
     /// Returns whether no other target would pass the checks either.
     pub fn fails_for_any_target(&self) -> bool {
-        self.checks.iter().any(|it| it.any_target)
+        self.checks.iter().any(|check| check.any_target)
     }
 
-    /// Returns whether the migration has failed only checks that could not be made.
+    /// Returns whether every failure is temporary, which means that the check could not be made.
     pub fn may_pass_later(&self) -> bool {
-        self.checks.iter().all(|it| it.result != CheckResult::Failed || it.temporary)
+        self.checks.iter().all(|check| check.result != CheckResult::Failed || check.temporary)
     }
 }
 

@@ -1,43 +1,55 @@
 //! Names that become parts of paths, validated when they are parsed.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+const VM_NAME_BYTES_MAX: usize = 63;
+const IMAGE_NAME_BYTES_MAX: usize = 128;
+const SNAPSHOT_NAME_BYTES: RangeInclusive<usize> = 2..=40;
+const UUID_HEX_DIGITS: usize = 32;
+
+/// The length of the cluster's short ID at the end of a backup's name.
+const CLUSTER_ID_BYTES: usize = 8;
+
 /// Why a text is not a name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// Of a [`VmId`].
+    /// An invalid [`VmId`].
     #[error("{0:?} is not the UUID of a VM")]
     Id(String),
-    /// Of a [`VmName`].
+    /// An invalid [`VmName`].
     #[error(
         "{0:?} is not a valid VM name: use a host name of up to 63 letters, digits, hyphens and \
          dots, which is not a number or a UUID"
     )]
     Vm(String),
-    /// Of an [`ImageName`].
+    /// An invalid [`ImageName`].
     #[error(
         "{0:?} is not a valid image name: use up to 128 letters, digits and . _ - +, ending in \
          .iso, .qcow2, .raw or .img; unpack a compressed image first"
     )]
     Image(String),
-    /// Of an [`ImageRef`].
+    /// An invalid [`ImageRef`].
     #[error("{0:?} does not name an image: write STORAGE/NAME, as in `peerage image list`")]
     Reference(String),
-    /// Of a [`SnapshotName`].
+    /// An invalid [`SnapshotName`].
     #[error(
-        "{0:?} is not a valid snapshot name: use 2 to 40 letters, digits, hyphens and underscores, starting with a letter"
+        "{0:?} is not a valid snapshot name: use 2 to 40 letters, digits, hyphens and \
+         underscores, starting with a letter"
     )]
     Snapshot(String),
-    /// Of a [`BackupName`].
+    /// An invalid [`BackupName`].
     #[error("{0:?} is not the name of a backup: see `peerage guest backup list`")]
     Backup(String),
 }
 
+/// Declares a string newtype. Parsing or deserializing it fails with `NameError::$error` unless the
+/// function `$is_valid` accepts the text.
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $error:ident, $is_valid:ident) => {
         $(#[$doc])*
@@ -57,10 +69,10 @@ macro_rules! name {
             type Error = NameError;
 
             fn try_from(text: String) -> Result<Self, NameError> {
-                match $is_valid(&text) {
-                    true => Ok(Self(text)),
-                    false => Err(NameError::$error(format!("{text:.140}"))),
+                if !$is_valid(&text) {
+                    return Err(NameError::$error(format!("{text:.140}")));
                 }
+                Ok(Self(text))
             }
         }
 
@@ -109,12 +121,19 @@ impl VmId {
     /// Formats the bits of a UUID.
     pub fn from_bits(bits: u128) -> Self {
         let hex = format!("{bits:032x}");
-        Self([0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-"))
+        let groups = [&hex[0..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..32]];
+        Self(groups.join("-"))
     }
 
     /// Returns a UUID of version 4 (RFC 9562).
     pub fn from_random(bits: u128) -> Self {
-        Self::from_bits(bits & !(0xf << 76 | 0x3 << 62) | 0x4 << 76 | 0x2 << 62)
+        const VERSION_MASK: u128 = 0xf << 76;
+        const VERSION_4: u128 = 0x4 << 76;
+        const VARIANT_MASK: u128 = 0x3 << 62;
+        const VARIANT_RFC: u128 = 0x2 << 62;
+
+        let random_bits = bits & !(VERSION_MASK | VARIANT_MASK);
+        Self::from_bits(random_bits | VERSION_4 | VARIANT_RFC)
     }
 
     /// Returns its bits.
@@ -133,55 +152,73 @@ impl ImageName {
 impl ImageRef {
     /// Returns the ID of its storage.
     pub fn storage(&self) -> &str {
-        self.0.split_once('/').unwrap_or_default().0
+        let (storage, _name) = self.0.split_once('/').unwrap_or_default();
+        storage
     }
 
     /// Returns its file name.
     pub fn name(&self) -> ImageName {
-        ImageName(self.0.split_once('/').unwrap_or_default().1.to_owned())
+        let (_storage, name) = self.0.split_once('/').unwrap_or_default();
+        ImageName(name.to_owned())
     }
 }
 
+/// Accepts only the canonical form of a UUID, which [`VmId::from_bits`] produces.
 fn is_uuid(text: &str) -> bool {
-    let bits = u128::from_str_radix(&text.replace('-', ""), 16);
-    bits.is_ok_and(|bits| VmId::from_bits(bits).0 == text)
+    let Ok(bits) = u128::from_str_radix(&text.replace('-', ""), 16) else { return false };
+    VmId::from_bits(bits).as_str() == text
 }
 
-/// virsh would take a number or a UUID for the ID of another domain.
+/// Accepts a host name, unless it is a number or a UUID. virsh would take either for the ID of
+/// another domain.
 fn is_vm_name(text: &str) -> bool {
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     let digits = text.replace('-', "");
-    let is_id = text.bytes().all(|it| it.is_ascii_digit())
-        || (digits.len() == 32 && digits.bytes().all(|it| it.is_ascii_hexdigit()));
-    text.len() <= 63 && !is_id && text.split('.').all(|it| is_word(it, "-") && !it.ends_with('-'))
+    let looks_like_uuid =
+        digits.len() == UUID_HEX_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if is_number || looks_like_uuid {
+        return false;
+    }
+    text.len() <= VM_NAME_BYTES_MAX && text.split('.').all(is_host_label)
+}
+
+fn is_host_label(label: &str) -> bool {
+    is_word(label, "-") && !label.ends_with('-')
 }
 
 fn is_image_name(text: &str) -> bool {
-    let extension = text.rsplit_once('.').unwrap_or_default().1.to_ascii_lowercase();
-    text.len() <= 128
+    let Some((_stem, extension)) = text.rsplit_once('.') else { return false };
+    let extension = extension.to_ascii_lowercase();
+    text.len() <= IMAGE_NAME_BYTES_MAX
         && is_word(text, "._-+")
         && ["iso", "qcow2", "raw", "img"].contains(&extension.as_str())
 }
 
 fn is_image_ref(text: &str) -> bool {
-    text.split_once('/').is_some_and(|(id, name)| is_word(id, "._-") && is_image_name(name))
+    let Some((storage, name)) = text.split_once('/') else { return false };
+    is_word(storage, "._-") && is_image_name(name)
 }
 
-/// The rule of Proxmox VE. QEMU would take a number for the ID of another snapshot.
+/// Applies the rule of Proxmox VE. The name must start with a letter, because QEMU would take a
+/// number for the ID of another snapshot.
 fn is_snapshot_name(text: &str) -> bool {
-    (2..=40).contains(&text.len()) && is_word(text, "-_") && text.starts_with(char::is_alphabetic)
+    SNAPSHOT_NAME_BYTES.contains(&text.len())
+        && is_word(text, "-_")
+        && text.starts_with(char::is_alphabetic)
 }
 
+/// Checks the shape of a backup's name, but not whether its date exists.
 fn is_backup_name(text: &str) -> bool {
-    text.split_once("Z-").is_some_and(|(time, cluster)| {
-        time.replace(|it: char| it.is_ascii_digit(), "0") == "0000-00-00T000000"
-            && cluster.len() == 8
-            && is_word(cluster, "")
-    })
+    let Some((time, cluster)) = text.split_once("Z-") else { return false };
+    let time_shape = time.replace(|c: char| c.is_ascii_digit(), "0");
+    time_shape == "0000-00-00T000000" && cluster.len() == CLUSTER_ID_BYTES && is_word(cluster, "")
 }
 
+/// Returns whether `text` consists of ASCII letters, digits and `punctuation`, and starts with a
+/// letter or a digit.
 fn is_word(text: &str, punctuation: &str) -> bool {
-    text.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || punctuation.contains(it))
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //!
 //! The worker sends [`VmEvent`]s as lines of JSON. The agent sends the data of an image, or each
 //! [`MigrationInput`](super::MigrationInput) as JSON, in frames that start with their length (32
-//! bits, big-endian), and ends it with an empty frame.
+//! bits, big-endian), and ends its data with an empty frame.
+//!
 //! Closing the agent's side cancels the request, so an agent that dies leaves nothing half done.
 
 use serde::{Deserialize, Serialize};
@@ -45,7 +46,8 @@ pub struct VmContext {
 pub enum VmRequest {
     /// Returns [`VmOutcome::Host`]. It touches no storage.
     DescribeHost,
-    /// Returns [`VmOutcome::Vm`], as do the next six. It touches no storage.
+    /// Returns [`VmOutcome::Vm`], as do the requests from `Create` to `Adopt`. `Show` touches no
+    /// storage.
     Show(VmId),
     /// Creates a VM. The agent has chosen its disks' storages and its networks.
     Create(VmName, Box<VmOptions>),
@@ -55,7 +57,7 @@ pub enum VmRequest {
     Clone(VmId, VmName, Box<CloneOptions>),
     /// Deletes a stopped VM and its disks, if it has this name.
     Remove(VmId, String),
-    /// Does the same, but leaves its disks where they are.
+    /// Deletes a stopped VM if it has this name, but leaves its disks where they are.
     RemoveKeepingDisks(VmId, String),
     /// Takes over a domain, if root has just permitted that.
     Adopt(VmId),
@@ -76,18 +78,19 @@ pub enum VmRequest {
     Recover,
     /// Migrates a VM to another node, or only checks that. Returns [`VmOutcome::Checked`].
     Send(Departure),
-    /// Takes the target's part in a migration from the node with this ID, with the same outcome.
+    /// Takes the target's part in a migration from the node with this ID. Returns
+    /// [`VmOutcome::Checked`].
     Receive(String),
-    /// Returns [`VmOutcome::Migrations`] for all that this host has a record of.
+    /// Returns [`VmOutcome::Migrations`] for all migrations that this host has a record of.
     ListMigrations,
-    /// Takes a migration without a worker as far as it can go. Returns [`VmOutcome::Migrations`],
-    /// which is empty if its record is gone.
+    /// Advances a migration that has no worker as far as possible. Returns
+    /// [`VmOutcome::Migrations`], which is empty if the migration's record is gone.
     Settle {
         /// The migration.
         id: MigrationId,
-        /// The ID of the other node, which must be that in the record.
+        /// The ID of the other node, which must match the migration's record.
         peer: String,
-        /// What is new.
+        /// The event that may change its phase.
         input: HandoverInput,
     },
     /// Returns [`VmOutcome::Snapshots`]. It touches no storage.
@@ -99,7 +102,8 @@ pub enum VmRequest {
 }
 
 impl VmRequest {
-    /// Returns whether the allowlist must permit migrations. Finishing one needs no permission.
+    /// Returns whether the allowlist must permit migrations. Finishing a migration needs no
+    /// permission.
     pub fn begins_migration(&self) -> bool {
         matches!(self, Self::Send(_) | Self::Receive(_))
     }
@@ -171,7 +175,7 @@ pub enum VmEvent {
     Stream(DataChannel),
     /// This side of a migration has entered a phase.
     Phase(MigrationState),
-    /// Both sides have done their part, or the record of this one is gone for another reason.
+    /// Both sides have done their part, or this side's record is gone for another reason.
     Settled(MigrationId),
     /// The source has paused its running VM, to send the rest.
     Paused,

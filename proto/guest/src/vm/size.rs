@@ -6,8 +6,10 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The units, each with its power of two.
+/// The units, each with its power of two, from the largest to the smallest.
 const UNITS: [(char, u32); 4] = [('T', 40), ('G', 30), ('M', 20), ('K', 10)];
+
+const MIB: u64 = 1 << 20;
 
 /// A size, in bytes.
 #[derive(
@@ -35,40 +37,60 @@ impl ByteSize {
     /// Rounds up to whole mebibytes.
     #[must_use]
     pub fn aligned(self) -> Self {
-        Self(self.0.checked_next_multiple_of(1 << 20).unwrap_or(u64::MAX))
+        Self(self.0.checked_next_multiple_of(MIB).unwrap_or(u64::MAX))
     }
 }
 
-/// Units are binary, as in QEMU. One is required, because Proxmox VE reads a bare number as MiB for
-/// memory and as GiB for a disk.
+/// Units are binary, as in QEMU. A unit is required, because Proxmox VE reads a bare number as MiB
+/// for memory and as GiB for a disk.
 impl FromStr for ByteSize {
     type Err = ParseSizeError;
 
     fn from_str(text: &str) -> Result<Self, ParseSizeError> {
-        let upper = text.trim().to_ascii_uppercase();
-        let short = upper.strip_suffix("IB").or(upper.strip_suffix('B')).unwrap_or(&upper);
-        let bytes = UNITS.iter().find_map(|(unit, shift)| {
-            let number = short.strip_suffix(*unit)?.trim_end();
-            number.bytes().all(|it| it.is_ascii_digit() || it == b'.').then_some(())?;
-            Some(number.parse::<f64>().ok()? * (1u64 << shift) as f64)
-        });
-        let bytes = bytes.filter(|it| *it < i64::MAX as f64);
-        bytes.map(|it| Self(it as u64)).ok_or_else(|| ParseSizeError(format!("{text:.40}")))
+        match parse_bytes(text) {
+            Some(bytes) if bytes < i64::MAX as f64 => Ok(Self(bytes as u64)),
+            _ => Err(ParseSizeError(format!("{text:.40}"))),
+        }
     }
+}
+
+/// Parses a decimal number with a unit, such as `1.5G`, `1.5GB` or `1.5 GiB`, into bytes.
+fn parse_bytes(text: &str) -> Option<f64> {
+    let upper = text.trim().to_ascii_uppercase();
+    let short_form = match upper.strip_suffix("IB") {
+        Some(rest) => rest,
+        None => upper.strip_suffix('B').unwrap_or(&upper),
+    };
+    let (unit, shift) = UNITS.into_iter().find(|(unit, _)| short_form.ends_with(*unit))?;
+    let digits = short_form.strip_suffix(unit)?.trim_end();
+
+    // The parser of `f64` would also accept a sign, an exponent and infinity.
+    if !digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return None;
+    }
+    let number: f64 = digits.parse().ok()?;
+    let unit_bytes = 1u64 << shift;
+    Some(number * unit_bytes as f64)
 }
 
 /// Whole mebibytes are printed exactly, so that they can be parsed again. Other sizes are rounded.
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_aligned = *self == self.aligned();
-        let fits = |shift| self.0 >> shift > 0 && (!is_aligned || self.0.trailing_zeros() >= shift);
-        match UNITS.into_iter().find(|(_, shift)| fits(*shift)) {
-            Some((unit, shift)) if is_aligned => write!(f, "{} {unit}iB", self.0 >> shift),
-            Some((unit, shift)) => {
-                write!(f, "{:.1} {unit}iB", self.0 as f64 / (1u64 << shift) as f64)
+        let bytes = self.0;
+        for (unit, shift) in UNITS {
+            let unit_bytes = 1u64 << shift;
+            if bytes < unit_bytes {
+                continue;
             }
-            None => write!(f, "{} B", self.0),
+            if !is_aligned {
+                return write!(f, "{:.1} {unit}iB", bytes as f64 / unit_bytes as f64);
+            }
+            if bytes.is_multiple_of(unit_bytes) {
+                return write!(f, "{} {unit}iB", bytes / unit_bytes);
+            }
         }
+        write!(f, "{} B", self.0)
     }
 }
 

@@ -73,62 +73,86 @@ impl SnapshotChange {
 impl SnapshotList {
     /// Returns the snapshot with this name.
     pub fn find(&self, name: &str) -> Option<&Snapshot> {
-        self.snapshots.iter().find(|it| it.name == name)
+        self.snapshots.iter().find(|snapshot| snapshot.name == name)
     }
 
     /// Checks a change against the list.
     ///
     /// # Errors
-    /// Why it is not possible.
+    /// The name is taken or unknown, the description is invalid, or the list has a reason to
+    /// refuse the change.
     pub fn check(&self, change: &SnapshotChange) -> Result<(), VmError> {
         let name = format!("{:.80}", change.name());
-        let obstacle = match (change, self.find(change.name())) {
-            (SnapshotChange::Add { .. }, Some(_)) => {
-                return Err(VmErrorKind::Exists
-                    .error(format!("the snapshot {name} already exists: choose another name")));
+        let existing = self.find(change.name());
+
+        if let SnapshotChange::Add { description, memory, .. } = change {
+            if existing.is_some() {
+                let message = format!("the snapshot {name} already exists: choose another name");
+                return Err(VmErrorKind::Exists.error(message));
             }
-            (SnapshotChange::Add { description, memory, .. }, None) => {
-                let is_special = |it: char| it.is_control() || "\u{fffe}\u{ffff}".contains(it);
-                if description.len() > DESCRIPTION_BYTES_MAX || description.contains(is_special) {
-                    return Err(VmErrorKind::Invalid.error(format!(
-                        "the description must be one line of at most {DESCRIPTION_BYTES_MAX} bytes"
-                    )));
-                }
-                self.unavailable.as_ref().or(self.memory_unavailable.as_ref().filter(|_| *memory))
+            check_description(description)?;
+            if let Some(why) = &self.unavailable {
+                return Err(VmErrorKind::Refused.error(why));
             }
-            (_, None) => {
-                return Err(VmErrorKind::NotFound.error(format!(
-                    "the guest has no snapshot {name:?}: see `peerage guest snapshot list`"
-                )));
+            if *memory && let Some(why) = &self.memory_unavailable {
+                return Err(VmErrorKind::Refused.error(why));
             }
-            (SnapshotChange::Rollback(_), Some(snapshot)) => snapshot.problem.as_ref(),
-            (SnapshotChange::Remove(_), Some(_)) => None,
+            return Ok(());
+        }
+
+        // A rollback and a removal both need an existing snapshot.
+        let Some(snapshot) = existing else {
+            let message =
+                format!("the guest has no snapshot {name:?}: see `peerage guest snapshot list`");
+            return Err(VmErrorKind::NotFound.error(message));
         };
-        obstacle.map_or(Ok(()), |why| Err(VmErrorKind::Refused.error(why)))
+        let is_rollback = matches!(change, SnapshotChange::Rollback(_));
+        if is_rollback && let Some(why) = &snapshot.problem {
+            return Err(VmErrorKind::Refused.error(why));
+        }
+        Ok(())
     }
 
-    /// Returns each snapshot with its depth in the tree: after its parent, and older siblings first.
+    /// Returns each snapshot with its depth in the tree. The order is depth-first: a snapshot comes
+    /// after its parent, and older siblings come first.
     pub fn tree(&self) -> Vec<(usize, &Snapshot)> {
-        let mut rest = Vec::from_iter(&self.snapshots);
-        rest.sort_by_key(|it| (it.time_ms, &it.name));
+        let mut unvisited: Vec<&Snapshot> = self.snapshots.iter().collect();
+        unvisited.sort_by_key(|snapshot| (snapshot.time_ms, &snapshot.name));
+
         let mut rows = Vec::new();
-        let mut path = Vec::<&String>::new();
-        while !rest.is_empty() {
-            let next = match path.last() {
-                Some(parent) => rest.iter().position(|it| it.parent.as_ref() == Some(parent)),
-                // A hand-edited configuration can have a cycle, or lack a parent.
-                None => rest.iter().position(|it| it.parent.is_none()).or(Some(0)),
-            };
-            match next.map(|at| rest.remove(at)) {
-                Some(snapshot) => {
-                    rows.push((path.len(), snapshot));
-                    path.push(&snapshot.name);
+        let mut ancestors: Vec<&str> = Vec::new();
+        while !unvisited.is_empty() {
+            // Without ancestors, this looks for a root.
+            let parent = ancestors.last().copied();
+            let child_index = unvisited.iter().position(|child| child.parent.as_deref() == parent);
+            let index = match child_index {
+                Some(index) => index,
+                // A hand-edited configuration can have a cycle, or lack a parent. The oldest
+                // remaining snapshot then serves as a root.
+                None if ancestors.is_empty() => 0,
+                None => {
+                    ancestors.pop();
+                    continue;
                 }
-                None => _ = path.pop(),
-            }
+            };
+
+            let snapshot = unvisited.remove(index);
+            rows.push((ancestors.len(), snapshot));
+            ancestors.push(&snapshot.name);
         }
         rows
     }
+}
+
+/// Rejects a description that is too long, or has a control character, U+FFFE or U+FFFF.
+fn check_description(description: &str) -> Result<(), VmError> {
+    let is_forbidden = |c: char| c.is_control() || "\u{fffe}\u{ffff}".contains(c);
+    if description.len() > DESCRIPTION_BYTES_MAX || description.contains(is_forbidden) {
+        let message =
+            format!("the description must be one line of at most {DESCRIPTION_BYTES_MAX} bytes");
+        return Err(VmErrorKind::Invalid.error(message));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -141,11 +165,12 @@ mod tests {
             [("a", ""), ("b", "a"), ("c", "a"), ("d", "b"), ("e", "gone"), ("f", "g"), ("g", "f")];
         let snapshots = links.map(|(name, parent)| Snapshot {
             name: name.to_owned(),
-            parent: Some(parent.to_owned()).filter(|it| !it.is_empty()),
+            parent: if parent.is_empty() { None } else { Some(parent.to_owned()) },
             ..Snapshot::default()
         });
         let list = SnapshotList { snapshots: snapshots.into(), ..SnapshotList::default() };
-        let rows = list.tree().into_iter().map(|(depth, it)| format!("{depth}{}", it.name));
-        assert_eq!(String::from_iter(rows), "0a1b2d1c0e0f1g");
+        let rows =
+            list.tree().into_iter().map(|(depth, snapshot)| format!("{depth}{}", snapshot.name));
+        assert_eq!(rows.collect::<String>(), "0a1b2d1c0e0f1g");
     }
 }

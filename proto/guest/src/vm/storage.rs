@@ -1,4 +1,7 @@
 //! A storage of the Data Center, as far as VMs need to know it.
+//!
+//! The agent derives this description from the storage's document, and passes it to the worker in
+//! the context of a request.
 
 use std::collections::BTreeMap;
 
@@ -80,27 +83,19 @@ impl StorageUse {
 impl VmStorage {
     /// Reads the fields of the document `storage/ID`.
     pub fn from_fields(id: &str, fields: &Value) -> Self {
-        let text = |name: &str| fields[name].as_str().map(str::to_owned);
-        let type_name = text("type").unwrap_or_default();
-        let is_share = matches!(&*type_name, "nfs" | "cifs" | "cephfs");
-        let backend = match &*type_name {
-            "lvm" | "lvmthin" => StorageBackend::Lvm {
-                group: text("vgname").unwrap_or_default(),
-                pool: text("thinpool"),
-            },
-            name if is_share || matches!(name, "dir" | "btrfs") => {
-                let path = text("path").unwrap_or_else(|| format!("/mnt/{id}"));
-                let mount_point = match text("is_mountpoint").as_deref() {
-                    None | Some("no" | "false" | "0") => is_share.then(|| path.clone()),
-                    Some("yes" | "true" | "1") => Some(path.clone()),
-                    Some(other) => Some(other.to_owned()),
-                };
-                let content_dirs = BTreeMap::deserialize(&fields["content-dirs"]);
-                let content_dirs = content_dirs.unwrap_or_default();
-                StorageBackend::Directory { path, mount_point, content_dirs }
+        let type_name = text_field(fields, "type").unwrap_or_default();
+        let is_share = matches!(type_name.as_str(), "nfs" | "cifs" | "cephfs");
+        let backend = if matches!(type_name.as_str(), "lvm" | "lvmthin") {
+            StorageBackend::Lvm {
+                group: text_field(fields, "vgname").unwrap_or_default(),
+                pool: text_field(fields, "thinpool"),
             }
-            _ => StorageBackend::Unsupported,
+        } else if is_share || matches!(type_name.as_str(), "dir" | "btrfs") {
+            directory_backend(id, fields, is_share)
+        } else {
+            StorageBackend::Unsupported
         };
+
         Self {
             id: id.to_owned(),
             type_name,
@@ -115,12 +110,18 @@ impl VmStorage {
     /// # Errors
     /// [`VmErrorKind::Refused`].
     pub fn check_use(&self, purpose: StorageUse) -> Result<(), VmError> {
+        self.check_backend(purpose)?;
+        self.check_content(purpose)
+    }
+
+    /// Checks that the storage's type allows a use.
+    fn check_backend(&self, purpose: StorageUse) -> Result<(), VmError> {
         let Self { id, type_name, .. } = self;
-        let (content, _) = purpose.content();
-        let has = |wanted: &str| self.content.iter().any(|it| it == wanted);
-        Err(VmErrorKind::Refused.error(match self.backend {
-            StorageBackend::Unsupported | StorageBackend::Lvm { .. } if purpose == StorageUse::Backups => format!(
-                "the storage {id} has the type {type_name}, to which peerage cannot back up: choose a directory or a share"
+        let message = match self.backend {
+            StorageBackend::Directory { .. } => return Ok(()),
+            _ if purpose == StorageUse::Backups => format!(
+                "the storage {id} has the type {type_name}, to which peerage cannot back up: \
+                 choose a directory or a share"
             ),
             StorageBackend::Unsupported => format!(
                 "the storage {id} has the type {type_name}, which VMs cannot use yet: choose one \
@@ -133,17 +134,56 @@ impl VmStorage {
                 "the storage {id} is shared LVM, where nothing would stop two nodes from writing \
                  to one volume: choose another storage"
             ),
-            _ if has(content) || (purpose == StorageUse::DiskImages && has("images")) => {
-                return Ok(());
-            }
-            _ => {
-                let others = self.content.iter().map(String::as_str).filter(|it| *it != "none");
-                let list = Vec::from_iter(others.chain([content])).join(",");
-                format!(
-                    "the storage {id} does not allow the content type {content}: choose another, \
-                     or run `peerage storage set {id} content={list}`"
-                )
-            }
-        }))
+            StorageBackend::Lvm { .. } => return Ok(()),
+        };
+        Err(VmErrorKind::Refused.error(message))
     }
+
+    /// Checks that the storage's content types allow a use.
+    fn check_content(&self, purpose: StorageUse) -> Result<(), VmError> {
+        let (content, _subdirectory) = purpose.content();
+        let is_implied = purpose == StorageUse::DiskImages && self.has_content("images");
+        if self.has_content(content) || is_implied {
+            return Ok(());
+        }
+
+        let mut suggested_types: Vec<&str> =
+            self.content.iter().map(String::as_str).filter(|name| *name != "none").collect();
+        suggested_types.push(content);
+        let list = suggested_types.join(",");
+        let id = &self.id;
+        Err(VmErrorKind::Refused.error(format!(
+            "the storage {id} does not allow the content type {content}: choose another, \
+             or run `peerage storage set {id} content={list}`"
+        )))
+    }
+
+    fn has_content(&self, content_type: &str) -> bool {
+        self.content.iter().any(|name| name == content_type)
+    }
+}
+
+/// Reads the fields of a storage that keeps its data in files.
+fn directory_backend(id: &str, fields: &Value, is_share: bool) -> StorageBackend {
+    let path = text_field(fields, "path").unwrap_or_else(|| format!("/mnt/{id}"));
+
+    // `is_mountpoint` is a boolean or a path. A network share must be mounted in any case.
+    let mount_point = match fields["is_mountpoint"].as_str() {
+        None | Some("no" | "false" | "0") => {
+            if is_share {
+                Some(path.clone())
+            } else {
+                None
+            }
+        }
+        Some("yes" | "true" | "1") => Some(path.clone()),
+        Some(other_path) => Some(other_path.to_owned()),
+    };
+
+    let content_dirs = BTreeMap::deserialize(&fields["content-dirs"]).unwrap_or_default();
+    StorageBackend::Directory { path, mount_point, content_dirs }
+}
+
+fn text_field(fields: &Value, name: &str) -> Option<String> {
+    fields[name].as_str().map(str::to_owned)
 }
