@@ -1,8 +1,8 @@
 //! The built-in role VmAdministrator.
 //!
 //! [`BuiltIn`](super::BuiltIn) is released and exhaustive, so this role has a reserved ID instead.
-//! Its first rule also stores it as a custom role, without which older nodes would ignore a deny
-//! rule. This version never reads that record.
+//! The first rule that uses the role also stores it as a custom role. Without that record, older
+//! nodes would ignore a deny rule with this role. This version never reads the record.
 
 use peerage_types::id::RoleId;
 
@@ -20,19 +20,19 @@ impl VmAdministrator {
     /// How rules and token scopes refer to it.
     pub const ROLE: RoleRef = RoleRef::Own(Self::ID);
 
-    /// Its name, unless a custom role from an earlier version has that.
+    /// Its name, unless a custom role from an earlier version already has this name.
     pub const NAME: &str = "VmAdministrator";
 
     /// A name that no custom role can have.
     pub(super) const UNIQUE_NAME: &str = "VmAdministrator~built-in";
 
     /// Its description.
-    pub const COMMENT: &str = "creates, changes, migrates, backs up and removes VMs and images; starts and stops \
-         guests, and opens their consoles";
+    pub const COMMENT: &str = "creates, changes, migrates, backs up and removes VMs and images; \
+         starts and stops guests, and opens their consoles";
 
     /// Returns its verbs. Tokens have them all, so a later version must not add any.
     pub fn verbs() -> Verbs {
-        Verbs::from_iter([
+        let verbs = [
             Verb::audit(Area::Guest),
             Verb::POWER,
             // For the task log, in which each task has its own privilege.
@@ -46,6 +46,7 @@ impl VmAdministrator {
             Verb::GUEST_BACKUP,
             Verb::SETTINGS_USE,
             Verb::SETTINGS_IMAGES,
-        ])
+        ];
+        verbs.into_iter().collect()
     }
 }

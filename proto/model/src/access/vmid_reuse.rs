@@ -1,12 +1,13 @@
 //! Ends the permissions of a Proxmox VE guest when another guest gets its VMID.
 //!
-//! Proxmox VE offers the lowest free VMID, so a new guest often has that of one that was destroyed.
+//! Proxmox VE offers the lowest free VMID, so a new guest often has the VMID of a destroyed guest.
 //! A guest that has permissions therefore gets a record of its SMBIOS UUID and MAC addresses, and a
 //! guest that shares none of them is a new one. Deny rules stay, since keeping them is safe.
 
 use std::collections::BTreeSet;
 
 use peerage_crdt::{Edit, Path, Replica};
+use peerage_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::access_map::Access;
@@ -15,62 +16,111 @@ use super::record::{AuditStamp, Subject};
 use crate::guests::{Engine, Guest};
 use crate::system_record;
 
+/// The field of `@pve-guest/CLUSTER/VMID` that holds an [`Identity`].
 const IDENTITY: &str = "identity";
 
+/// The record of the guest that was last seen with a VMID.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Identity {
+    /// The guest's MAC addresses, and the hash of its SMBIOS UUID.
     identifiers: BTreeSet<String>,
-    /// The grants that were seen together with the guest. A later one may be meant for its successor.
+    /// The IDs of the grants that were seen together with the guest. Only these are revoked,
+    /// because a later grant may be meant for the next guest with this VMID.
     grants: BTreeSet<String>,
 }
 
-/// Returns the edits that record the identities of the guests of the node `stamp.by`, and that revoke
-/// the grants of those that have been replaced.
+/// Returns the edits that record the identities of the guests of the node `stamp.by`, and that
+/// revoke the grants of the guests that have been replaced.
 pub fn reused_vmid_edits(
     replica: &Replica,
     access: &Access,
     guests: &[Guest],
     stamp: &AuditStamp,
 ) -> Vec<(Path, Edit)> {
-    let grants = Vec::from_iter(
-        access.grants().filter(|it| !it.forbid && it.place.as_str().contains("/guests/pve/")),
-    );
+    let grants: Vec<&Grant> = access
+        .grants()
+        .filter(|grant| !grant.forbid && grant.place.as_str().contains("/guests/pve/"))
+        .collect();
+
     let mut edits = Vec::new();
-    for guest in guests.iter().filter(|it| it.engine == Engine::Pve) {
-        let uuid = guest.machine.map(|hash| format!("{hash:016x}"));
-        let current = BTreeSet::from_iter(guest.macs.iter().cloned().chain(uuid));
-        let Some(vmid) = guest.id.parse::<u32>().ok().filter(|_| !current.is_empty()) else {
-            continue;
-        };
-        let cluster = guest
-            .pve
-            .and_then(|it| it.cluster)
-            .map_or(stamp.by.to_string(), |it| format!("{it:016x}"));
-        let path = system_record::path(&format!("@pve-guest/{cluster}/{vmid}"));
-        let recorded: Option<Identity> =
-            replica.document(&path).and_then(|it| system_record::read(it, IDENTITY));
-        let hosts = access.pve_hosts().hosts_in(&cluster, vmid).chain([&stamp.by]);
-        let places = Vec::from_iter(hosts.map(|host| format!("/nodes/{host}/guests/pve/{vmid}")));
-        let own = grants
-            .iter()
-            .filter(|it| places.iter().any(|place| place == it.place.as_str()))
-            .filter_map(|it| it.id);
-        let replaced = recorded.as_ref().filter(|it| it.identifiers.is_disjoint(&current));
-        let (inherited, kept): (Vec<_>, Vec<_>) =
-            own.partition(|id| replaced.is_some_and(|it| it.grants.contains(&id.to_string())));
-        edits.extend(
-            inherited.into_iter().map(|id| (Subject::Grant(id).path(), Grant::revoke_edit(stamp))),
-        );
-        let identity = Identity {
-            identifiers: current,
-            grants: kept.iter().map(ToString::to_string).collect(),
-        };
-        match recorded {
-            None if kept.is_empty() => {}
-            Some(_) if kept.is_empty() => edits.push(system_record::remove(path)),
-            Some(recorded) if recorded == identity => {}
-            _ => edits.push(system_record::set(path, IDENTITY, &identity)),
-        }
+    for guest in guests.iter().filter(|guest| guest.engine == Engine::Pve) {
+        edits.extend(guest_edits(replica, access, &grants, guest, stamp));
     }
     edits
+}
+
+/// Returns the edits for one guest. `grants` are the allow rules on all Proxmox VE guests.
+fn guest_edits(
+    replica: &Replica,
+    access: &Access,
+    grants: &[&Grant],
+    guest: &Guest,
+    stamp: &AuditStamp,
+) -> Vec<(Path, Edit)> {
+    let Ok(vmid) = guest.id.parse::<u32>() else { return Vec::new() };
+    let identifiers = identifiers_of(guest);
+    if identifiers.is_empty() {
+        return Vec::new();
+    }
+
+    let cluster = cluster_key(guest, stamp.by);
+    let path = system_record::path(&format!("@pve-guest/{cluster}/{vmid}"));
+    let recorded = read_identity(replica, &path);
+
+    // A grant on the guest can be stored under any of its hosts.
+    let hosts = access.pve_hosts().hosts_in(&cluster, vmid).chain([&stamp.by]);
+    let places: Vec<String> =
+        hosts.map(|host| format!("/nodes/{host}/guests/pve/{vmid}")).collect();
+
+    // Revoke the grants that belong to an earlier guest with this VMID.
+    let mut edits = Vec::new();
+    let mut kept_grants = BTreeSet::new();
+    for grant in grants {
+        if !places.iter().any(|place| place == grant.place.as_str()) {
+            continue;
+        }
+        let Some(id) = grant.id else { continue };
+        if let Some(recorded) = &recorded
+            && recorded.identifiers.is_disjoint(&identifiers)
+            && recorded.grants.contains(&id.to_string())
+        {
+            edits.push((Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
+        } else {
+            kept_grants.insert(id.to_string());
+        }
+    }
+
+    // Only a guest with grants needs a record.
+    let identity = Identity { identifiers, grants: kept_grants };
+    if identity.grants.is_empty() {
+        if recorded.is_some() {
+            edits.push(system_record::remove(path));
+        }
+    } else if recorded.as_ref() != Some(&identity) {
+        edits.push(system_record::set(path, IDENTITY, &identity));
+    }
+    edits
+}
+
+fn identifiers_of(guest: &Guest) -> BTreeSet<String> {
+    let mut identifiers: BTreeSet<String> = guest.macs.iter().cloned().collect();
+    if let Some(hash) = guest.machine {
+        identifiers.insert(format!("{hash:016x}"));
+    }
+    identifiers
+}
+
+/// Returns the scope in which a guest's VMID is unique: its Proxmox VE cluster, or else its node.
+fn cluster_key(guest: &Guest, node: NodeId) -> String {
+    if let Some(details) = guest.pve
+        && let Some(cluster) = details.cluster
+    {
+        return format!("{it:016x}", it = cluster);
+    }
+    node.to_string()
+}
+
+fn read_identity(replica: &Replica, path: &Path) -> Option<Identity> {
+    let document = replica.document(path)?;
+    system_record::read(document, IDENTITY)
 }

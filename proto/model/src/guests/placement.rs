@@ -55,11 +55,13 @@ pub fn replica_holders(
     alive: impl IntoIterator<Item = NodeId>,
     count: usize,
 ) -> Vec<NodeId> {
-    let ranked = alive
+    let mut ranked: Vec<(u64, NodeId)> = alive
         .into_iter()
         .filter(|node| *node != owner)
-        .map(|node| (rendezvous_weight(owner, node), node));
-    let mut ranked: Vec<(u64, NodeId)> = ranked.collect();
+        .map(|node| (rendezvous_weight(owner, node), node))
+        .collect();
+
+    // Select the lowest weights first, so that only `count` members need sorting.
     if ranked.len() > count {
         ranked.select_nth_unstable(count);
         ranked.truncate(count);
@@ -71,12 +73,15 @@ pub fn replica_holders(
 /// Returns the rendezvous weight. Node ids are public keys and already random, so SplitMix64 mixing
 /// is enough.
 fn rendezvous_weight(owner: NodeId, candidate: NodeId) -> u64 {
-    let start =
-        |node: NodeId| u64::from_be_bytes(*node.0.first_chunk().expect("an id has 32 bytes"));
-    let mixed = start(owner).rotate_left(32) ^ start(candidate);
+    let mixed = id_prefix(owner).rotate_left(32) ^ id_prefix(candidate);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
+}
+
+/// Returns the first eight bytes of a node's ID.
+fn id_prefix(node: NodeId) -> u64 {
+    u64::from_be_bytes(*node.0.first_chunk().expect("an id has 32 bytes"))
 }
 
 /// An inventory stored on this node: its own, or a replica of another node's.
@@ -108,6 +113,14 @@ pub struct InventoryPlacement {
     holders: BTreeMap<(NodeId, NodeId), HolderState>,
 }
 
+/// What a replication request carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OfferKind {
+    FullInventory,
+    DigestOnly,
+}
+
+/// The state of the replication of one inventory to one holder.
 #[derive(Debug)]
 struct HolderState {
     /// How many times the holder's agent has started. When this changes, the holder has restarted
@@ -140,40 +153,57 @@ impl InventoryPlacement {
         alive: &BTreeMap<NodeId, u64>,
     ) -> Vec<Offer> {
         let mut offers = Vec::new();
-        let mut wanted = BTreeSet::new();
-        for &holding in holdings.iter().filter(|holding| !alive.contains_key(&holding.node)) {
+        let mut current_pairs = BTreeSet::new();
+        for &holding in holdings {
+            // Another node that is alive replicates its inventory itself.
+            if alive.contains_key(&holding.node) {
+                continue;
+            }
+
             let members = alive.keys().copied().chain([self.me]);
             for to in replica_holders(holding.node, members, REPLICA_COUNT) {
+                // This skips our own node, which is not in `alive`.
                 let Some(&boot) = alive.get(&to) else { continue };
-                wanted.insert((holding.node, to));
+                current_pairs.insert((holding.node, to));
+
                 // When replicating a dead node's inventory, first ask whether the member already
                 // has it, because the other holders send the same inventory.
-                let assumed_digest = (holding.node != self.me).then_some(holding.digest);
-                let holder = self.holders.entry((holding.node, to));
-                let holder = holder.or_insert_with(|| HolderState::new(boot, assumed_digest, now));
+                let assumed_digest =
+                    if holding.node == self.me { None } else { Some(holding.digest) };
+                let holder = self
+                    .holders
+                    .entry((holding.node, to))
+                    .or_insert_with(|| HolderState::new(boot, assumed_digest, now));
                 if holder.boot != boot {
-                    (holder.boot, holder.next, holder.failures) = (boot, now, 0);
+                    holder.on_restart(boot, now);
                 }
-                if let Some(is_whole) = holder.poll_offer(now, holding.digest) {
-                    offers.push(Offer { to, holding, is_whole });
+
+                if let Some(kind) = holder.poll_offer(now, holding.digest) {
+                    offers.push(Offer { to, holding, is_whole: kind == OfferKind::FullInventory });
                 }
             }
         }
-        self.holders.retain(|pair, _| wanted.contains(pair));
+
+        self.holders.retain(|pair, _| current_pairs.contains(pair));
         offers
     }
 
-    /// Records the result of a replication request. `matches_stored_document` is whether the member now has the
+    /// Records the result of a replication request. `is_stored` is whether the member now has the
     /// inventory, or `None` if it did not respond.
     pub fn on_offer_result(&mut self, now: Duration, offer: Offer, is_stored: Option<bool>) {
         let Some(holder) = self.holders.get_mut(&(offer.holding.node, offer.to)) else { return };
         holder.is_in_flight = false;
         match is_stored {
             Some(true) => {
-                (holder.known_digest, holder.next, holder.failures) =
-                    (Some(offer.holding.digest), now + RENEW_EVERY, 0);
+                holder.known_digest = Some(offer.holding.digest);
+                holder.next = now + RENEW_EVERY;
+                holder.failures = 0;
             }
-            Some(false) if !offer.is_whole => (holder.known_digest, holder.failures) = (None, 0),
+            // A check has found the replica missing, so the next offer carries the full inventory.
+            Some(false) if !offer.is_whole => {
+                holder.known_digest = None;
+                holder.failures = 0;
+            }
             _ => {
                 holder.next = now + RETRY.wait(holder.failures);
                 holder.failures = holder.failures.saturating_add(1);
@@ -202,28 +232,40 @@ impl HolderState {
         }
     }
 
-    /// Returns `Some` if a replication request is due now. The value is `true` if the request must
-    /// carry the full inventory.
-    fn poll_offer(&mut self, now: Duration, digest: u64) -> Option<bool> {
+    /// Schedules an immediate check, because a restarted holder might have lost its replica.
+    fn on_restart(&mut self, boot: u64, now: Duration) {
+        self.boot = boot;
+        self.next = now;
+        self.failures = 0;
+    }
+
+    /// Returns the kind of replication request that is due now, if any, and marks it as in flight.
+    fn poll_offer(&mut self, now: Duration, digest: u64) -> Option<OfferKind> {
         self.due = None;
         if self.is_in_flight {
             return None;
         }
+
         self.sends.refill(SEND_RATE_LIMIT, now);
         let is_whole = self.known_digest != Some(digest);
-        let due = match is_whole {
-            true if self.failures > 0 => self.next.max(now + self.sends.wait(SEND_RATE_LIMIT)),
-            true => now + self.sends.wait(SEND_RATE_LIMIT),
-            false => self.next,
+        let due = if is_whole {
+            // A full inventory waits for the rate limit, and after a failure also for the backoff.
+            let allowed_at = now + self.sends.wait(SEND_RATE_LIMIT);
+            if self.failures > 0 { self.next.max(allowed_at) } else { allowed_at }
+        } else {
+            self.next
         };
         if due > now {
             self.due = Some(due);
             return None;
         }
+
+        self.is_in_flight = true;
         if is_whole {
             self.sends.take_with_debt(1);
+            Some(OfferKind::FullInventory)
+        } else {
+            Some(OfferKind::DigestOnly)
         }
-        self.is_in_flight = true;
-        Some(is_whole)
     }
 }

@@ -21,29 +21,52 @@ pub struct VmHosts(Arc<BTreeMap<String, BTreeSet<NodeId>>>);
 
 impl VmHosts {
     /// Returns the edit with which `me` records a migration of the VM `uuid` from or to `peer`, or
-    /// `None` if that is recorded.
+    /// `None` if both nodes are already recorded.
     pub fn edit(&self, uuid: &str, me: NodeId, peer: NodeId) -> Option<(Path, Edit)> {
         let mut hosts = self.0.get(uuid).cloned().unwrap_or_default();
-        (hosts.insert(me) | hosts.insert(peer)).then_some(())?;
-        let hosts = Vec::from_iter(hosts.iter().map(ToString::to_string));
-        let set = [(Field::named(&format!("by-{me}")).ok()?, json!(hosts))].into();
-        Some((format!("{ROOT}{uuid}").parse().ok()?, Edit { set, ..Edit::default() }))
+        if hosts.contains(&me) && hosts.contains(&peer) {
+            return None;
+        }
+        hosts.insert(me);
+        hosts.insert(peer);
+
+        let host_ids: Vec<String> = hosts.iter().map(ToString::to_string).collect();
+        let field = Field::named(&format!("by-{me}")).ok()?;
+        let path: Path = format!("{ROOT}{uuid}").parse().ok()?;
+        let edit = Edit { set: [(field, json!(host_ids))].into(), ..Edit::default() };
+        Some((path, edit))
     }
 
+    /// Reads the hosts of one VM again, if `path` is the record of a VM.
     pub(super) fn reload(&mut self, replica: &Replica, path: &Path) {
         let Some(uuid) = path.as_str().strip_prefix(ROOT) else { return };
-        let fields = replica.document(path).into_iter().flat_map(|document| document.fields());
-        let lists = fields.filter_map(|(_, value, _)| Vec::<String>::deserialize(value).ok());
-        let hosts = BTreeSet::from_iter(lists.flatten().filter_map(|it| it.parse().ok()));
-        let all = Arc::make_mut(&mut self.0);
-        match hosts.is_empty() {
-            true => all.remove(uuid),
-            false => all.insert(uuid.to_owned(), hosts),
-        };
+        let hosts = read_hosts(replica, path);
+        let hosts_by_vm = Arc::make_mut(&mut self.0);
+        if hosts.is_empty() {
+            hosts_by_vm.remove(uuid);
+        } else {
+            hosts_by_vm.insert(uuid.to_owned(), hosts);
+        }
     }
 
     /// Returns the hosts of a VM, if `node` is one of them.
     pub(super) fn with(&self, node: &NodeId, uuid: &str) -> Option<&BTreeSet<NodeId>> {
-        self.0.get(uuid).filter(|hosts| hosts.contains(node))
+        let hosts = self.0.get(uuid)?;
+        if hosts.contains(node) { Some(hosts) } else { None }
     }
+}
+
+/// Returns the union of the nodes in all fields of a VM's record. Skips malformed entries.
+fn read_hosts(replica: &Replica, path: &Path) -> BTreeSet<NodeId> {
+    let mut hosts = BTreeSet::new();
+    let Some(document) = replica.document(path) else { return hosts };
+    for (_, value, _) in document.fields() {
+        let Ok(ids) = Vec::<String>::deserialize(value) else { continue };
+        for id in ids {
+            if let Ok(host) = id.parse::<NodeId>() {
+                hosts.insert(host);
+            }
+        }
+    }
+    hosts
 }

@@ -15,10 +15,13 @@ use crate::system_record;
 /// Maximum number of jobs.
 pub const JOBS_MAX: usize = 100;
 
+const ID_BYTES_MAX: usize = 64;
+
 const ROOT: &str = "@vm-backup/job/";
 const FIELD: &str = "job";
 
-/// A time that is further in the future was written by a wrong clock, and must not hold backups up.
+/// How far in the future a stored time may be. A later time was written by a wrong clock, and is
+/// ignored so that it does not delay backups.
 const CLOCK_SKEW_MS: u64 = 3_600_000;
 
 /// Which VMs are backed up, when, and where to. It is one value, so that concurrent edits cannot
@@ -55,28 +58,33 @@ pub struct BackupJob {
 impl BackupJob {
     /// Returns whether a text can be the ID of a job.
     pub fn is_valid_id(id: &str) -> bool {
-        id.len() <= 64
-            && id.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && id.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
+        id.len() <= ID_BYTES_MAX
+            && id.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && id.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     }
 
     /// Reads all jobs, by ID.
     pub fn all(replica: &Replica) -> BTreeMap<String, Self> {
-        let jobs = replica.documents(ROOT).filter_map(|(path, document)| {
-            let id = path.as_str().strip_prefix(ROOT).filter(|it| Self::is_valid_id(it))?;
-            Some((id.to_owned(), system_record::read(document, FIELD)?))
-        });
-        jobs.collect()
+        let mut jobs = BTreeMap::new();
+        for (path, document) in replica.documents(ROOT) {
+            if let Some(id) = path.as_str().strip_prefix(ROOT)
+                && Self::is_valid_id(id)
+                && let Some(job) = system_record::read(document, FIELD)
+            {
+                jobs.insert(id.to_owned(), job);
+            }
+        }
+        jobs
     }
 
-    /// Returns the edit that stores it under a valid ID.
+    /// Returns the edit that stores this job. `id` must be valid.
     pub fn edit(&self, id: &str) -> (Path, Edit) {
-        system_record::set(system_record::path(&format!("{ROOT}{id}")), FIELD, self)
+        system_record::set(job_path(id), FIELD, self)
     }
 
-    /// Returns the edit that removes the job with a valid ID.
+    /// Returns the edit that removes a job. `id` must be valid.
     pub fn removal_edit(id: &str) -> (Path, Edit) {
-        system_record::remove(system_record::path(&format!("{ROOT}{id}")))
+        system_record::remove(job_path(id))
     }
 
     /// Returns why the job cannot use its storage, if the settings are the reason.
@@ -84,7 +92,8 @@ impl BackupJob {
         match BackupStorage::find(&self.storage, replica, roster) {
             Ok(storage) if storage.location == self.location => None,
             Ok(_) => Some(format!(
-                "storage/{} was changed after the job was saved: `peerage guest backup-job set {id}` accepts the change",
+                "storage/{} was changed after the job was saved: \
+                 `peerage guest backup-job set {id}` accepts the change",
                 self.storage
             )),
             Err(why) => Some(why),
@@ -92,14 +101,39 @@ impl BackupJob {
     }
 
     /// Returns the time of the first run that a VM has not had, which can be in the future. One
-    /// backup makes up for all that were missed.
+    /// backup makes up for all runs that were missed.
     pub fn next_run_ms(&self, run: &JobRun, now_ms: u64) -> Option<u64> {
-        let plausible =
-            [self.since_ms, run.done_ms].into_iter().filter(|it| *it <= now_ms + CLOCK_SKEW_MS);
-        let scheduled =
-            self.enabled.then(|| self.schedule.next_ms(plausible.max().unwrap_or(0))).flatten();
-        let requested =
-            (self.requested_ms > run.requested_ms).then_some(self.requested_ms.min(now_ms));
-        scheduled.into_iter().chain(requested).min()
+        let scheduled_ms = self.next_scheduled_ms(run, now_ms);
+        let has_open_request = self.requested_ms > run.requested_ms;
+        if !has_open_request {
+            return scheduled_ms;
+        }
+
+        // A request is due at once, even if the clock of its node was ahead.
+        let requested_ms = self.requested_ms.min(now_ms);
+        match scheduled_ms {
+            Some(scheduled_ms) => Some(scheduled_ms.min(requested_ms)),
+            None => Some(requested_ms),
+        }
     }
+
+    /// Returns the time of the first scheduled run that a VM has not had, if the job is enabled.
+    fn next_scheduled_ms(&self, run: &JobRun, now_ms: u64) -> Option<u64> {
+        if !self.enabled {
+            return None;
+        }
+
+        let mut after_ms: u64 = 0;
+        for time_ms in [self.since_ms, run.done_ms] {
+            let is_plausible = time_ms <= now_ms + CLOCK_SKEW_MS;
+            if is_plausible {
+                after_ms = after_ms.max(time_ms);
+            }
+        }
+        self.schedule.next_ms(after_ms)
+    }
+}
+
+fn job_path(id: &str) -> Path {
+    system_record::path(&format!("{ROOT}{id}"))
 }

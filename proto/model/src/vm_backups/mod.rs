@@ -1,7 +1,7 @@
 //! Backup jobs for VMs: their schedules, their retention, and what each node has done for them.
 //!
 //! Jobs are system records and not ordinary documents, because a job discloses the data of any VM.
-//! No write to the settings can therefore create, change or revert one.
+//! No write to the settings can therefore create, change or revert a job.
 
 mod calendar;
 mod job;

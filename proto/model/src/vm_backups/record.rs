@@ -1,5 +1,7 @@
-//! What the cluster knows of the backups of one VM. It is replicated, so that it follows a migration,
-//! and can be read after the VM's node is lost.
+//! The record of the backups of one VM.
+//!
+//! The record is replicated, so that it follows a migration, and can be read after the VM's node
+//! is lost.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ const FIELD: &str = "record";
 pub struct BackupRecord {
     /// The newest good backup on each storage.
     pub last: BTreeMap<String, GoodBackup>,
-    /// What each job has done for it.
+    /// What each job has done for the VM, by job ID.
     pub runs: BTreeMap<String, JobRun>,
     /// A manual backup or a verification that has failed since the last good backup.
     pub failure: Option<BackupFailure>,
@@ -31,7 +33,7 @@ pub struct GoodBackup {
     pub name: String,
     /// Its point in time, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The node that has seen it. Its storage may be local.
+    /// The node that has seen the backup. The storage may be local to that node.
     pub node: NodeId,
 }
 
@@ -57,13 +59,15 @@ pub struct BackupFailure {
 }
 
 impl BackupRecord {
-    /// Reads the record of the VM with this UUID.
+    /// Reads the record of the VM with this UUID. A missing or malformed record reads as empty.
     pub fn of(replica: &Replica, uuid: &str) -> Self {
-        let document = path(uuid).and_then(|it| replica.document(&it));
-        document.and_then(|it| system_record::read(it, FIELD)).unwrap_or_default()
+        let Some(path) = record_path(uuid) else { return Self::default() };
+        let Some(document) = replica.document(&path) else { return Self::default() };
+        system_record::read(document, FIELD).unwrap_or_default()
     }
 
-    /// Returns the edit that changes the record of a VM, unless it stays as it is.
+    /// Applies `change` to the record of a VM, and returns the edit that stores the result. Returns
+    /// `None` if nothing has changed. A record that becomes empty is removed.
     pub fn update(
         replica: &Replica,
         uuid: &str,
@@ -72,14 +76,19 @@ impl BackupRecord {
         let before = Self::of(replica, uuid);
         let mut after = before.clone();
         change(&mut after);
-        let path = path(uuid).filter(|_| after != before)?;
-        Some(match after == Self::default() {
-            true => system_record::remove(path),
-            false => system_record::set(path, FIELD, &after),
-        })
+        if after == before {
+            return None;
+        }
+
+        let path = record_path(uuid)?;
+        if after == Self::default() {
+            Some(system_record::remove(path))
+        } else {
+            Some(system_record::set(path, FIELD, &after))
+        }
     }
 }
 
-fn path(uuid: &str) -> Option<Path> {
+fn record_path(uuid: &str) -> Option<Path> {
     format!("{ROOT}{uuid}").parse().ok()
 }

@@ -6,9 +6,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{DAY_S, Zone, date_of, week_of};
+use super::calendar::{DAY_S, HOUR_S, Zone, date_of, week_of};
 
-/// The count of each of [`Retention::RULES`]. Without any, everything is kept.
+const RULE_COUNT: usize = Retention::RULES.len();
+
+/// The count of each of [`Retention::RULES`]. If all counts are 0, every backup is kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Retention(pub [u16; 6]);
@@ -16,7 +18,8 @@ pub struct Retention(pub [u16; 6]);
 /// A text that is not a list of retention rules.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a valid retention: write rules such as `keep-last=3,keep-daily=7,keep-monthly=6`, or `keep-all` alone"
+    "{0:?} is not a valid retention: write rules such as \
+     `keep-last=3,keep-daily=7,keep-monthly=6`, or `keep-all` alone"
 )]
 pub struct ParseRetentionError(String);
 
@@ -27,47 +30,103 @@ impl Retention {
 
     /// Returns whether each backup is kept, given their times from the newest to the oldest.
     ///
-    /// A rule keeps the newest backup of each of its periods. It skips the periods without a backup,
-    /// and those of which an earlier rule has kept one.
+    /// A rule keeps the newest backup of each of its periods. It skips the periods without a
+    /// backup, and the periods in which an earlier rule has kept a backup.
     pub fn select(&self, times_ms: &[u64], zone: &Zone) -> Vec<bool> {
-        let periods = Vec::from_iter(times_ms.iter().zip(0..).map(|(time_ms, position)| {
-            let local_s = zone.to_local((time_ms / 1000) as i64);
-            let day = local_s.div_euclid(DAY_S);
-            let (year, month, _) = date_of(day);
-            [position, local_s / 3600, day, week_of(day).0, year * 12 + i64::from(month), year]
-        }));
-        let mut verdicts = vec![None; periods.len()];
-        for (rule, count) in self.0.into_iter().enumerate() {
-            let periods = periods.iter().map(|it| it[rule]);
-            let kept = periods.clone().zip(&verdicts).filter(|it| *it.1 == Some(true));
-            let covered = BTreeSet::from_iter(kept.map(|it| it.0));
-            let mut own = BTreeSet::new();
-            for (period, verdict) in periods.zip(&mut verdicts) {
-                let is_within_count = own.len() < count.into() || own.contains(&period);
-                if verdict.is_none() && !covered.contains(&period) && is_within_count {
-                    *verdict = Some(own.insert(period));
-                }
-            }
+        if self.keeps_all() {
+            return vec![true; times_ms.len()];
         }
-        verdicts.into_iter().map(|it| it.unwrap_or(*self == Self::default())).collect()
+
+        let mut backups = Vec::new();
+        for (position, &time_ms) in times_ms.iter().enumerate() {
+            let periods = periods_of(position, time_ms, zone);
+            backups.push(Candidate { periods, verdict: Verdict::Undecided });
+        }
+        for (rule, count) in self.0.into_iter().enumerate() {
+            apply_rule(&mut backups, rule, usize::from(count));
+        }
+        backups.iter().map(|backup| backup.verdict == Verdict::Keep).collect()
     }
 
+    fn keeps_all(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Parses a list of rules. Rejects a repeated rule, and `keep-all` with a nonzero count.
     fn parse(text: &str) -> Option<Self> {
-        let mut counts = [None; 6];
-        let mut keeps_all = false;
-        for item in text.split([',', ' ']).filter(|it| !it.is_empty()) {
+        let mut counts: [Option<u16>; RULE_COUNT] = [None; RULE_COUNT];
+        let mut has_keep_all = false;
+        for item in text.split([',', ' ']).filter(|item| !item.is_empty()) {
             match item {
-                "keep-all" | "keep-all=1" => keeps_all = true,
+                "keep-all" | "keep-all=1" => has_keep_all = true,
                 "keep-all=0" => {}
                 _ => {
                     let (name, count) = item.split_once('=')?;
-                    let rule = Self::RULES.iter().position(|it| *it == name)?;
-                    counts[rule].replace(count.parse().ok()?).is_none().then_some(())?;
+                    let rule = Self::RULES.iter().position(|rule_name| *rule_name == name)?;
+                    if counts[rule].is_some() {
+                        return None;
+                    }
+                    counts[rule] = Some(count.parse().ok()?);
                 }
             }
         }
-        Some(Self(counts.map(Option::unwrap_or_default)))
-            .filter(|it| !keeps_all || *it == Self::default())
+
+        let retention = Self(counts.map(Option::unwrap_or_default));
+        if has_keep_all && !retention.keeps_all() {
+            return None;
+        }
+        Some(retention)
+    }
+}
+
+/// A backup while the rules are being applied.
+struct Candidate {
+    /// For each rule, the number of the period that the backup is in.
+    periods: [i64; RULE_COUNT],
+    verdict: Verdict,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    /// A later rule may still keep the backup.
+    Undecided,
+    Keep,
+    /// A rule has kept a newer backup of the same period.
+    Remove,
+}
+
+/// Returns the periods of a backup, in the order of [`Retention::RULES`]. For `keep-last`, each
+/// backup is a period of its own, which is numbered by the backup's position.
+fn periods_of(position: usize, time_ms: u64, zone: &Zone) -> [i64; RULE_COUNT] {
+    let local_s = zone.to_local((time_ms / 1000) as i64);
+    let hour = local_s / HOUR_S;
+    let day = local_s.div_euclid(DAY_S);
+    let date = date_of(day);
+    let month = date.year * 12 + i64::from(date.month);
+    [position as i64, hour, day, week_of(day), month, date.year]
+}
+
+/// Keeps the newest undecided backup in each of up to `count` periods. `rule` is an index into
+/// [`Retention::RULES`].
+fn apply_rule(backups: &mut [Candidate], rule: usize, count: usize) {
+    let covered_by_earlier_rules: BTreeSet<i64> = backups
+        .iter()
+        .filter(|backup| backup.verdict == Verdict::Keep)
+        .map(|backup| backup.periods[rule])
+        .collect();
+
+    let mut covered_by_this_rule = BTreeSet::new();
+    for backup in backups {
+        let period = backup.periods[rule];
+        if backup.verdict != Verdict::Undecided || covered_by_earlier_rules.contains(&period) {
+            continue;
+        }
+        if covered_by_this_rule.contains(&period) {
+            backup.verdict = Verdict::Remove;
+        } else if covered_by_this_rule.len() < count {
+            covered_by_this_rule.insert(period);
+            backup.verdict = Verdict::Keep;
+        }
     }
 }
 
@@ -95,8 +154,16 @@ impl From<Retention> for String {
 
 impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rules = Self::RULES.iter().zip(self.0).filter(|it| it.1 > 0);
-        let text = Vec::from_iter(rules.map(|(name, count)| format!("{name}={count}"))).join(",");
-        f.write_str(if text.is_empty() { "keep-all" } else { &text })
+        if self.keeps_all() {
+            return f.write_str("keep-all");
+        }
+
+        let mut rules = Vec::new();
+        for (name, count) in Self::RULES.iter().zip(self.0) {
+            if count > 0 {
+                rules.push(format!("{name}={count}"));
+            }
+        }
+        f.write_str(&rules.join(","))
     }
 }

@@ -6,8 +6,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{DAY_S, Zone, date_of, week_of};
+use super::calendar::{DAY_S, HOUR_S, MINUTE_S, Zone, date_of, weekday_of};
 
+/// Maximum length of a schedule without its zone.
 const TEXT_BYTES_MAX: usize = 160;
 
 /// Every combination of a date and a weekday occurs within this many days.
@@ -16,6 +17,7 @@ const CYCLE_DAYS: i64 = 28 * 366;
 const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
+/// Each keyword, with the schedule that it stands for.
 const KEYWORDS: [(&str, &str); 10] = [
     ("minutely", "*:*"),
     ("hourly", "*:0"),
@@ -43,49 +45,72 @@ pub struct Schedule {
     minutes: NumberSet,
 }
 
-/// A text that is not a schedule, or one whose day does not exist.
+/// A text that is not a schedule, or a schedule whose day does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a schedule: write one such as `02:30`, `mon..fri 21:00`, `*/6:00` or `sun 01:00 Europe/Berlin`"
+    "{0:?} is not a schedule: write one such as `02:30`, `mon..fri 21:00`, `*/6:00` or \
+     `sun 01:00 Europe/Berlin`"
 )]
 pub struct ParseScheduleError(String);
 
-/// A set of numbers below 64.
+/// A set of numbers below 64, as a bit mask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct NumberSet(u64);
 
 impl NumberSet {
+    const EMPTY: Self = Self(0);
     const ALL: Self = Self(u64::MAX);
 
-    fn has(self, number: u8) -> bool {
-        self.0 >> number & 1 == 1
+    fn contains(self, number: u8) -> bool {
+        (self.0 >> number) & 1 == 1
+    }
+
+    fn insert(&mut self, number: u8) {
+        self.0 |= 1u64 << number;
     }
 
     /// Parses a list of numbers and ranges, each with an optional step, such as `1,7..18/2,*/15`.
     fn parse(text: &str, valid: RangeInclusive<u8>) -> Option<Self> {
-        let number = |text: &str| text.parse().ok().filter(|it| valid.contains(it));
-        text.split(',').try_fold(Self(0), |set, item| {
+        let mut set = Self::EMPTY;
+        for item in text.split(',') {
             let (range, step) = item.split_once('/').unwrap_or((item, "1"));
-            let (first, last) = match range.split_once("..") {
-                Some((first, last)) => (number(first)?, number(last)?),
-                None if range == "*" => (*valid.start(), *valid.end()),
-                None if item.contains('/') => (number(range)?, *valid.end()),
-                None => (number(range)?, number(range)?),
+            let numbers = if let Some((first, last)) = range.split_once("..") {
+                let first = parse_number(first, &valid)?;
+                let last = parse_number(last, &valid)?;
+                first..=last
+            } else if range == "*" {
+                valid.clone()
+            } else {
+                // A single number with a step repeats up to the largest valid number.
+                let first = parse_number(range, &valid)?;
+                let last = if item.contains('/') { *valid.end() } else { first };
+                first..=last
             };
-            let step = number(step).filter(|step| *step > 0 && first <= last)?;
-            Some((first..=last).step_by(step.into()).fold(set, |set, it| Self(set.0 | 1 << it)))
-        })
+
+            let step = parse_number(step, &valid)?;
+            if step == 0 || numbers.is_empty() {
+                return None;
+            }
+            for number in numbers.step_by(usize::from(step)) {
+                set.insert(number);
+            }
+        }
+        Some(set)
     }
 
+    /// Parses a list of weekdays and ranges. A range can wrap around, as in `sat..mon`.
     fn parse_weekdays(text: &str) -> Option<Self> {
-        let day = |name: &str| WEEKDAYS.iter().position(|it| *it == name || it[..3] == *name);
-        text.split(',').try_fold(Self(0), |set, item| {
+        let mut set = Self::EMPTY;
+        for item in text.split(',') {
             let (first, last) = item.split_once("..").unwrap_or((item, item));
-            let first = day(first)?;
-            let last = day(last)?;
-            let days = first..=first + (last + 7 - first) % 7;
-            Some(days.fold(set, |set, it| Self(set.0 | 1 << (it % 7))))
-        })
+            let first = parse_weekday(first)?;
+            let last = parse_weekday(last)?;
+            let days_after_first = (last + 7 - first) % 7;
+            for offset in 0..=days_after_first {
+                set.insert((first + offset) % 7);
+            }
+        }
+        Some(set)
     }
 }
 
@@ -99,37 +124,68 @@ impl Schedule {
     pub fn next_ms(&self, after_ms: u64) -> Option<u64> {
         let after_s = (after_ms / 1000) as i64;
         let today = self.zone.to_local(after_s).div_euclid(DAY_S);
-        let days = (today..today + CYCLE_DAYS).filter(|day| {
-            let (_, month, of_month) = date_of(*day);
-            self.weekdays.has(week_of(*day).1) && self.months.has(month) && self.days.has(of_month)
-        });
-        let hours = days.flat_map(|day| {
-            (0..24).filter(|it| self.hours.has(*it)).map(move |it| day * 24 + i64::from(it))
-        });
-        let minutes = hours.flat_map(|hour| {
-            (0..60).filter(|it| self.minutes.has(*it)).map(move |it| hour * 60 + i64::from(it))
-        });
-        let next_s = minutes.map(|it| self.zone.to_unix(it * 60)).find(|it| *it > after_s)?;
-        Some(next_s as u64 * 1000)
+        for day in today..today + CYCLE_DAYS {
+            if self.runs_on(day)
+                && let Some(next_s) = self.next_time_on(day, after_s)
+            {
+                return Some(next_s as u64 * 1000);
+            }
+        }
+        None
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let mut words = Vec::from_iter(text.split_whitespace());
-        let zone = Zone::named(words.last()?).inspect(|_| _ = words.pop()).unwrap_or_default();
-        let text = Some(words.join(" ").to_ascii_lowercase())
-            .filter(|it| (1..=TEXT_BYTES_MAX).contains(&it.len()))?;
-        let expanded = KEYWORDS.iter().find(|it| it.0 == text).map_or(text.as_str(), |it| it.1);
-        let mut words = expanded.split(' ').peekable();
-        let weekdays = words.next_if(|it| it.starts_with(char::is_alphabetic));
-        let date = Vec::from_iter(words.next_if(|it| it.contains('-')).unwrap_or("*-*").split('-'));
-        let ([months, days] | ["*", months, days]) = date[..] else { return None };
-        let (hours, minutes) = match Vec::from_iter(words.next().unwrap_or("0:0").split(':'))[..] {
-            [minutes] => ("*", minutes),
-            [hours, minutes] | [hours, minutes, "0" | "00"] => (hours, minutes),
-            _ => return None,
+    /// Returns whether the schedule includes a local day, counted from 1970.
+    fn runs_on(&self, day: i64) -> bool {
+        let date = date_of(day);
+        self.weekdays.contains(weekday_of(day))
+            && self.months.contains(date.month)
+            && self.days.contains(date.day_of_month)
+    }
+
+    /// Returns the Unix time of the first run on a local day that is later than `after_s`.
+    fn next_time_on(&self, day: i64, after_s: i64) -> Option<i64> {
+        for hour in (0..24).filter(|hour| self.hours.contains(*hour)) {
+            for minute in (0..60).filter(|minute| self.minutes.contains(*minute)) {
+                let local_s = day * DAY_S + i64::from(hour) * HOUR_S + i64::from(minute) * MINUTE_S;
+                let unix_s = self.zone.to_unix(local_s);
+                if unix_s > after_s {
+                    return Some(unix_s);
+                }
+            }
+        }
+        None
+    }
+
+    fn parse(input: &str) -> Option<Self> {
+        let mut words: Vec<&str> = input.split_whitespace().collect();
+        let zone = match Zone::named(words.last()?) {
+            Some(zone) => {
+                words.pop();
+                zone
+            }
+            None => Zone::default(),
         };
-        words.next().is_none().then_some(Self {
-            weekdays: weekdays.map_or(Some(NumberSet::ALL), NumberSet::parse_weekdays)?,
+        let text = words.join(" ").to_ascii_lowercase();
+        if text.is_empty() || text.len() > TEXT_BYTES_MAX {
+            return None;
+        }
+
+        // The weekdays, the date and the time are all optional, but come in this order.
+        let mut parts = expand_keyword(&text).split(' ').peekable();
+        let weekdays = match parts.next_if(|part| part.starts_with(char::is_alphabetic)) {
+            Some(part) => NumberSet::parse_weekdays(part)?,
+            None => NumberSet::ALL,
+        };
+        let date = parts.next_if(|part| part.contains('-')).unwrap_or("*-*");
+        let time = parts.next().unwrap_or("0:0");
+        if parts.next().is_some() {
+            return None;
+        }
+
+        let (months, days) = split_date(date)?;
+        let (hours, minutes) = split_time(time)?;
+        Some(Self {
+            weekdays,
             months: NumberSet::parse(months, 1..=12)?,
             days: NumberSet::parse(days, 1..=31)?,
             hours: NumberSet::parse(hours, 0..=23)?,
@@ -140,13 +196,55 @@ impl Schedule {
     }
 }
 
+/// Returns the schedule that a keyword stands for. Any other text is returned unchanged.
+fn expand_keyword(text: &str) -> &str {
+    for (keyword, expansion) in KEYWORDS {
+        if keyword == text {
+            return expansion;
+        }
+    }
+    text
+}
+
+/// Splits a date into its months and its days. A year is allowed only if it is `*`.
+fn split_date(date: &str) -> Option<(&str, &str)> {
+    let fields: Vec<&str> = date.split('-').collect();
+    match fields[..] {
+        [months, days] | ["*", months, days] => Some((months, days)),
+        _ => None,
+    }
+}
+
+/// Splits a time into its hours and its minutes. Seconds are allowed only if they are 0.
+fn split_time(time: &str) -> Option<(&str, &str)> {
+    let fields: Vec<&str> = time.split(':').collect();
+    match fields[..] {
+        [minutes] => Some(("*", minutes)),
+        [hours, minutes] | [hours, minutes, "0" | "00"] => Some((hours, minutes)),
+        _ => None,
+    }
+}
+
+fn parse_number(text: &str, valid: &RangeInclusive<u8>) -> Option<u8> {
+    let number: u8 = text.parse().ok()?;
+    if valid.contains(&number) { Some(number) } else { None }
+}
+
+/// Parses the name of a weekday, or its first three letters. Monday is 0.
+fn parse_weekday(name: &str) -> Option<u8> {
+    let index = WEEKDAYS.iter().position(|weekday| *weekday == name || weekday[..3] == *name)?;
+    Some(index as u8)
+}
+
 impl FromStr for Schedule {
     type Err = ParseScheduleError;
 
     fn from_str(text: &str) -> Result<Self, ParseScheduleError> {
-        Self::parse(text)
-            .filter(|it| it.next_ms(0).is_some())
-            .ok_or_else(|| ParseScheduleError(format!("{text:.80}")))
+        match Self::parse(text) {
+            // A schedule can be well-formed and never run, such as on 30 February.
+            Some(schedule) if schedule.next_ms(0).is_some() => Ok(schedule),
+            _ => Err(ParseScheduleError(format!("{text:.80}"))),
+        }
     }
 }
 

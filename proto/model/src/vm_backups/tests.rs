@@ -1,19 +1,26 @@
+//! Tests of schedules, of retention rules, and of when a job is due.
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
 use super::{BackupJob, JobRun, Retention, Schedule, Zone};
 
+const HALF_DAY_MS: u64 = 12 * 3_600_000;
+
+/// Parses `YYYY-MM-DD HH:MM` in UTC into milliseconds since 1970.
 fn at(time: &str) -> u64 {
     let time = humantime::parse_rfc3339_weak(&format!("{time}:00")).unwrap();
     time.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
+/// Formats a time as `MM-DD HH:MM` in UTC.
 fn format(time_ms: u64) -> String {
     let text = humantime::format_rfc3339(UNIX_EPOCH + Duration::from_millis(time_ms)).to_string();
     text[5..16].replace('T', " ")
 }
 
+/// Returns the next two runs of a schedule. Also checks that printing and parsing it round-trips.
 fn next_two(schedule: &str, after: &str) -> [String; 2] {
     let schedule: Schedule = schedule.parse().unwrap();
     assert_eq!(schedule.to_string().parse().as_ref(), Ok(&schedule));
@@ -77,11 +84,18 @@ fn wrong_schedules_and_retentions_are_rejected() {
 fn retention_rules_add_up_and_skip_periods_without_backups() {
     // Every twelve hours, back from a Wednesday, with a gap of ten days after the fourth.
     let newest = at("2027-01-20 20:00");
-    let times = Vec::from_iter((0..4).chain(24..200).map(|it| newest - it * 43_200_000));
+    let times: Vec<u64> =
+        (0..4).chain(24..200).map(|half_days| newest - half_days * HALF_DAY_MS).collect();
     let kept = |rules: &str, zone| {
-        let verdicts =
-            rules.parse::<Retention>().unwrap().select(&times, &Zone::named(zone).unwrap());
-        Vec::from_iter(times.iter().zip(verdicts).filter(|it| it.1).map(|it| format(*it.0)))
+        let retention: Retention = rules.parse().unwrap();
+        let verdicts = retention.select(&times, &Zone::named(zone).unwrap());
+        let mut kept_times = Vec::new();
+        for (time_ms, is_kept) in times.iter().zip(verdicts) {
+            if is_kept {
+                kept_times.push(format(*time_ms));
+            }
+        }
+        kept_times
     };
     assert_eq!(
         kept("keep-last=1,keep-daily=2,keep-weekly=2,keep-monthly=1", "UTC"),
