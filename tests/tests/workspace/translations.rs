@@ -130,11 +130,29 @@ mod system {
         entries.map(|entry| Path::new(CATALOGS).join(entry.unwrap().file_name())).collect()
     }
 
+    /// Returns `message` with `{}` for each placeholder. Renaming a variable does not change what a
+    /// node sends.
+    fn without_placeholder_names(message: &str) -> String {
+        let mut pieces = message.split('{');
+        let mut text = pieces.next().unwrap_or_default().to_owned();
+        for piece in pieces {
+            text.push('{');
+            text += piece.trim_start_matches(|next: char| next.is_alphanumeric() || next == '_');
+        }
+        text
+    }
+
     #[test]
     fn messages_of_each_release_are_still_translated() {
         let root = binary::workspace_root();
-        let current =
-            BTreeMap::from_iter(catalog_paths().iter().flat_map(|it| read_catalog(&root.join(it))));
+        let mut translated = BTreeSet::new();
+        for path in catalog_paths() {
+            for (message, translation) in read_catalog(&root.join(path)) {
+                if translation.is_some() {
+                    translated.insert(without_placeholder_names(&message));
+                }
+            }
+        }
         for release in RELEASES {
             let released = BTreeMap::from_iter(catalog_paths().iter().flat_map(|path| {
                 let object = format!("{release}:{}", path.display());
@@ -143,7 +161,7 @@ mod system {
             }));
             assert!(!released.is_empty(), "the git history lacks {release}");
             let is_lost = |(message, translation): &(&String, &Option<String>)| {
-                translation.is_some() && current.get(*message).is_none_or(Option::is_none)
+                translation.is_some() && !translated.contains(&without_placeholder_names(message))
             };
             let lost = Vec::from_iter(released.iter().filter(is_lost));
             assert!(lost.is_empty(), "add these to {CATALOGS}/released.po: {lost:#?}");
