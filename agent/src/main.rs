@@ -54,7 +54,8 @@ fn run_subprocess() -> Option<ExitCode> {
         peerage_helper::CONSOLE => report(peerage_helper::console_main()),
         peerage_helper::vms::WORKER => report(peerage_vms::worker_main()),
         peerage_vms::HOOK => {
-            let arguments = Vec::from_iter(arguments.filter_map(|it| it.into_string().ok()));
+            let arguments =
+                Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));
             report(peerage_vms::hook_main(&arguments))
         }
         _ => return None,

@@ -93,7 +93,8 @@ impl AllowlistCommand {
 
     /// Parses the subcommand of `peerage helper`, if the command line has one.
     pub(super) fn from_root_matches(root: &ArgMatches) -> Result<Option<Self>, clap::Error> {
-        let helper = root.subcommand_matches("helper").filter(|it| it.subcommand().is_some());
+        let helper =
+            root.subcommand_matches("helper").filter(|helper| helper.subcommand().is_some());
         let Some(helper) = helper else { return Ok(None) };
         if helper.contains_id("listen") {
             let message = "--listen runs the helper, so it cannot be combined with a subcommand";
@@ -347,7 +348,8 @@ async fn newly_effective_documents(
         let marks = StoredOnly::fetch(section, client).await;
         for document in &documents {
             let of_type = document_type(&document.fields);
-            let has_type = |types: &[String]| types.iter().any(|it| Some(it.as_str()) == of_type);
+            let has_type =
+                |types: &[String]| types.iter().any(|name| Some(name.as_str()) == of_type);
             if document.path.split('/').next() == Some(section)
                 && (new.types.is_empty() || has_type(&new.types) && !has_type(&old.types))
                 && is_meant_for_node(document, &documents, &marks, node)

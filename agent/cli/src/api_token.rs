@@ -72,7 +72,7 @@ pub(super) async fn run_token_command(
                     return Err(error.hint("run `peerage token add USER NAME`").into());
                 }
             };
-            let ttl = ttl.map(|it| it.resolve(console));
+            let ttl = ttl.map(|ttl| ttl.resolve(console));
             let created =
                 client.call(&CreateToken { name, user, scopes: scope, ttl, current: None }).await?;
             if console.wants_json() {
@@ -92,9 +92,9 @@ pub(super) async fn run_token_command(
                 about.scopes.join(", ")
             ));
             let users = client.call(&Detailed(ListUsers {})).await.unwrap_or_default();
-            if users.iter().any(|it| {
-                it.user.name == about.user
-                    && it.realm.as_ref().is_some_and(|it| it.tokens_end.is_some())
+            if users.iter().any(|details| {
+                details.user.name == about.user
+                    && details.realm.as_ref().is_some_and(|realm| realm.tokens_end.is_some())
             }) {
                 console.warn("warning: it works only within the realm's token lifetime after the user's last sign-in");
             }
@@ -123,7 +123,7 @@ pub(super) async fn run_token_command(
         }
         TokenCommand::Show { name } => {
             let all = client.call(&ListTokens {}).await?;
-            let token = find_named("token", &name, all, |it| (&it.name, &it.id))?;
+            let token = find_named("token", &name, all, |token| (&token.name, &token.id))?;
             let rows = [
                 ("Name", &*token.name),
                 ("User", &token.user),
@@ -139,9 +139,12 @@ pub(super) async fn run_token_command(
             if let Some(user) = names.pop() {
                 let mut owned = client.call(&ListTokens {}).await?;
                 owned.retain(|token| token.user.to_lowercase() == user.to_lowercase());
-                find_named("token", &name, owned, |it| (&it.name, &it.id)).map_err(|error| {
-                    ApiError { message: format!("the user {user} has no token {name:?}"), ..error }
-                })?;
+                find_named("token", &name, owned, |token| (&token.name, &token.id)).map_err(
+                    |error| ApiError {
+                        message: format!("the user {user} has no token {name:?}"),
+                        ..error
+                    },
+                )?;
             }
             confirmation.ask(&format!("Revoke the token {name} permanently?"), console)?;
             let token = client.call(&RevokeToken { token: name }).await?;

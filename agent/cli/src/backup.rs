@@ -92,7 +92,7 @@ pub(super) async fn run_backup(
     let name = file.to_string_lossy();
     super::habits::hint_if_verb(&name, "the file to write", "backup-schedule show", console);
     let is_stdout = is_standard_stream(&file)
-        || ["/dev/stdout", "/dev/fd/1"].iter().any(|it| file == Path::new(it));
+        || ["/dev/stdout", "/dev/fd/1"].iter().any(|path| file == Path::new(path));
     if is_stdout || fs::metadata(&file).is_ok_and(|metadata| metadata.file_type().is_fifo()) {
         let pipe = (!is_stdout).then_some(file.as_path());
         return back_up_to_stream(pipe, &args, client, console).await;

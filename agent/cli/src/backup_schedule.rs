@@ -108,9 +108,9 @@ fn schedule_table(ScheduleDetails { schedule, keep_within_s, missing }: &Schedul
     table.add_row(["next", if *due { "due" } else { next }]);
     table.add_row([
         "last",
-        &last
-            .as_ref()
-            .map_or("none yet".to_owned(), |it| format!("{}, {} on {}", it.time, it.file, it.node)),
+        &last.as_ref().map_or("none yet".to_owned(), |backup| {
+            format!("{}, {} on {}", backup.time, backup.file, backup.node)
+        }),
     ]);
     for secret in missing {
         table.add_row(["lacks", secret]);

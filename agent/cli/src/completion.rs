@@ -50,11 +50,13 @@ pub(super) fn group_completer() -> ArgValueCompleter {
 }
 
 pub(super) fn role_completer() -> ArgValueCompleter {
-    name_completer(|| Some(query_agent(&ListRoles {})?.into_iter().map(|it| it.name).collect()))
+    name_completer(|| Some(query_agent(&ListRoles {})?.into_iter().map(|role| role.name).collect()))
 }
 
 pub(super) fn token_completer() -> ArgValueCompleter {
-    name_completer(|| Some(query_agent(&ListTokens {})?.into_iter().map(|it| it.name).collect()))
+    name_completer(|| {
+        Some(query_agent(&ListTokens {})?.into_iter().map(|token| token.name).collect())
+    })
 }
 
 /// Completes `user:NAME` and `group:NAME`.
@@ -70,7 +72,8 @@ pub(super) fn guest_completer() -> ArgValueCompleter {
     name_completer(|| {
         let tree = query_agent(&GetTree { target: String::new(), bare: false })?;
         let guests = tree.into_iter().flat_map(|branch| branch.guests);
-        let names = BTreeSet::from_iter(guests.map(|it| format!("{}/{}", it.node, it.name)));
+        let names =
+            BTreeSet::from_iter(guests.map(|guest| format!("{}/{}", guest.node, guest.name)));
         Some(Vec::from_iter(names))
     })
 }
@@ -81,15 +84,16 @@ pub(super) fn object_completer(section: &'static str) -> ArgValueCompleter {
         let prefix = format!("{section}/");
         let request = ListDocuments { prefix: prefix.clone(), ..ListDocuments::default() };
         let documents = query_agent(&request)?.into_iter();
-        documents.map(|it| it.path.strip_prefix(&prefix).map(str::to_owned)).collect()
+        documents.map(|document| document.path.strip_prefix(&prefix).map(str::to_owned)).collect()
     })
 }
 
 /// Completes `NODE/`, before the name of something new.
 pub(super) fn node_prefix_completer() -> ArgValueCompleter {
     name_completer(|| {
-        let members = query_agent(&ListMembers {})?.into_iter().filter(|it| !it.state.is_gone());
-        Some(members.map(|it| format!("{}/", it.name)).collect())
+        let members =
+            query_agent(&ListMembers {})?.into_iter().filter(|member| !member.state.is_gone());
+        Some(members.map(|member| format!("{}/", member.name)).collect())
     })
 }
 
@@ -98,9 +102,13 @@ pub(super) fn network_completer() -> ArgValueCompleter {
     name_completer(|| {
         let request = ListDocuments { prefix: "network/".to_owned(), ..ListDocuments::default() };
         let mut networks = query_agent(&request)?;
+        networks.retain(|network| {
+            network.fields.get("type").is_some_and(|kind| kind == "vnet" || kind == "bridge")
+        });
         networks
-            .retain(|it| it.fields.get("type").is_some_and(|it| it == "vnet" || it == "bridge"));
-        networks.iter().map(|it| it.path.strip_prefix(&request.prefix).map(str::to_owned)).collect()
+            .iter()
+            .map(|network| network.path.strip_prefix(&request.prefix).map(str::to_owned))
+            .collect()
     })
 }
 
@@ -109,10 +117,10 @@ pub(super) fn image_completer(is_wanted: fn(&ImageName) -> bool) -> ArgValueComp
     let list = move |typed: &str| -> Option<Vec<String>> {
         let Some((storage, _)) = typed.split_once('/') else {
             let storages = query_agent(&ListImageStorages {})?;
-            return Some(storages.iter().map(|it| format!("{}/", it.id)).collect());
+            return Some(storages.iter().map(|storage| format!("{}/", storage.id)).collect());
         };
         let list = query_agent(&ListImages { node: None, storage: storage.to_owned() })?;
-        let names = list.images.into_iter().map(|it| it.name).filter(is_wanted);
+        let names = list.images.into_iter().map(|image| image.name).filter(is_wanted);
         Some(names.map(|name| format!("{storage}/{name}")).collect())
     };
     ArgValueCompleter::new(move |current: &OsStr| {

@@ -19,8 +19,8 @@ pub(super) fn find_named<T>(
 ) -> Result<T, ApiError> {
     let text = wanted.trim().to_lowercase();
     let (named, others): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|it| name_and_id(it).0.to_lowercase() == text);
-    let has_id = |it: &T| text.len() >= ID_PREFIX_MIN && name_and_id(it).1.starts_with(&text);
+        all.into_iter().partition(|item| name_and_id(item).0.to_lowercase() == text);
+    let has_id = |item: &T| text.len() >= ID_PREFIX_MIN && name_and_id(item).1.starts_with(&text);
     let mut found = match named.is_empty() {
         true => others.into_iter().filter(has_id).collect(),
         false => named,
@@ -46,7 +46,7 @@ pub(super) fn print_details(
     }
     let mut table = Table::default();
     for (label, value) in rows {
-        table.add_row([*label, or_unknown(Some(*value).filter(|it| !it.is_empty()))]);
+        table.add_row([*label, or_unknown(Some(*value).filter(|text| !text.is_empty()))]);
     }
     console.print_table(&table)
 }

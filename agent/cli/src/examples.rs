@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn every_command_has_an_example() {
         fn check(command: &Command) {
-            for command in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+            for command in command.get_subcommands().filter(|command| !command.is_hide_set()) {
                 let mut built = command.clone();
                 for help in [built.render_help(), built.render_long_help()] {
                     assert!(help.to_string().contains("Examples:\n  peerage "), "{help}");

@@ -93,11 +93,11 @@ pub(super) async fn run_grant_command(
                 reason,
                 forbid,
             } = args;
-            let user = user.map(|it| format!("user:{it}"));
-            let group = group.map(|it| format!("group:{it}"));
+            let user = user.map(|name| format!("user:{name}"));
+            let group = group.map(|name| format!("group:{name}"));
             let to = to.or(user).or(group).unwrap_or_default();
             let path = path.or(bare_path).unwrap_or_default();
-            let until = until.map(|it| it.resolve(console));
+            let until = until.map(|until| until.resolve(console));
             let propagate = !no_propagate;
             let request = AddGrant { to, role, path, propagate, until, reason, forbid };
             let checked = client.call(&Detailed(request)).await?;
@@ -113,7 +113,8 @@ pub(super) async fn run_grant_command(
         GrantCommand::List => list_grants(client, console).await,
         GrantCommand::Show { id } => {
             let all = client.call(&Detailed(ListGrants {})).await?;
-            let checked = find_named("grant", &id, all, |it| (&it.grant.id, &it.grant.id))?;
+            let checked =
+                find_named("grant", &id, all, |checked| (&checked.grant.id, &checked.grant.id))?;
             let grant = &checked.grant;
             let rows = [
                 ("ID", &*grant.id),

@@ -84,7 +84,7 @@ pub(super) async fn run_group_command(
         }
         GroupCommand::Show { name } => {
             let all = client.call(&ListGroups {}).await?;
-            let group = find_named("group", &name, all, |it| (&it.name, &it.id))?;
+            let group = find_named("group", &name, all, |group| (&group.name, &group.id))?;
             let rows = [
                 ("Name", &*group.name),
                 ("Member of", &group.groups.join(" ")),
@@ -233,7 +233,7 @@ pub(super) async fn run_role_command(
         }
         RoleCommand::Show { name } => {
             let all = client.call(&ListRoles {}).await?;
-            let role = find_named("role", &name, all, |it| (&it.name, &it.id))?;
+            let role = find_named("role", &name, all, |role| (&role.name, &role.id))?;
             let rows = [
                 ("Name", &*role.name),
                 ("Built in", if role.built_in { "yes" } else { "no" }),

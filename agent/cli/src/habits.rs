@@ -77,13 +77,15 @@ pub(super) fn with_synonyms(command: Command) -> Command {
     if command.get_positionals().next().is_some() {
         return command;
     }
-    let names =
-        command.get_subcommands().flat_map(|it| it.get_all_aliases().chain([it.get_name()]));
+    let names = command
+        .get_subcommands()
+        .flat_map(|command| command.get_all_aliases().chain([command.get_name()]));
     let taken = Vec::from_iter(names.map(str::to_owned));
     command.mut_subcommands(|verb| {
         let synonyms = SYNONYMS.iter().filter(|(name, _)| *name == verb.get_name());
         let synonyms = synonyms.flat_map(|(_, synonyms)| synonyms.iter().copied());
-        let free = Vec::from_iter(synonyms.filter(|it| taken.iter().all(|name| name != it)));
+        let free =
+            Vec::from_iter(synonyms.filter(|synonym| taken.iter().all(|name| name != synonym)));
         with_synonyms(verb.aliases(free))
     })
 }
@@ -103,7 +105,7 @@ pub(super) fn as_help_request(
 ) -> Option<Vec<OsString>> {
     unknown_command(error).filter(|word| *word == "help")?;
     let mut arguments = arguments.to_vec();
-    arguments.remove(arguments.iter().rposition(|it| it == "help")?);
+    arguments.remove(arguments.iter().rposition(|argument| argument == "help")?);
     arguments.push("--help".into());
     Some(arguments)
 }
@@ -139,7 +141,7 @@ fn qm_tip(error: &clap::Error) -> Option<&'static str> {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) => option,
         _ => unknown_command(error)?,
     };
-    let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
+    let word = word.trim_end_matches(|character: char| character.is_ascii_digit());
     QM_TIPS.iter().find(|(words, _)| words.contains(&word)).map(|(_, tip)| *tip)
 }
 

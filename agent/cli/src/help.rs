@@ -65,8 +65,9 @@ mod tests {
         let mut root = command_tree();
         root.clone().debug_assert();
         let help = root.render_help().to_string();
-        let visible = Vec::from_iter(root.get_subcommands().filter(|it| !it.is_hide_set()));
-        for name in visible.iter().map(|it| it.get_name()) {
+        let visible =
+            Vec::from_iter(root.get_subcommands().filter(|command| !command.is_hide_set()));
+        for name in visible.iter().map(|command| command.get_name()) {
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
         }
         let grouped: usize = GROUPS.iter().map(|(_, names)| names.len()).sum();

@@ -31,7 +31,7 @@ pub(super) async fn print_inventory(
     let belongs =
         |member: &&Member| !matches!(member.state, MemberState::Left | MemberState::Removed);
     let members: Vec<&Member> =
-        members.iter().filter(belongs).filter(|it| target.matches(*it)).collect();
+        members.iter().filter(belongs).filter(|member| target.matches(*member)).collect();
     if args.ansible {
         return console.print_json(&ansible_inventory(&members));
     }

@@ -70,7 +70,13 @@ enum InviteCommand {
 impl NewInvitationArgs {
     fn into_request(self, console: &mut Console) -> CreateInvite {
         let Self { ttl, uses, node_name, strict, no_secret, qr: _ } = self;
-        CreateInvite { ttl: ttl.map(|it| it.resolve(console)), uses, node_name, strict, no_secret }
+        CreateInvite {
+            ttl: ttl.map(|ttl| ttl.resolve(console)),
+            uses,
+            node_name,
+            strict,
+            no_secret,
+        }
     }
 }
 
@@ -90,7 +96,8 @@ pub(super) async fn run_invite_command(
         InviteCommand::List => list_invitations(client, console).await,
         InviteCommand::Show { id } => {
             let all = client.call(&ListInvites {}).await?;
-            let invite = super::details::find_named("invite", &id, all, |it| (&it.id, &it.id))?;
+            let invite =
+                super::details::find_named("invite", &id, all, |invite| (&invite.id, &invite.id))?;
             match console.wants_json() {
                 true => console.print_json(&invite),
                 false => console.print_table(&invites_table(&[invite])),

@@ -106,7 +106,7 @@ pub(super) async fn decide_on_member(
 
 pub(super) async fn show_member(node: &str, client: &Client, console: &mut Console) -> CliResult {
     let members = client.call(&ListMembers {}).await?;
-    let member = find_named("node", node, members, |it| (&it.name, &it.id))?;
+    let member = find_named("node", node, members, |member| (&member.name, &member.id))?;
     let uptime = member.uptime_s.map(|s| HumanDuration(Duration::from_secs(s)).to_string());
     let rows = [
         ("Name", &*member.name),
@@ -195,7 +195,7 @@ fn status_message(member: &Member) -> String {
         return format!("in maintenance: shut down by {by}");
     }
     let maintenance =
-        member.maintenance.iter().map(|it| format!("in maintenance ({})", it.phase.as_str()));
+        member.maintenance.iter().map(|mark| format!("in maintenance ({})", mark.phase.as_str()));
     maintenance.chain(member.message.clone()).collect::<Vec<_>>().join("; ")
 }
 

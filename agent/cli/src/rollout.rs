@@ -224,7 +224,7 @@ async fn start(
     console: &mut Console,
 ) -> CliResult {
     let before = client.call(&GetRollout {}).await.ok().flatten();
-    if let Some(failed) = before.filter(|it| it.state == RolloutState::Failed) {
+    if let Some(failed) = before.filter(|rollout| rollout.state == RolloutState::Failed) {
         console.warn(to_single_line(&format!(
             "this replaces the previous rollout ({}), which had failed",
             failed.command

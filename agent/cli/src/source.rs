@@ -141,7 +141,9 @@ impl BackupInput {
         // Whatever keeps the file from being read is reported by the reader of backups.
         let mut start = [0; 64];
         let is_file = input.path.is_file();
-        if !(is_file && File::open(&input.path).and_then(|it| it.read_at(&mut start, 0)).is_ok()) {
+        if !(is_file
+            && File::open(&input.path).and_then(|file| file.read_at(&mut start, 0)).is_ok())
+        {
             return Ok(input);
         }
         if !age::is_encrypted(&start) {

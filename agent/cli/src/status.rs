@@ -68,7 +68,9 @@ fn status_table(status: &Status) -> Table {
         table.add_row(["Clock", &self::format_clock_offset(clock)]);
     }
     // Notices go to stderr, and a saved status must not look healthy without them.
-    if let Some(alerts) = status.notices.iter().find(|it| it.kind.as_deref() == Some("resources")) {
+    if let Some(alerts) =
+        status.notices.iter().find(|notice| notice.kind.as_deref() == Some("resources"))
+    {
         table.add_row(["Alerts", &alerts.message]);
     }
     table

@@ -84,7 +84,8 @@ pub enum TaskCommand {
 }
 
 fn parse_status(text: &str) -> Result<TaskStatus, String> {
-    let status = TaskStatus::ALL.into_iter().find(|it| it.as_str().eq_ignore_ascii_case(text));
+    let status =
+        TaskStatus::ALL.into_iter().find(|status| status.as_str().eq_ignore_ascii_case(text));
     status
         .ok_or_else(|| format!("use one of {}", TaskStatus::ALL.map(TaskStatus::as_str).join(", ")))
 }
@@ -130,7 +131,7 @@ async fn fetch(
             NonZeroU32::new((limit - all.tasks.len()).min(ListTasks::LIMIT_MAX as usize) as u32);
         let page = client.call(&request).await?;
         all.tasks.extend(page.tasks);
-        all.missing.retain(|known| page.missing.iter().all(|it| it.node != known.node));
+        all.missing.retain(|known| page.missing.iter().all(|missing| missing.node != known.node));
         all.missing.extend(page.missing);
         (request.before, all.next) = (page.next.clone(), page.next);
         if all.next.is_none() || all.tasks.len() >= limit {
@@ -154,9 +155,9 @@ async fn follow_tasks(
     loop {
         page.missing
             .iter()
-            .filter(|it| !warned.contains(&it.node))
-            .for_each(|it| console.warn(&it.message));
-        warned = page.missing.into_iter().map(|it| it.node).collect();
+            .filter(|missing| !warned.contains(&missing.node))
+            .for_each(|missing| console.warn(&missing.message));
+        warned = page.missing.into_iter().map(|missing| missing.node).collect();
         for task in page.tasks.iter().rev().filter(|task| task.record.id >= oldest) {
             let state = (task.record.time_ms(), task.record.status);
             match printed.insert(task.record.id.clone(), state) {
@@ -170,11 +171,11 @@ async fn follow_tasks(
         let running = page
             .tasks
             .iter()
-            .filter(|it| it.record.status == TaskStatus::Running)
-            .map(|it| it.record.time_ms());
+            .filter(|task| task.record.status == TaskStatus::Running)
+            .map(|task| task.record.time_ms());
         let since_ms = running
             .fold(now_ms.saturating_sub(OVERLAP_MS), u64::min)
-            .max(request.since.map_or(0, |it| it.ms(now_ms)));
+            .max(request.since.map_or(0, |since| since.ms(now_ms)));
         printed.retain(|_, (time_ms, _)| *time_ms >= since_ms);
         request.since = Some(Since::At(since_ms));
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -56,7 +56,7 @@ fn json_row(node: &NodeUsage) -> Value {
         "cpu": node.figures.get("cpu"),
         "memory_used": bytes("memory_used"),
         "memory_total": bytes("memory_total"),
-        "disks": Vec::from_iter(node.disks.iter().map(|it| json!({"mount": it.mount, "used": it.used, "total": it.total}))),
+        "disks": Vec::from_iter(node.disks.iter().map(|disk| json!({"mount": disk.mount, "used": disk.used, "total": disk.total}))),
         "age_s": node.age_s,
     })
 }
@@ -89,7 +89,7 @@ fn usage_table(nodes: &[NodeUsage]) -> Table {
             figure("memory_used")
                 .zip(figure("memory_total"))
                 .map(|(used, total)| format!("{} of {}", size(used), size(total))),
-            fullest.map(|it| format!("{} {}", percent(it.share()), it.mount)),
+            fullest.map(|disk| format!("{} {}", percent(disk.share()), disk.mount)),
             figure("net_in").map(|rate| format!("{}/s", size(rate))),
             figure("net_out").map(|rate| format!("{}/s", size(rate))),
             node.uptime_s.map(duration),

@@ -66,8 +66,9 @@ fn summary_table(nodes: &[UpdateDetails]) -> Table {
     let mut table =
         Table::new(&["NODE", "PEERAGE", "UPDATES", "LISTS AGE", "REBOOT", "COMMANDS", "MESSAGE"]);
     for UpdateDetails { updates: node, removals, .. } in nodes {
-        let removals = removals.as_deref().filter(|it| !it.is_empty());
-        let removals = removals.map(|it| format!("an upgrade would remove {}", list_removals(it)));
+        let removals = removals.as_deref().filter(|removals| !removals.is_empty());
+        let removals =
+            removals.map(|removals| format!("an upgrade would remove {}", list_removals(removals)));
         let message = Vec::from_iter(node.message.clone().into_iter().chain(removals)).join("; ");
         let cells = [
             Some(node.node.clone()),

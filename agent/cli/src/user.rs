@@ -168,7 +168,7 @@ pub(super) async fn run_user_command(
         UserCommand::Show { name } => show_user(&name, client, console).await,
         UserCommand::Set(args) => {
             let SetArgs { user, name, comment, mail, expires, join, quit } = args;
-            let expires = expires.map(|it| it.resolve(console));
+            let expires = expires.map(|expiry| expiry.resolve(console));
             let request = SetUser { user, name, comment, mail, expires, enabled: None, join, quit };
             if request == (SetUser { user: request.user.clone(), ..SetUser::default() }) {
                 return nothing_to_change_error("user");
@@ -207,7 +207,7 @@ pub(super) async fn run_user_command(
 
 async fn add_user(args: AddArgs, client: &Client, console: &mut Console) -> CliResult {
     let AddArgs { name, password_stdin, group, comment, mail, expires } = args;
-    let expires = expires.map(|it| it.resolve(console));
+    let expires = expires.map(|expiry| expiry.resolve(console));
     let password = match password_stdin || console.can_prompt() {
         true => Some(read_new_password(password_stdin, console)?)
             .filter(|password| !password.is_empty()),
@@ -362,8 +362,9 @@ fn user_state_label(UserDetails { user, realm }: &UserDetails) -> String {
 async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliResult {
     let name = name.trim();
     let users = client.call(&Detailed(ListUsers {})).await?;
-    let is_it = |it: &&UserDetails| it.user.id.starts_with(name) && name.len() >= 8;
-    let by_name = users.iter().find(|it| it.user.name.to_lowercase() == name.to_lowercase());
+    let is_it = |details: &&UserDetails| details.user.id.starts_with(name) && name.len() >= 8;
+    let by_name =
+        users.iter().find(|details| details.user.name.to_lowercase() == name.to_lowercase());
     let Some(details @ UserDetails { user, realm }) = by_name.or_else(|| users.iter().find(is_it))
     else {
         let error = ApiError::new(ErrorCode::NotFound, format!("there is no user {name:?}"));
@@ -375,7 +376,7 @@ async fn show_user(name: &str, client: &Client, console: &mut Console) -> CliRes
     let mut table = Table::default();
     table.add_row(["Name", &format!("{} ({})", user.name, abbreviate_id(&user.id))]);
     table.add_row(["State", &user_state_label(details)]);
-    realm.iter().for_each(|it| table.add_row(["Subject", &it.subject]));
+    realm.iter().for_each(|realm| table.add_row(["Subject", &realm.subject]));
     if let Some(left) = user.codes {
         table.add_row(["TOTP", &format!("required; {left} recovery codes left")]);
     }

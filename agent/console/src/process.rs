@@ -75,7 +75,8 @@ impl AttachedProcess {
         command.current_dir(directory).env_clear().env("TERM", request.term());
         // systemd omits /bin on a host with a merged /usr, but a container may need it.
         let path = std::env::var("PATH").unwrap_or_else(|_| DEFAULT_PATH.to_owned());
-        let missing = DEFAULT_PATH.split(':').filter(|dir| path.split(':').all(|it| it != *dir));
+        let missing =
+            DEFAULT_PATH.split(':').filter(|dir| path.split(':').all(|entry| entry != *dir));
         command.env("PATH", Vec::from_iter([path.as_str()].into_iter().chain(missing)).join(":"));
         command.env("LANG", std::env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()));
         command.envs(variables.iter().copied());
@@ -139,7 +140,7 @@ impl Attachment for AttachedProcess {
             &mut *self.output.lock().await;
         while stdout.descriptor.is_some() || stderr.descriptor.is_some() {
             let deadline = exited_at.map(|at| at + OUTPUT_GRACE);
-            if deadline.is_some_and(|it| it <= Instant::now()) {
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Ok(stdout.drain().or_else(|| stderr.drain()));
             }
             let output = tokio::select! {
@@ -189,7 +190,7 @@ impl Attachment for AttachedProcess {
 
 impl OutputStream {
     fn new(channel: Channel, descriptor: Option<OwnedFd>) -> io::Result<Self> {
-        let register = |it| Receiver::from_owned_fd_unchecked(to_nonblocking(it)?);
+        let register = |fd| Receiver::from_owned_fd_unchecked(to_nonblocking(fd)?);
         Ok(Self { channel, descriptor: descriptor.map(register).transpose()?, drained_bytes: 0 })
     }
 

@@ -126,7 +126,8 @@ impl MessageSocket {
     }
 
     async fn receive_frame(&self) -> Result<Frame, SocketError> {
-        let (mut stream, mut silent_intervals) = (self.stream.lock().await, 0);
+        let mut stream = self.stream.lock().await;
+        let mut silent_intervals = 0;
         while silent_intervals < SILENT_INTERVALS_MAX {
             match timeout(KEEPALIVE_INTERVAL, stream.next()).await {
                 Ok(frame) => return frame.and_then(Result::ok).ok_or(SocketError::Lost),
@@ -154,7 +155,8 @@ impl MessageSocket {
             }
             let _ = self.sink.lock().await.close().await;
         };
-        let draining = async { while self.receive_frame().await.is_ok_and(|it| !it.is_close()) {} };
+        let draining =
+            async { while self.receive_frame().await.is_ok_and(|frame| !frame.is_close()) {} };
         let _ = timeout(CLOSE_TIMEOUT, async { tokio::join!(sending, draining) }).await;
     }
 }

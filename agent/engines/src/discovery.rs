@@ -170,7 +170,7 @@ impl EngineSite {
                     folders.into_iter().flat_map(|folder| sorted_entries(Path::new(folder)));
                 Some(
                     files
-                        .filter(|file| file.extension().is_some_and(|it| it == "xml"))
+                        .filter(|file| file.extension().is_some_and(|extension| extension == "xml"))
                         // Only the directory shows a domain that came and went during a listing.
                         .chain([folders[0].into()])
                         .map(with_mtime)

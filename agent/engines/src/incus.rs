@@ -163,7 +163,7 @@ impl Incus {
         let refusal = http::parse_json::<Envelope<IgnoredAny>>(response.into_body()).await;
         Err(EngineError::failed(format!(
             "{} ({status})",
-            refusal.map(|it| it.error).unwrap_or_default()
+            refusal.map(|refusal| refusal.error).unwrap_or_default()
         )))
     }
 
@@ -246,14 +246,15 @@ impl Driver for Incus {
         self.connect().await?;
         let all: Vec<Instance> =
             self.get_metadata("/1.0/instances?recursion=1&all-projects=true").await?;
-        let own =
-            all.into_iter().filter(|it| self.location.is_none() || it.location == self.location);
+        let own = all
+            .into_iter()
+            .filter(|instance| self.location.is_none() || instance.location == self.location);
         let mut guests: Vec<Guest> = own.take(GUESTS_MAX + 1).map(to_guest).collect();
         let mut before = std::mem::take(&mut self.instance_states);
         let begun = Instant::now();
         self.needs_relist = false;
         for guest in
-            guests.iter_mut().filter(|it| matches!(it.state, State::Running | State::Paused))
+            guests.iter_mut().filter(|guest| matches!(guest.state, State::Running | State::Paused))
         {
             let key = (guest.id.clone(), guest.since_ms);
             let is_old = |(run, at): &(InstanceState, Instant)| {
@@ -282,10 +283,10 @@ impl Driver for Incus {
                     .network
                     .iter()
                     .flat_map(BTreeMap::values)
-                    .flat_map(|it| it.addresses.iter().flatten());
+                    .flat_map(|interface| interface.addresses.iter().flatten());
                 guest.addresses = all
-                    .filter(|it| it.scope == "global")
-                    .filter_map(|it| it.address.parse().ok())
+                    .filter(|address| address.scope == "global")
+                    .filter_map(|address| address.address.parse().ok())
                     .collect();
             }
             self.instance_states.insert(key, (run, at));
@@ -300,7 +301,7 @@ impl Driver for Incus {
         tokio::select! {
             () = changed.notified() => true,
             Some(Ok((key, state))) = self.retries.join_next() => {
-                self.instance_states.extend(state.map(|it| (key, (it, Instant::now()))));
+                self.instance_states.extend(state.map(|state| (key, (state, Instant::now()))));
                 true
             }
             _ = reading => false,

@@ -270,9 +270,10 @@ fn parse_devices(xml: &str) -> Devices {
         Some(line.split_once(&format!(" {name}='"))?.1.split('\'').next()?.to_owned())
     };
     let disks =
-        Vec::from_iter(xml.split("<disk ").skip(1).filter_map(|it| it.split("</disk>").next()));
-    let is_medium =
-        |disk: &&&str| ["device='cdrom'", "device='floppy'"].iter().any(|it| disk.contains(it));
+        Vec::from_iter(xml.split("<disk ").skip(1).filter_map(|rest| rest.split("</disk>").next()));
+    let is_medium = |disk: &&&str| {
+        ["device='cdrom'", "device='floppy'"].iter().any(|device| disk.contains(device))
+    };
     let source = disks.iter().find(|disk| !is_medium(disk)).or(disks.first());
     let source =
         source.and_then(|disk| disk.lines().find(|line| line.trim().starts_with("<source ")));

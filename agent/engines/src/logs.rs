@@ -105,8 +105,8 @@ fn lxc_log_file(place: &Path, name: &str) -> Result<PathBuf, EngineError> {
         config
             .lines()
             .filter_map(|line| line.split_once('='))
-            .rfind(|it| it.0.trim() == key)
-            .map(|it| PathBuf::from(it.1.trim()))
+            .rfind(|entry| entry.0.trim() == key)
+            .map(|entry| PathBuf::from(entry.1.trim()))
     };
     value("lxc.console.logfile").or_else(|| value("lxc.log.file")).ok_or_else(|| {
         EngineError::failed(format!(
@@ -172,7 +172,7 @@ mod tests {
         let query = LogQuery { tail: 9, since_ms: 5_000, after: None };
         let page = read_file(&lxc_log_file(folder.path(), "web").unwrap(), &query, libvirt_time_ms)
             .unwrap();
-        assert_eq!(Vec::from_iter(page.lines.iter().map(|it| it.time_ms)), [Some(9_000); 2]);
+        assert_eq!(Vec::from_iter(page.lines.iter().map(|line| line.time_ms)), [Some(9_000); 2]);
         std::os::unix::fs::symlink(&log, &link).unwrap();
         assert!(read_file(&link, &query, libvirt_time_ms).is_err());
     }

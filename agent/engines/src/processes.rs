@@ -126,11 +126,11 @@ impl Neighbours {
 /// Returns the host's MAC addresses, excluding interfaces created for guests.
 pub fn own_macs() -> Vec<String> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let own = all.filter(|it| {
-        !GUEST_INTERFACE_PREFIXES.iter().any(|start| it.interface_name.starts_with(start))
+    let own = all.filter(|interface| {
+        !GUEST_INTERFACE_PREFIXES.iter().any(|start| interface.interface_name.starts_with(start))
     });
     let mut macs: Vec<String> =
-        own.filter_map(|it| mac(&it.address?.as_link_addr()?.to_string())).collect();
+        own.filter_map(|interface| mac(&interface.address?.as_link_addr()?.to_string())).collect();
     macs.sort();
     macs.dedup();
     macs

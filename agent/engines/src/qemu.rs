@@ -87,7 +87,7 @@ fn parse_cmdline(pid: u32, line: &str) -> Option<Guest> {
     }
     let name = value("-name")
         .and_then(|name| name.split(',').next())
-        .map(|it| it.trim_start_matches("guest="));
+        .map(|name| name.trim_start_matches("guest="));
     let name = name.map_or_else(|| format!("qemu-{pid}"), str::to_owned);
     let id = value("-uuid").map_or_else(|| pid.to_string(), str::to_ascii_lowercase);
     Some(Guest {

@@ -122,7 +122,7 @@ impl<'w> EngineWatcher<'w> {
             };
             let is_active = guests.iter().any(|guest| !guest.state.is_off());
             let is_transitioning =
-                guests.iter().any(|it| matches!(it.state, State::Starting | State::Stopping));
+                guests.iter().any(|guest| matches!(guest.state, State::Starting | State::Stopping));
             if idle_exit.is_some_and(|always| always || !is_active) {
                 // If events were followed, the saved modification times are stale. End as `Broken`,
                 // so that they are read again.

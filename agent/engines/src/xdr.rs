@@ -274,9 +274,10 @@ impl PacketReader {
 /// command line before it would use up the length of a message.
 fn without_command_line(message: &str) -> &str {
     let after_path = message.split_once("/qemu.d/peerage").map(|(_, rest)| rest);
-    let after_disk = message.split_once(" -blockdev {").and_then(|(_, it)| it.split_once("}: "));
+    let after_disk =
+        message.split_once(" -blockdev {").and_then(|(_, rest)| rest.split_once("}: "));
     after_path
-        .and_then(|it| it.split_once(": "))
+        .and_then(|rest| rest.split_once(": "))
         .or(after_disk)
         .map_or(message, |(_, reason)| reason)
 }

@@ -146,7 +146,7 @@ impl Allowlist {
         })?;
         let of_storages = parsed.storage.iter().flat_map(|mounts| &mounts.folders);
         let of_files = parsed.folders.iter().map(|folder| &folder.path);
-        let scratch = parsed.backups.iter().flat_map(|it| &it.scratch);
+        let scratch = parsed.backups.iter().flat_map(|backups| &backups.scratch);
         for folder in of_files.chain(of_storages).chain(scratch).chain(&parsed.webroot.folders) {
             if !folder.is_absolute() {
                 let folder = folder.display();
@@ -290,7 +290,8 @@ impl Allowlist {
             let remedy = "the host does not allow VMs and images: run `peerage helper allow vms` there as root";
             GuestError::NotAllowed(remedy.to_owned())
         })?;
-        let (folders, types) = self.storage.map(|it| (it.folders, it.types)).unwrap_or_default();
+        let (folders, types) =
+            self.storage.map(|storage| (storage.folders, storage.types)).unwrap_or_default();
         let types = types.unwrap_or_else(|| Storage::TYPES.map(str::to_owned).into());
         Ok(VmPolicy { vms, backups: self.backups.unwrap_or_default(), folders, types })
     }

@@ -43,7 +43,7 @@ impl Attributes {
             Some(name) => resolve(
                 "user",
                 name,
-                User::from_name(name).ok().flatten().map(|it| it.uid.as_raw()),
+                User::from_name(name).ok().flatten().map(|user| user.uid.as_raw()),
             )?,
         };
         let gid = match &file.group {
@@ -51,7 +51,7 @@ impl Attributes {
             Some(name) => resolve(
                 "group",
                 name,
-                Group::from_name(name).ok().flatten().map(|it| it.gid.as_raw()),
+                Group::from_name(name).ok().flatten().map(|group| group.gid.as_raw()),
             )?,
         };
         Ok(Self { uid, gid, mode: file.mode, extended: Vec::new() })

@@ -36,9 +36,9 @@ pub(super) fn is_supported(config: &Path) -> bool {
 
 /// Records what the storage `id` needs at boot, which is nothing for `None` or a remote type.
 pub(super) async fn record(id: &str, volume: Option<&Volume>) -> Result<(), String> {
-    let local =
-        volume.filter(|it| matches!(it.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
-    let text = local.and_then(|it| serde_json::to_string(it).ok());
+    let local = volume
+        .filter(|volume| matches!(volume.type_name(), "iscsi" | "lvm" | "lvmthin" | "zfspool"));
+    let text = local.and_then(|volume| serde_json::to_string(volume).ok());
     let _lock = LOCK.lock().await;
     if write_or_remove(record_path(id), text, 0o600).await? || local.is_some() {
         reconcile_unit().await?;
@@ -94,7 +94,8 @@ pub fn restore_storage_main() -> Result<(), String> {
     let mut volumes = Vec::from_iter(recorded_ids().into_iter().filter_map(read));
     volumes.retain(|(volume, _)| allowed.allows_type(volume.type_name()));
     // A volume group or a pool can be on a LUN.
-    let (targets, others) = volumes.into_iter().partition(|(it, _)| it.type_name() == "iscsi");
+    let (targets, others) =
+        volumes.into_iter().partition(|(volume, _)| volume.type_name() == "iscsi");
     activate_all(targets);
     activate_all(others);
     Ok(())
@@ -119,7 +120,7 @@ fn activate_all(volumes: Vec<(Volume, String)>) {
 fn recorded_ids() -> Vec<String> {
     let entries = fs::read_dir(STATE_DIR).into_iter().flatten().flatten();
     entries
-        .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(EXTENSION)?.to_owned()))
+        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(EXTENSION)?.to_owned()))
         .collect()
 }
 

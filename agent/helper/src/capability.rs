@@ -164,8 +164,9 @@ impl Capability {
             }
             Self::Updates => {
                 let script = |manager: PackageManager| {
-                    DefaultCommand::ALL
-                        .map(|it| (it.name(), list(&["sh", "-c", &manager.script(it)])))
+                    DefaultCommand::ALL.map(|command| {
+                        (command.name(), list(&["sh", "-c", &manager.script(command)]))
+                    })
                 };
                 let power = [(REBOOT, "reboot"), (SHUTDOWN, "poweroff")];
                 let power = power.map(|(name, action)| (name, list(&["systemctl", action])));

@@ -138,14 +138,17 @@ impl ConsoleSpec {
 /// Starts the login shell of the helper's user, or a command in that user's home directory.
 fn start_host_shell(request: &ConsoleRequest) -> Result<AttachedProcess, GuestError> {
     let user = User::from_uid(geteuid()).ok().flatten();
-    let home =
-        user.as_ref().filter(|it| it.dir.is_dir()).and_then(|it| it.dir.to_str()).unwrap_or("/");
+    let home = user
+        .as_ref()
+        .filter(|user| user.dir.is_dir())
+        .and_then(|user| user.dir.to_str())
+        .unwrap_or("/");
     let shell = user
         .as_ref()
-        .filter(|it| it.shell.is_file())
-        .and_then(|it| it.shell.to_str())
+        .filter(|user| user.shell.is_file())
+        .and_then(|user| user.shell.to_str())
         .unwrap_or("/bin/sh");
-    let name = user.as_ref().map_or("", |it| &it.name);
+    let name = user.as_ref().map_or("", |user| &user.name);
     let argv =
         if request.command.is_empty() { vec![shell, "-l"] } else { request.command_or_shell() };
     let variables = [("HOME", home), ("SHELL", shell), ("USER", name), ("LOGNAME", name)];

@@ -55,7 +55,8 @@ pub fn pool_states() -> BTreeMap<String, String> {
     let pools = fs::read_dir("/proc/spl/kstat/zfs").into_iter().flatten().flatten();
     // The others are being imported or exported.
     let is_imported = |(name, state): &(String, String)| {
-        name.starts_with(|it: char| it.is_ascii_alphabetic()) && state != "TRANSITIONING"
+        name.starts_with(|character: char| character.is_ascii_alphabetic())
+            && state != "TRANSITIONING"
     };
     pools.filter_map(state).filter(is_imported).collect()
 }
@@ -102,12 +103,12 @@ async fn check_disk(name: &str) -> (Disk, Counters) {
     let mut command = clean_command("smartctl");
     // Some SSDs are always in standby, and waking one costs nothing.
     let rotational = fs::read_to_string(format!("/sys/block/{name}/queue/rotational"));
-    if !rotational.is_ok_and(|it| it.trim() == "0") {
+    if !rotational.is_ok_and(|flag| flag.trim() == "0") {
         command.arg("--nocheck=standby");
     }
     command.args(["--json", "--info", "--health", "--attributes", &device]);
     let output = Runner::new(command, SMARTCTL_TIMEOUT).capture(SMARTCTL_BYTES_MAX).await.ok();
-    let output = output.and_then(|it| serde_json::from_slice(&it.stdout).ok());
+    let output = output.and_then(|output| serde_json::from_slice(&output.stdout).ok());
     parse_smartctl(&device, &output.unwrap_or_default())
 }
 

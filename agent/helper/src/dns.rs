@@ -97,7 +97,9 @@ impl DnsHook {
     pub(super) async fn apply_change(&self, change: &DnsChange) -> Result<bool, String> {
         change.check()?;
         let name = format!("dns.{}", change.hook);
-        if let Some(variable) = change.environment.keys().find(|it| !self.variables.contains(it)) {
+        if let Some(variable) =
+            change.environment.keys().find(|name| !self.variables.contains(name))
+        {
             let variable = if is_variable_name(variable) { variable } else { "with such a name" };
             return Err(format!(
                 "the variable {variable:.64} in the plugin's data is not allowed on this node: as \

@@ -43,24 +43,24 @@ pub async fn with_mount<T: Send + 'static>(
 /// # Errors
 /// The file system has failed.
 pub fn read_usage(mount: Mount) -> io::Result<Option<FileSystem>> {
-    let it = match rustix::fs::statvfs(&mount.path) {
+    let stats = match rustix::fs::statvfs(&mount.path) {
         Err(Errno::ACCESS | Errno::PERM | Errno::NOENT | Errno::NOTDIR | Errno::NOSYS) => {
             return Ok(None);
         }
         result => result?,
     };
-    if it.f_blocks == 0 || !fs::metadata(&mount.path)?.is_dir() {
+    if stats.f_blocks == 0 || !fs::metadata(&mount.path)?.is_dir() {
         return Ok(None);
     }
-    let bytes = |blocks: u64| blocks.saturating_mul(it.f_frsize);
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
     Ok(Some(FileSystem {
         mount: mount.path,
-        used: bytes(it.f_blocks.saturating_sub(it.f_bfree)),
-        total: bytes(it.f_blocks),
-        available: bytes(it.f_bavail),
+        used: bytes(stats.f_blocks.saturating_sub(stats.f_bfree)),
+        total: bytes(stats.f_blocks),
+        available: bytes(stats.f_bavail),
         type_name: mount.type_name,
         device: mount.device,
-        inodes: inode_usage(it.f_files, it.f_ffree),
+        inodes: inode_usage(stats.f_files, stats.f_ffree),
     }))
 }
 
@@ -81,8 +81,10 @@ pub(super) async fn measure_hidden() -> Vec<FileSystem> {
 
 fn is_hidden(mount: &Mount) -> bool {
     let path = Path::new(&mount.path);
-    let is_private = |it: &Path| it.metadata().is_ok_and(|it| it.permissions().mode() & 0o001 == 0);
-    HIDDEN_DIRECTORIES.iter().any(|it| path.starts_with(it))
+    let is_private = |path: &Path| {
+        path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & 0o001 == 0)
+    };
+    HIDDEN_DIRECTORIES.iter().any(|directory| path.starts_with(directory))
         || mount.type_name != "tmpfs" && path.ancestors().skip(1).any(is_private)
 }
 

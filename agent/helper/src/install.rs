@@ -27,7 +27,7 @@ pub(super) async fn install_files(
     files: Vec<GeneratedFile>,
     is_dry_run: bool,
 ) -> FilesOutcome {
-    let has_secrets = files.iter().any(|it| it.file.has_secrets || it.hides_output);
+    let has_secrets = files.iter().any(|staged| staged.file.has_secrets || staged.hides_output);
     let mut results = Vec::new();
     let mut changed = Vec::new();
     let mut paths = BTreeSet::new();

@@ -62,7 +62,8 @@ pub(super) fn state_dir(config: &Path) -> io::Result<PathBuf> {
 /// Returns the status of the last job.
 pub(super) fn last_job(state_dir: &Path) -> Option<JobStatus> {
     // The lock is tested first: a job saves its result before it releases the lock.
-    let is_running = File::open(state_dir.join(LOCK)).is_ok_and(|it| it.try_lock_shared().is_err());
+    let is_running =
+        File::open(state_dir.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_err());
     let mut status: JobStatus =
         serde_json::from_slice(&fs::read(state_dir.join(STATUS)).ok()?).ok()?;
     if !is_running {
@@ -73,7 +74,10 @@ pub(super) fn last_job(state_dir: &Path) -> Option<JobStatus> {
 
 /// Returns whether a job runs. One that is a child of the helper would end with it.
 pub(super) fn is_running(config: &Path) -> bool {
-    state_dir(config).ok().and_then(|it| last_job(&it)).is_some_and(|job| job.result.is_none())
+    state_dir(config)
+        .ok()
+        .and_then(|directory| last_job(&directory))
+        .is_some_and(|job| job.result.is_none())
 }
 
 /// Starts a job, and returns once it runs. Does nothing if the last job had this ID.
@@ -163,8 +167,12 @@ async fn run(
 ) -> Result<(), String> {
     let started = Instant::now();
     let (Some(packages), Some(command)) = (&spec.packages, DefaultCommand::of(&spec.run)) else {
-        let config =
-            spec.packages.as_ref().map(|it| it.apt_config(state_dir)).transpose()?.flatten();
+        let config = spec
+            .packages
+            .as_ref()
+            .map(|manager| manager.apt_config(state_dir))
+            .transpose()?
+            .flatten();
         let result = run_program(&spec.run, config.as_deref(), spec, started, status).await;
         return result.map_err(|failure| failure.why);
     };

@@ -408,7 +408,7 @@ async fn mount_failure_message(desired_state: &str, unit: &str, since: SystemTim
     let of_unit = format!("_SYSTEMD_UNIT={unit}");
     let _ = system("journalctl", &["--sync"]).await;
     let output = system("journalctl", &["--quiet", "--output=cat", &since, &of_unit]).await;
-    let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|it| it == "timeout");
+    let has_timed_out = unit_property(unit, "Result").await.is_ok_and(|result| result == "timeout");
     match without_systemctl_output(&output.unwrap_or_default()).as_str() {
         "" if has_timed_out => {
             format!(

@@ -39,8 +39,9 @@ pub fn resolve_configured_path(path: &Path) -> io::Result<PathBuf> {
     let is_trusted = |uid: u32| uid == 0 || uid == geteuid().as_raw();
     let is_protected = |directory: &Path| {
         // In a sticky directory, only an entry's owner can replace it.
-        fs::symlink_metadata(directory).is_ok_and(|it| {
-            is_trusted(it.uid()) && (it.mode() & 0o022 == 0 || it.mode() & 0o1000 != 0)
+        fs::symlink_metadata(directory).is_ok_and(|metadata| {
+            is_trusted(metadata.uid())
+                && (metadata.mode() & 0o022 == 0 || metadata.mode() & 0o1000 != 0)
         })
     };
     let mut resolved = PathBuf::from("/");

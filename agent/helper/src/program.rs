@@ -43,7 +43,8 @@ pub fn require_installed(program: &str) -> Result<(), String> {
     if is_installed(program) {
         return Ok(());
     }
-    let package = PACKAGES.iter().find(|(programs, _)| programs.split(' ').any(|it| it == program));
+    let package =
+        PACKAGES.iter().find(|(programs, _)| programs.split(' ').any(|name| name == program));
     let package = package.map_or(program, |(_, package)| package);
     Err(format!("{program} is missing on this host: install the package {package}"))
 }

@@ -196,7 +196,7 @@ impl HelperServer {
                 match engine().await {
                     Ok(site) => {
                         return guests::stream_reports(&site, &mut stream, || {
-                            engine().map(|it| it.is_ok())
+                            engine().map(|engine| engine.is_ok())
                         })
                         .await;
                     }
@@ -234,7 +234,7 @@ impl HelperServer {
         };
         // Locks are taken in sorted order, so that two requests cannot deadlock.
         let folders =
-            files.iter().filter_map(|it| allowlist.dir_containing(&it.file.path, false).ok());
+            files.iter().filter_map(|entry| allowlist.dir_containing(&entry.file.path, false).ok());
         let mut locks = Vec::new();
         for folder in BTreeSet::from_iter(folders.map(|folder| &folder.path)) {
             locks.push(self.lock_dir(folder).await);

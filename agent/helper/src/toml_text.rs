@@ -72,13 +72,14 @@ pub(super) fn uncomment(text: &str, marker: &str) -> String {
 /// Adds entries to `table`, after its last key. A table without a header is appended to the file.
 pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)]) -> String {
     let statements = split_statements(text);
-    let header = statements.iter().position(|it| it.is_header && it.key == table);
+    let header =
+        statements.iter().position(|statement| statement.is_header && statement.key == table);
     let end = header.map_or(statements.len(), |header| {
-        let body = statements[header + 1..].iter().take_while(|it| !it.is_header);
-        let keys = body.enumerate().filter(|(_, it)| !it.key.is_empty());
+        let body = statements[header + 1..].iter().take_while(|statement| !statement.is_header);
+        let keys = body.enumerate().filter(|(_, statement)| !statement.key.is_empty());
         header + 1 + keys.last().map_or(0, |(index, _)| index + 1)
     });
-    let mut edited: String = statements[..end].iter().map(|it| it.text).collect();
+    let mut edited: String = statements[..end].iter().map(|statement| statement.text).collect();
     if !edited.is_empty() && !edited.ends_with('\n') {
         edited.push('\n');
     }
@@ -87,6 +88,6 @@ pub(super) fn add_entries(text: &str, table: &[&str], entries: &[(&str, Value)])
         edited += &format!("{gap}[{}]\n", table.join("."));
     }
     edited.extend(entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
-    edited.extend(statements[end..].iter().map(|it| it.text));
+    edited.extend(statements[end..].iter().map(|statement| statement.text));
     edited
 }

@@ -117,7 +117,7 @@ pub fn installed_binary() -> io::Result<PathBuf> {
     let path = env::current_exe()?;
     Ok(path
         .to_str()
-        .and_then(|it| it.strip_suffix(" (deleted)"))
+        .and_then(|path| path.strip_suffix(" (deleted)"))
         .map_or(path.clone(), PathBuf::from))
 }
 

@@ -72,7 +72,8 @@ pub(super) fn activate(volume: &Volume, is_active: bool) -> Result<Usage, String
                 &repository,
             ];
             let mut variables = vec![("PBS_PASSWORD", password.as_deref().unwrap_or_default())];
-            variables.extend(fingerprint.as_deref().map(|it| ("PBS_FINGERPRINT", it)));
+            variables
+                .extend(fingerprint.as_deref().map(|fingerprint| ("PBS_FINGERPRINT", fingerprint)));
             let remedy = "check the server, `username`, `password` and `fingerprint`";
             Usage::from_pbs_status(
                 &run_with(&argv, "", &variables).map_err(|why| format!("{why}; {remedy}"))?,
@@ -130,7 +131,8 @@ fn log_in(portal: &str, target: &str) -> Result<Usage, String> {
         session.ok_or_else(|| format!("its session is down: check that {portal} is up"))?;
     let luns = children(&session.join("device")).into_iter().flat_map(|target| children(&target));
     let disks = luns.flat_map(|lun| children(&lun.join("block")));
-    let sectors: u64 = disks.filter_map(|it| read_line(&it.join("size")).parse::<u64>().ok()).sum();
+    let sectors: u64 =
+        disks.filter_map(|disk| read_line(&disk.join("size")).parse::<u64>().ok()).sum();
     Ok(Usage { total: Some(sectors * SECTOR_BYTES), used: None })
 }
 

@@ -63,14 +63,16 @@ impl JobContext {
     pub fn report_up_to(&self, text: &str, position: u64) {
         self.update(|task| {
             task.report(text);
-            task.checkpoint.iter_mut().for_each(|it| it.position = position);
+            task.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.position = position);
         });
     }
 
     /// Returns the last position that this or an earlier agent has reported, or 0.
     pub fn position(&self) -> u64 {
         let task = lock(&self.0.task);
-        task.as_ref().and_then(|it| it.entry().checkpoint.as_ref()).map_or(0, |it| it.position)
+        task.as_ref()
+            .and_then(|task| task.entry().checkpoint.as_ref())
+            .map_or(0, |checkpoint| checkpoint.position)
     }
 
     /// Sets the task's subject, for work that creates it.

@@ -110,5 +110,5 @@ impl Drop for Job {
 }
 
 fn to_bounded_json(value: &impl Serialize) -> Option<Value> {
-    serde_json::to_value(value).ok().filter(|it| it.to_string().len() <= RESULT_BYTES_MAX)
+    serde_json::to_value(value).ok().filter(|json| json.to_string().len() <= RESULT_BYTES_MAX)
 }

@@ -103,7 +103,8 @@ impl<T: Clone> JobWaiter<T> {
     /// # Errors
     /// The error of the work, or [`ErrorCode::Internal`] if it has panicked.
     pub async fn wait(mut self) -> Result<T, ApiError> {
-        let outcome = self.outcome.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let outcome =
+            self.outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         outcome.unwrap_or_else(|| {
             Err(ApiError::new(ErrorCode::Internal, "the operation was interrupted"))
         })

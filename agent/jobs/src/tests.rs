@@ -98,5 +98,5 @@ fn owner_is_any_session_of_the_user_but_no_other_token() {
     let session = || AuthMethod::Session { id: SessionId([1; _]), signer: node() };
     let rules = spec().owned_by(&user(1, token(1))).rules;
     let callers = [user(1, token(1)), user(1, session()), user(1, token(2)), user(2, session())];
-    assert_eq!(callers.map(|it| rules.is_owner(&it)), [true, true, false, false]);
+    assert_eq!(callers.map(|caller| rules.is_owner(&caller)), [true, true, false, false]);
 }

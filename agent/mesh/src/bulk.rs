@@ -43,7 +43,7 @@ impl Mesh {
             BulkRoute::Only(addresses) => DialCandidate::from_addresses(addresses),
             BulkRoute::Direct | BulkRoute::Any => {
                 // The path in use is known to work, also to a node behind NAT.
-                let current = match pool.peer(peer).map(|it| it.path()) {
+                let current = match pool.peer(peer).map(|peer| peer.path()) {
                     Some(Path::Direct(address)) => Some(Address::from(address)),
                     _ => None,
                 };

@@ -18,7 +18,9 @@ pub(crate) async fn mask_secrets<T>(
     result: Result<T, String>,
 ) -> Result<T, String> {
     let Err(why) = &result else { return result };
-    let Some(at) = BEFORE_OUTPUT.iter().filter_map(|it| why.find(it)).min() else { return result };
+    let Some(at) = BEFORE_OUTPUT.iter().filter_map(|marker| why.find(marker)).min() else {
+        return result;
+    };
     let (message, output) = why.split_at(at);
     Err(match membership.replica.read(decrypt_all).await {
         Ok(secrets) => message.to_owned() + &SecretMask::new(secrets.iter()).apply(output),

@@ -87,8 +87,9 @@ fn example(rule: &Rule) -> Value {
 fn write(path: &str, mut fields: Fields) -> Result<Fields, String> {
     normalize_fields(path, &BTreeMap::new(), &mut fields);
     let borrowed = fields.iter().map(|(name, value)| (name.as_str(), value)).collect();
-    let violations =
-        new_violations(path, &BTreeMap::new(), &borrowed).into_iter().map(|it| it.to_string());
+    let violations = new_violations(path, &BTreeMap::new(), &borrowed)
+        .into_iter()
+        .map(|violation| violation.to_string());
     violations.chain(usability_problems(path, &borrowed)).next().map_or(Ok(fields), Err)
 }
 
@@ -202,7 +203,7 @@ fn check_type(section: &Section, of_type: Option<&'static Type>, values: &[Value
         section.id.map_or(section.name.to_owned(), |id| format!("{}/{}", section.name, id.example));
     let needed = section.rules(of_type).filter(|rule| rule.required || rule.name == "names");
     let mut base: Fields = needed.map(|rule| (rule.name.to_owned(), example(rule))).collect();
-    base.extend(of_type.map(|it| ("type".to_owned(), it.name.into())));
+    base.extend(of_type.map(|of_type| ("type".to_owned(), of_type.name.into())));
     let mut failures = Vec::new();
     for rule in section.rules(of_type) {
         let write_value = |value: &Value| {
@@ -210,7 +211,7 @@ fn check_type(section: &Section, of_type: Option<&'static Type>, values: &[Value
             fields.insert(rule.name.to_owned(), value.clone());
             write(&path, fields)
         };
-        let place = format!("{path} {} {}", of_type.map_or("", |it| it.name), rule.name);
+        let place = format!("{path} {} {}", of_type.map_or("", |of_type| of_type.name), rule.name);
         if let Err(why) = write_value(&example(rule)) {
             failures.push(format!("{place}: its own example is refused: {why}"));
         }

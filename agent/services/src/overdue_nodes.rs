@@ -87,7 +87,8 @@ pub async fn run(node: Arc<Node>) {
             |id: &NodeId| marks.maintenance(id).is_some() || absences.0.contains_key(id);
         let watched = Vec::from_iter(roster.others(membership.me).filter(is_watched));
         for id in watched {
-            let state = membership.members.status(&id).map_or(State::Unknown, |it| it.state);
+            let state =
+                membership.members.status(&id).map_or(State::Unknown, |status| status.state);
             let Some(why) = absences.observe(id, state, marks.maintenance(&id), now_ms) else {
                 continue;
             };

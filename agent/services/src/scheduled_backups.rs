@@ -97,8 +97,9 @@ impl Scheduler<'_> {
         loop {
             commits.mark_unchanged();
             let wake_ms = self.poll().await;
-            let delay =
-                wake_ms.map(|it| Duration::from_millis(it.saturating_sub(self.node.now().wall_ms)));
+            let delay = wake_ms.map(|wake_ms| {
+                Duration::from_millis(wake_ms.saturating_sub(self.node.now().wall_ms))
+            });
             tokio::select! {
                 changed = commits.changed() => if changed.is_err() { return },
                 () = sleep(delay.unwrap_or_default().min(SLEEP_MAX)), if delay.is_some() => {}
@@ -143,7 +144,9 @@ impl Scheduler<'_> {
             state == StorageState::Pending && now_ms < start_ms.saturating_add(RETRY_MS);
         if now_ms < start_ms
             || is_mounting
-                && storage.as_ref().is_ok_and(|it| self.has_storage(it, &self.membership.me))
+                && storage
+                    .as_ref()
+                    .is_ok_and(|storage| self.has_storage(storage, &self.membership.me))
         {
             return Some(start_ms.min(next_ms));
         }
@@ -191,11 +194,13 @@ impl Scheduler<'_> {
             !metadata
                 .borrow()
                 .get(node)
-                .is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
+                .is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
         });
         nodes.insert(self.membership.me);
         let mut ranked = Vec::from_iter(
-            nodes.iter().filter(|node| storage.is_some_and(|it| self.has_storage(it, node))),
+            nodes
+                .iter()
+                .filter(|node| storage.is_some_and(|storage| self.has_storage(storage, node))),
         );
         if ranked.is_empty() {
             ranked.extend(nodes.first());

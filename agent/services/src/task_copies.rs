@@ -145,14 +145,16 @@ impl TaskCopies {
             if let Some(membership) = &membership {
                 debounce.begin_round(&membership.members).await;
             }
-            let mut statuses = membership.as_ref().map(|it| it.members.watch_statuses());
-            let due = membership.map(|it| (*changes.borrow_and_update(), keepers(&it)));
+            let mut statuses =
+                membership.as_ref().map(|membership| membership.members.watch_statuses());
+            let due =
+                membership.map(|membership| (*changes.borrow_and_update(), keepers(&membership)));
             // After a start, the keepers change with each member that appears. Wait for all of them,
             // unless there are new tasks.
             let is_starting = sent.is_none()
                 && *changes.borrow() == changes_at_start
-                && statuses.as_ref().is_some_and(|it| {
-                    it.borrow().values().any(|status| status.state == State::Unknown)
+                && statuses.as_ref().is_some_and(|statuses| {
+                    statuses.borrow().values().any(|status| status.state == State::Unknown)
                 });
             if due.as_ref().is_some_and(|due| !due.1.is_empty()) && due != sent && !is_starting {
                 bucket.refill(SEND_RATE_LIMIT, self.node.now().mono);
@@ -199,7 +201,8 @@ impl TaskCopies {
     /// Stores a copy, which only its own node can replace. A disk error is not reported, since the
     /// sender could only repeat the request.
     async fn keep(&self, owner: NodeId, bytes: Vec<u8>) -> Option<()> {
-        let (mut senders, now) = (self.senders.lock().await, self.node.now().mono);
+        let mut senders = self.senders.lock().await;
+        let now = self.node.now().mono;
         let bucket =
             senders.entry(owner).or_insert_with(|| TokenBucket::full(KEEP_RATE_LIMIT, now));
         bucket.refill(KEEP_RATE_LIMIT, now);
@@ -229,7 +232,7 @@ fn candidates(membership: &Membership) -> BTreeSet<NodeId> {
     let mut alive = membership.members.alive();
     let metadata = membership.vitals.all().borrow().clone();
     let is_old = |node: &NodeId| {
-        metadata.get(node).is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
+        metadata.get(node).is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
     };
     alive.retain(|node| *node != membership.me && !is_old(node));
     alive

@@ -38,7 +38,8 @@ impl AllowlistFile for LocalAllowlist {
 
     fn set_allowed(&mut self, name: &str, is_allowed: bool) -> Result<(), ApiError> {
         let unknown = || ApiError::new(ErrorCode::BadRequest, format!("cannot allow {name:?}"));
-        let capability = Capability::all().find(|it| it.name() == name).ok_or_else(unknown)?;
+        let capability =
+            Capability::all().find(|capability| capability.name() == name).ok_or_else(unknown)?;
         if is_allowed { self.0.allow(capability) } else { self.0.deny(capability) }
             .map_err(to_api_error)
     }
@@ -56,8 +57,9 @@ impl AllowlistFile for LocalAllowlist {
     }
 
     fn permit_adoption(&self, uuid: &str) -> Result<Box<dyn Any>, ApiError> {
-        let vm =
-            uuid.parse().map_err(|it| ApiError::new(ErrorCode::BadRequest, format!("{it}")))?;
+        let vm = uuid
+            .parse()
+            .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("{error}")))?;
         let permit = AdoptionPermit::create(self.path(), &vm).map_err(|error| {
             let message = format!("cannot permit the adoption: {error}");
             match error.kind() {

@@ -55,7 +55,7 @@ pub fn check_host(config: &Config, agent_runs: bool) -> Vec<Finding> {
 }
 
 fn check_data_dir(folder: &Path) -> Option<Finding> {
-    let existing = folder.ancestors().find(|it| it.exists())?;
+    let existing = folder.ancestors().find(|path| path.exists())?;
     let name = folder.display();
     if !existing.is_dir() {
         return Some(Finding::failed(
@@ -64,17 +64,18 @@ fn check_data_dir(folder: &Path) -> Option<Finding> {
             "move it away, or correct `data_dir` in peerage.toml",
         ));
     }
-    let it = rustix::fs::statvfs(existing).ok()?;
+    let stats = rustix::fs::statvfs(existing).ok()?;
     // The agent's own sandbox does not apply here, so this is the real state of the mount.
-    if it.f_flag.contains(StatVfsMountFlags::RDONLY) {
+    if stats.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Some(Finding::failed(
             "data",
             format!("{name} is on a read-only file system"),
             "look for disk errors with `dmesg`, then mount it writable",
         ));
     }
-    let is_full = it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < FREE_BYTES_MIN
-        || (it.f_files > 0 && it.f_favail == 0);
+    let is_full = stats.f_blocks > 0
+        && stats.f_bavail.saturating_mul(stats.f_frsize) < FREE_BYTES_MIN
+        || (stats.f_files > 0 && stats.f_favail == 0);
     is_full.then(|| {
         Finding::failed(
             "disk-space",

@@ -69,10 +69,10 @@ async fn errors_stand_at_their_fields_before_the_review() {
         let about = page
             .body
             .split_once(&format!("<div id=\"about-{field}\"><p class=\"err\">"))
-            .map(|it| it.1);
+            .map(|parts| parts.1);
         let error = about.and_then(|about| about.split("</p>").next());
         assert!(
-            page.status == 400 && error.is_some_and(|it| it.contains(message)),
+            page.status == 400 && error.is_some_and(|text| text.contains(message)),
             "{form}: {error:?} {page:?}"
         );
         assert_eq!(page.body.matches("class=\"err\"").count(), 1, "{form}");
@@ -136,7 +136,7 @@ async fn lists_show_status_and_neither_secrets_nor_pem() {
     let all = agent.get_page("/settings", &who).await.body;
     assert!(
         all.contains("1 PEM block")
-            && !["-----BEGIN", "`", "hunter2"].iter().any(|it| all.contains(it)),
+            && !["-----BEGIN", "`", "hunter2"].iter().any(|text| all.contains(text)),
         "{all}"
     );
     let targets = agent.get_page("/notifications", &who).await.body;

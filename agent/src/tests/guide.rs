@@ -47,7 +47,7 @@ fn the_guide_lists_every_command_with_its_options() {
     let mut root = peerage_cli::command_tree();
     root.build();
     append_options_table(root.get_arguments().filter(|option| option.is_global_set()), &mut text);
-    for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
+    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         append_command_docs(command, &mut text);
     }
     assert_topic_is_up_to_date("commands", &text);
@@ -68,7 +68,7 @@ fn manual_page_lists_every_command() {
     );
     append_man_options(root.get_arguments().filter(|option| option.is_global_set()), &mut page);
     page += ".SH COMMANDS\n";
-    for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
+    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         append_man_command(command, &mut page);
     }
     page += &format!(
@@ -274,7 +274,7 @@ fn monitoring_lists_every_event_kind() {
 #[test]
 fn settings_topic_names_every_section() {
     let text = Topic::named("settings").unwrap().text;
-    let chapter = text.split("\n## ").find(|it| it.starts_with("Sections\n")).unwrap();
+    let chapter = text.split("\n## ").find(|chapter| chapter.starts_with("Sections\n")).unwrap();
     let table: String = chapter.lines().filter(|line| line.starts_with('|')).collect();
     for section in SECTIONS.iter().map(describe_section) {
         assert!(table.contains(&format!("`{}`", section.name)), "{} is missing", section.name);
@@ -285,7 +285,8 @@ fn settings_topic_names_every_section() {
 fn manual_install_names_every_unit() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let files = std::fs::read_dir(deploy).unwrap();
-    let mut units = Vec::from_iter(files.map(|it| it.unwrap().file_name().into_string().unwrap()));
+    let mut units =
+        Vec::from_iter(files.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
     units.retain(|name| matches!(name.rsplit('.').next(), Some("service" | "socket" | "timer")));
     assert!(!units.is_empty());
     for page in ["agent/guide/first-steps.md", "agent/guide/zh-Hant/first-steps.md"] {
@@ -327,5 +328,7 @@ fn has_hidden_spelling(command: &Command, arguments: &str) -> bool {
             || has_hidden_spelling(deeper, rest);
     }
     let mut aliases = command.get_arguments().filter_map(Arg::get_aliases).flatten();
-    aliases.any(|alias| arguments.split(' ').any(|it| it.strip_prefix("--") == Some(alias)))
+    aliases.any(|alias| {
+        arguments.split(' ').any(|argument| argument.strip_prefix("--") == Some(alias))
+    })
 }

@@ -52,7 +52,7 @@ impl PveDir {
 #[track_caller]
 fn assert_outcome(report: &Value, outcome: &str, item: &str) {
     let mut items = report["items"].as_array().unwrap().iter();
-    let is_listed = items.any(|it| it["outcome"] == outcome && it["item"] == item);
+    let is_listed = items.any(|entry| entry["outcome"] == outcome && entry["item"] == item);
     assert!(is_listed, "{item} is not {outcome}: {report:#}");
 }
 
@@ -64,9 +64,9 @@ async fn fields_of(agent: &Agent, path: &str) -> Value {
 /// Returns the imported grants, sorted, as `TO ROLE PATH`.
 async fn imported_grants(agent: &Agent) -> Vec<String> {
     let grants = agent.run_cli_ok("grant list --json").await.json();
-    let grants = grants.as_array().unwrap().iter().filter(|it| it["reason"].is_string());
+    let grants = grants.as_array().unwrap().iter().filter(|grant| grant["reason"].is_string());
     let describe =
-        |it: &Value| ["to", "role", "path"].map(|key| it[key].as_str().unwrap()).join(" ");
+        |grant: &Value| ["to", "role", "path"].map(|key| grant[key].as_str().unwrap()).join(" ");
     let mut grants = Vec::from_iter(grants.map(describe));
     grants.sort();
     grants
@@ -460,7 +460,9 @@ async fn backup_jobs_are_imported_disabled_with_names_for_vmids() {
         let all = agent.run_cli_ok("guest backup-job list --json").await.json();
         let fields =
             ["enabled", "schedule", "target", "exclude", "storage", "retention", "comment"];
-        Value::from_iter(all.as_array().unwrap().iter().map(|job| json!(fields.map(|it| &job[it]))))
+        Value::from_iter(
+            all.as_array().unwrap().iter().map(|job| json!(fields.map(|field| &job[field]))),
+        )
     };
     assert_outcome(&pve.import(&agent, "--dry-run").await, "added", "backup job backup-1");
     assert_eq!(jobs().await, json!([]));

@@ -171,7 +171,7 @@ fn decode_chunked_body(mut chunks: &[u8]) -> Vec<u8> {
 }
 
 fn split_bytes<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let at = bytes.windows(separator.len()).position(|it| it == separator)?;
+    let at = bytes.windows(separator.len()).position(|window| window == separator)?;
     Some((&bytes[..at], &bytes[at + separator.len()..]))
 }
 

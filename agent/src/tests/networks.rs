@@ -12,7 +12,8 @@ use super::agent::Agent;
 async fn states(agent: &Agent, path: &str) -> Value {
     let section = path.rsplit_once('/').unwrap().0;
     let all = agent.request(&format!("GET /api/v1/section-status/{section}"), "").await.json();
-    all.as_array().unwrap().iter().find(|it| it["path"] == path).unwrap()["nodes"].clone()
+    all.as_array().unwrap().iter().find(|document| document["path"] == path).unwrap()["nodes"]
+        .clone()
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ async fn node_commands_match_their_released_spellings() {
     let (first, _second) = Agent::start_pair().await;
     let names = async |line: &str| {
         let members = first.run_cli_ok(line).await.json();
-        Vec::from_iter(members.as_array().unwrap().iter().map(|it| it["name"].clone()))
+        Vec::from_iter(members.as_array().unwrap().iter().map(|member| member["name"].clone()))
     };
     assert_eq!(names("node list --json").await, names("members --json").await);
     first.run_cli_ok("node rename pve-2 db").await;

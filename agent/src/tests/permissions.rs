@@ -250,7 +250,7 @@ async fn events_and_notices_name_no_hidden_document() {
                 let name = format!("{section}/{HIDDEN}");
                 statuses
                     .iter()
-                    .filter(|it| it.out.contains(&name) || it.err.contains(&name))
+                    .filter(|output| output.out.contains(&name) || output.err.contains(&name))
                     .count()
             };
             // Expect the template to fail on both nodes, but the notification on as few as one,
@@ -271,7 +271,9 @@ async fn events_and_notices_name_no_hidden_document() {
             // Ignore access-control events. They contain the paths of the deny rules, which
             // operators are allowed to list anyway.
             let lines = reply.body.lines().filter(|line| !line.contains("\"kind\":\"access\""));
-            leaks.extend(lines.filter(|it| it.contains(HIDDEN)).map(|it| format!("{line}: {it}")));
+            leaks.extend(
+                lines.filter(|leak| leak.contains(HIDDEN)).map(|leak| format!("{line}: {leak}")),
+            );
         }
     }
     let session = sign_in_test_user(&first, PASSWORD).await;
@@ -303,8 +305,9 @@ async fn create_warns_of_open_access_unless_private() {
     by_form.request_https("POST /create", &[&root, FORM], "name=lab&private=true").await;
     for agent in [by_command, by_form] {
         let grants = agent.run_cli_ok("grant list --json").await.json();
-        let of_others = grants.as_array().unwrap().iter().filter(|it| it["to"] == "local:others");
-        let of_others: Vec<_> = of_others.map(|it| (&it["role"], &it["path"])).collect();
+        let of_others =
+            grants.as_array().unwrap().iter().filter(|grant| grant["to"] == "local:others");
+        let of_others: Vec<_> = of_others.map(|grant| (&grant["role"], &grant["path"])).collect();
         assert_eq!(of_others, [(&json!("StatusViewer"), &json!("/nodes"))]);
         assert_eq!(agent.run_cli("create lab --private").await.exit, Exit::Refused);
     }

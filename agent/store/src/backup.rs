@@ -347,7 +347,7 @@ impl Upload {
     /// [`StoreError`].
     pub fn new() -> Result<Self, StoreError> {
         let file = memfd_create("backup", MemfdFlags::CLOEXEC).map_err(io::Error::from);
-        file.map(|it| Self(it.into()))
+        file.map(|bytes| Self(bytes.into()))
             .map_err(|e| StoreError::from_io("create", Path::new(UPLOAD), &e))
     }
 

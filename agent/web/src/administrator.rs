@@ -93,7 +93,7 @@ fn render_form(view: &View, form: &AdministratorForm, error: Option<&FieldError<
         }
     };
     with_error_status(
-        error.map(|it| it.error),
+        error.map(|failure| failure.error),
         view.page_with_sidebar(labels.add_administrator, "permissions", None, &content),
     )
 }

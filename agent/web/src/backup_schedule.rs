@@ -87,7 +87,7 @@ impl ScheduleForm {
                 "" => Span::seconds(0),
                 text => text.parse::<Span>().map_err(|error| invalid(error.to_string()))?,
             }),
-            passphrase: Some(self.passphrase.clone()).filter(|it| !it.is_empty()),
+            passphrase: Some(self.passphrase.clone()).filter(|text| !text.is_empty()),
         })
     }
 }
@@ -120,7 +120,7 @@ pub(super) async fn render_panels(
 fn render_status(view: &View, scheduled: Option<&ScheduleDetails>, is_live: bool) -> Markup {
     let labels = &view.messages().backup_schedule;
     html! {
-        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|it| it.schedule.due && it.schedule.problem.is_none())] {
+        section.panel #backup-status aria-label=(labels.last) data-live[is_live && scheduled.is_some_and(|details| details.schedule.due && details.schedule.problem.is_none())] {
             div.body {
                 @match scheduled {
                     None => p.soft { (labels.none) },
@@ -156,7 +156,7 @@ async fn render_form(view: &View, form: &ScheduleForm, exists: bool) -> Markup {
         .await;
     let select = html! {
         select #storage name="storage" {
-            @for id in storages.iter().filter_map(|it| it.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
+            @for id in storages.iter().filter_map(|storage| storage.path.strip_prefix("storage/")) { option selected[id == form.storage] { (id) } }
         }
     };
     let secret = |name: &str| html! { input id=(name) name=(name) type="password" autocomplete="new-password" required[!exists]; };

@@ -154,7 +154,8 @@ async fn stored_only_names(view: &View, path: &str, written: &Fields) -> Option<
         return Some(format!("{TYPE} {name}"));
     }
     let fields = written.keys().map(String::as_str);
-    let fields = Vec::from_iter(fields.filter(|it| section.is_field_stored_only(of_type, it)));
+    let fields =
+        Vec::from_iter(fields.filter(|field| section.is_field_stored_only(of_type, field)));
     (!fields.is_empty()).then(|| fields.join(", "))
 }
 

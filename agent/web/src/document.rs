@@ -222,7 +222,7 @@ async fn render_document_page(
             (render_document_notices(view, path, document, &contested).await)
             @match may_not {
                 Some(why) => (render_read_only_fields(view, path, document, &why)),
-                None if document.is_some_and(|it| is_too_large(&it.fields)) => {
+                None if document.is_some_and(|document| is_too_large(&document.fields)) => {
                     (render_read_only_fields(view, path, document, &html! { p.soft { (labels.too_large) } }))
                 }
                 None => (render_document_form(view, path, document, rows, &contested)),
@@ -279,7 +279,7 @@ pub(super) async fn render_document_notices(
 /// Returns whether a document is too large for a form.
 pub(super) fn is_too_large(fields: &Fields) -> bool {
     fields.len() > ROWS_MAX
-        || fields.values().map(|it| format_value(it).len()).sum::<usize>() > VALUES_BYTES_MAX
+        || fields.values().map(|value| format_value(value).len()).sum::<usize>() > VALUES_BYTES_MAX
 }
 
 /// Renders the fields read-only, with the reason.
@@ -289,10 +289,10 @@ fn render_read_only_fields(
     document: Option<&StampedDocument>,
     why: &Markup,
 ) -> Markup {
-    let type_name = document.and_then(|it| it.fields.get(TYPE)?.as_str());
+    let type_name = document.and_then(|document| document.fields.get(TYPE)?.as_str());
     let body = html! {
         dl.kv {
-            @for (name, value) in document.iter().flat_map(|it| &it.fields) {
+            @for (name, value) in document.iter().flat_map(|document| &document.fields) {
                 @let (label, value) = describe_field(view, path, type_name, name, value);
                 dt { (label) } dd.lines data-mark { (value) }
             }

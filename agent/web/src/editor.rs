@@ -42,8 +42,8 @@ pub(super) async fn show_document(view: View, Path(path): Path<String>) -> Respo
         (section.types.is_empty() || type_name.is_some_and(|name| section.of_type(name).is_some()))
             && !is_too_large(&document.fields)
     };
-    let Some(section) =
-        section.filter(|section| document.as_ref().is_none_or(|it| has_form(section, it)))
+    let Some(section) = section
+        .filter(|section| document.as_ref().is_none_or(|document| has_form(section, document)))
     else {
         return document::render_stored_document(&view, &path, document.as_ref()).await;
     };
@@ -129,7 +129,7 @@ pub(super) async fn review_or_save(
     if button == Button::Edit {
         return page.render(&view, &draft, &FormErrors::default()).await;
     }
-    let current = document.as_ref().map(|it| it.fields.clone()).unwrap_or_default();
+    let current = document.as_ref().map(|document| document.fields.clone()).unwrap_or_default();
     let changes = draft.changes(&current);
     let errors = FormErrors::check(&view, &draft, &changes, &current);
     if !errors.is_empty() || changes.is_empty() {

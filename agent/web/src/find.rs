@@ -162,20 +162,20 @@ async fn find_links(view: &View, filter: &Filter<'_>) -> Vec<(&'static str, Vec<
         .visible_items(ListUsers {})
         .await
         .into_iter()
-        .map(|it| link("users", &it.id, it.name, vec![it.mail, it.comment]));
+        .map(|user| link("users", &user.id, user.name, vec![user.mail, user.comment]));
     let groups = view
         .visible_items(ListGroups {})
         .await
         .into_iter()
-        .map(|it| link("groups", &it.id, it.name, vec![it.comment]));
+        .map(|group| link("groups", &group.id, group.name, vec![group.comment]));
     let roles = view
         .visible_items(ListRoles {})
         .await
         .into_iter()
-        .map(|it| link("roles", &it.id, it.name, Vec::new()));
-    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|it| {
-        let names = it.fields.get("names").map(|names| describe_value(view, None, "", names));
-        link("certs", &it.name, it.name.clone(), vec![names])
+        .map(|role| link("roles", &role.id, role.name, Vec::new()));
+    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|cert| {
+        let names = cert.fields.get("names").map(|names| describe_value(view, None, "", names));
+        link("certs", &cert.name, cert.name.clone(), vec![names])
     });
     let labels = &view.messages().permissions;
     let mut all = vec![
@@ -186,8 +186,11 @@ async fn find_links(view: &View, filter: &Filter<'_>) -> Vec<(&'static str, Vec<
         (view.messages().certs.certs, certs.collect()),
     ];
     for (_, links) in &mut all {
-        links.retain(|it| {
-            filter.matches(|| format!("{} {} {}", it.name, it.note, it.keywords), |_| String::new())
+        links.retain(|link| {
+            filter.matches(
+                || format!("{} {} {}", link.name, link.note, link.keywords),
+                |_| String::new(),
+            )
         });
         links.truncate(SHOWN_MAX);
     }
@@ -211,15 +214,15 @@ fn page_links(view: &View) -> Vec<Link> {
         link(page.path(), page.label(view.language), "", page.label(Language::English))
     }));
     let parts: [(Page, &str, Label); 9] = [
-        (Page::Cluster, JOIN_INFORMATION, |it| it.shell.invite),
-        (Page::Permissions, "/permissions#users", |it| it.permissions.users_panel),
-        (Page::Permissions, "/permissions#groups", |it| it.permissions.groups),
-        (Page::Permissions, "/permissions#roles", |it| it.permissions.roles),
-        (Page::Permissions, "/permissions#tokens", |it| it.permissions.tokens),
-        (Page::Certs, "/acme/accounts", |it| it.certs.accounts),
-        (Page::Certs, "/acme/plugins", |it| it.certs.plugins),
-        (Page::Certs, "/ca", |it| it.certs.ca),
-        (Page::Backup, "/backup#backup", |it| it.settings.backup_save),
+        (Page::Cluster, JOIN_INFORMATION, |messages| messages.shell.invite),
+        (Page::Permissions, "/permissions#users", |messages| messages.permissions.users_panel),
+        (Page::Permissions, "/permissions#groups", |messages| messages.permissions.groups),
+        (Page::Permissions, "/permissions#roles", |messages| messages.permissions.roles),
+        (Page::Permissions, "/permissions#tokens", |messages| messages.permissions.tokens),
+        (Page::Certs, "/acme/accounts", |messages| messages.certs.accounts),
+        (Page::Certs, "/acme/plugins", |messages| messages.certs.plugins),
+        (Page::Certs, "/ca", |messages| messages.certs.ca),
+        (Page::Backup, "/backup#backup", |messages| messages.settings.backup_save),
     ];
     let parts = parts.into_iter().filter(|(page, ..)| view.can_open(*page));
     links.extend(parts.map(|(page, url, name)| {

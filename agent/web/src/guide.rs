@@ -57,7 +57,7 @@ pub(super) async fn show_topic(view: View, Path(name): Path<String>) -> Response
 pub(super) fn localized(view: &View, topic: Topic) -> Topic {
     let translated = TOPICS_ZH_HANT
         .iter()
-        .find(|it| it.name == topic.name && view.language == Language::Chinese);
+        .find(|candidate| candidate.name == topic.name && view.language == Language::Chinese);
     translated.copied().unwrap_or(topic)
 }
 

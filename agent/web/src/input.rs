@@ -31,14 +31,14 @@ impl<'e> FieldError<'e> {
     /// Renders the error if it is about no field.
     pub(super) fn render_general(view: &View, error: Option<&Self>) -> Markup {
         error
-            .filter(|it| it.field.is_none())
-            .map(|it| view.render_error(it.error))
+            .filter(|failure| failure.field.is_none())
+            .map(|failure| view.render_error(failure.error))
             .unwrap_or_default()
     }
 
     /// Renders the error if it is about `field`, as the element `about-ID`.
     pub(super) fn render_at(view: &View, error: Option<&Self>, field: &str, id: &str) -> Markup {
-        let Some(Self { error, .. }) = error.filter(|it| it.field == Some(field)) else {
+        let Some(Self { error, .. }) = error.filter(|failure| failure.field == Some(field)) else {
             return Markup::default();
         };
         // A hint that names a command is for the CLI.

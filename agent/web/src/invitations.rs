@@ -152,7 +152,7 @@ async fn render_invitations_page(
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().invitations;
-    let followed = created.map(|it| it.id.clone()).or_else(|| view.query_value("created"));
+    let followed = created.map(|invite| invite.id.clone()).or_else(|| view.query_value("created"));
     let followed = invites.iter().find(|invite| Some(&invite.id) == followed.as_ref());
     let content = html! {
         p.crumb { a href=(Page::Cluster.path()) { (Page::Cluster.label(view.language)) } }
@@ -182,7 +182,7 @@ async fn render_invitations_page(
         }
     };
     with_error_status(
-        error.map(|it| it.error),
+        error.map(|failure| failure.error),
         view.page_with_sidebar(labels.title, "joining", None, &content),
     )
 }

@@ -243,8 +243,8 @@ impl View {
         let labels = &self.messages().shell;
         let member = self.members().iter().find(|member| member.id == id);
         let name = member
-            .map(|it| &it.name)
-            .or_else(|| Some(&self.permitted_nodes().iter().find(|it| it.id == id)?.name));
+            .map(|member| &member.name)
+            .or_else(|| Some(&self.permitted_nodes().iter().find(|member| member.id == id)?.name));
         let is_current = member.is_none_or(|member| !member.state.is_gone());
         let entries = [
             ("", labels.summary, Icon::SUMMARY, true),
@@ -356,16 +356,21 @@ impl View {
 
     fn count_alerts(&self, page: Page) -> usize {
         let notices = || self.current_members().flat_map(|member| &member.notices);
-        let of_kind = |kind: NoticeKind| notices().filter(|it| it.kind == kind.as_str()).count();
-        let failures =
-            notices().filter(|it| it.kind == NoticeKind::Consumers.as_str()).map(|it| &it.message);
-        let local =
-            self.status().into_iter().flat_map(|status| &status.notices).map(|it| &it.message);
+        let of_kind =
+            |kind: NoticeKind| notices().filter(|notice| notice.kind == kind.as_str()).count();
+        let failures = notices()
+            .filter(|notice| notice.kind == NoticeKind::Consumers.as_str())
+            .map(|notice| &notice.message);
+        let local = self
+            .status()
+            .into_iter()
+            .flat_map(|status| &status.notices)
+            .map(|notice| &notice.message);
         let words = failures.chain(local).flat_map(|message| message.split([' ', ',', '`']));
         match page {
             Page::Cluster => self
                 .current_members()
-                .filter(|it| it.state == MemberState::Down && it.maintenance.is_none())
+                .filter(|member| member.state == MemberState::Down && member.maintenance.is_none())
                 .count(),
             Page::Settings => self.status().map_or(0, |status| status.settings.conflicts as usize),
             Page::Certs if self.denial_reason(ListCerts::VERB.on(Resource::Cert(""))).is_none() => {

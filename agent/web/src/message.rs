@@ -149,7 +149,11 @@ impl View {
     pub(super) fn render_event_text(&self, event: &Event) -> Markup {
         let section = event.data["path"].as_str().and_then(Section::of);
         let names = Vec::from_iter(
-            event.data["fields"].as_array().into_iter().flatten().filter_map(|it| it.as_str()),
+            event.data["fields"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|field| field.as_str()),
         );
         let Some(section) = section.filter(|_| !names.is_empty()) else {
             return self.render_phrase(&event.message);

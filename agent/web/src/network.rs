@@ -33,7 +33,7 @@ pub(super) async fn render_interfaces(view: &View, node: &str) -> Markup {
                 thead { tr { @for heading in headings { th { (heading) } } } }
                 tbody {
                     @for interface in interfaces.iter().take(ROWS_MAX) {
-                        @let ports = interfaces.iter().filter(|it| it.master.as_ref() == Some(&interface.name));
+                        @let ports = interfaces.iter().filter(|port| port.master.as_ref() == Some(&interface.name));
                         tr data-key=(interface.name) {
                             td.lead-c { b { (interface.name) } @if let Some(mac) = &interface.mac { span.sub2 { (mac) } } }
                             td.nowrap data-th=(labels.kind) { (interface.kind.as_deref().unwrap_or(labels.network_card)) }

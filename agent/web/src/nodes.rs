@@ -43,7 +43,7 @@ pub(super) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
     let target = Target::of_nodes(&terms.iter().map(begun).collect::<Vec<_>>().join(" "));
     let filter = Filter::parse(&own, &KEYS);
     let fits = |member: &Member| {
-        target.as_ref().is_ok_and(|it| it.matches(member))
+        target.as_ref().is_ok_and(|target| target.matches(member))
             && filter.matches(String::new, |_| member.path.clone())
     };
     let all = view.members().iter().filter(|m| query.former.is_some() || !m.state.is_gone());
@@ -169,7 +169,7 @@ pub(super) fn sort_members(view: &View, members: &mut [&Member]) {
             "version" => SortKey::text(member.version.as_ref()?),
             "seen" => SortKey::number(member.seen_s),
             "guests" => SortKey::number(
-                member.guests.map(|it| f64::from(it.vms) + f64::from(it.containers)),
+                member.guests.map(|guests| f64::from(guests.vms) + f64::from(guests.containers)),
             ),
             _ => return None,
         })

@@ -18,7 +18,7 @@ impl<S: Sync> FromRequestParts<S> for Origin {
         let host = parts
             .uri
             .authority()
-            .map(|it| it.as_str())
+            .map(|authority| authority.as_str())
             .or_else(|| parts.headers.get(HOST)?.to_str().ok());
         Ok(Self(host.and_then(|host| web_origin(&format!("https://{host}")))))
     }

@@ -169,9 +169,9 @@ impl View {
     fn render_migration_banner(&self) -> Markup {
         let members = self
             .current_members()
-            .filter(|it| it.notices.iter().any(|it| it.message == IN_DOUBT_NOTICE));
+            .filter(|member| member.notices.iter().any(|notice| notice.message == IN_DOUBT_NOTICE));
         let labels = &self.messages().migration;
-        let names = Vec::from_iter(members.map(|it| it.name.as_str()));
+        let names = Vec::from_iter(members.map(|member| member.name.as_str()));
         html! {
             @if !names.is_empty() {
                 div.banner #migration-in-doubt role="status" {
@@ -185,8 +185,10 @@ impl View {
     /// Renders the banner of the nodes in maintenance, with details if it concerns a single node.
     fn render_maintenance_banner(&self) -> Markup {
         let labels = &self.messages().guests;
-        let all: Vec<_> =
-            self.current_members().filter_map(|it| Some((it, it.maintenance.as_ref()?))).collect();
+        let all: Vec<_> = self
+            .current_members()
+            .filter_map(|member| Some((member, member.maintenance.as_ref()?)))
+            .collect();
         let names: Vec<&str> =
             all.iter().take(BANNER_NODES_MAX).map(|(member, _)| &*member.name).collect();
         let names = names.join(", ") + if all.len() > BANNER_NODES_MAX { ", …" } else { "" };

@@ -128,7 +128,7 @@ pub(super) async fn show_settings_list(
             .meta
             .iter()
             .flat_map(|meta| meta.values())
-            .map(|it| SortKey::text(&it.stamp))
+            .map(|field| SortKey::text(&field.stamp))
             .max(),
         _ => Some(SortKey::text(&document.path)),
     });

@@ -155,7 +155,7 @@ pub(super) async fn sign_out(view: View) -> Response {
 /// the policy `form-action` to the redirect that follows it.
 fn render_provider_links(view: &View, realms: &Realms, redirect: &SignInRedirect) -> Markup {
     html! {
-        @for realm in realms.all().filter(|it| it.is_in_use() && !it.kind.is_directory()) {
+        @for realm in realms.all().filter(|realm| realm.is_in_use() && !realm.kind.is_directory()) {
             @let origin = realm.options.public_url.as_deref().and_then(web_origin).unwrap_or_default();
             p data-without-link { a.btn.primary href={ (origin) "/sign-in/" (realm.name) "?to=" (url_encoded(redirect.safe_target_path(), true)) } {
                 ((view.messages().realms.sign_in_with)(&realm.name))
@@ -168,7 +168,7 @@ fn render_provider_links(view: &View, realms: &Realms, redirect: &SignInRedirect
 fn render_realm_choice(view: &View, realms: &Realms, selected: Option<&str>) -> Markup {
     let labels = &view.messages().realms;
     let directories =
-        Vec::from_iter(realms.all().filter(|it| it.is_in_use() && it.kind.is_directory()));
+        Vec::from_iter(realms.all().filter(|realm| realm.is_in_use() && realm.kind.is_directory()));
     let select = html! {
         select #realm name="realm" {
             option value="" { (labels.local) }
@@ -189,9 +189,10 @@ fn render_sign_in_page(
     let is_alone = datacenter.is_none();
     let access = view.agent.sign_in().rights().policy().access;
     let mut directories =
-        access.realms().all().filter(|it| it.is_in_use() && it.kind.is_directory());
-    let (login, realm) =
-        directories.find_map(|it| Some((it.login_in(user_name)?, it.name.as_str()))).unzip();
+        access.realms().all().filter(|realm| realm.is_in_use() && realm.kind.is_directory());
+    let (login, realm) = directories
+        .find_map(|realm| Some((realm.login_in(user_name)?, realm.name.as_str())))
+        .unzip();
     let user_name = login.unwrap_or(user_name);
     let to = || html! { input type="hidden" name="to" value=(redirect.safe_target_path()); };
     let name =

@@ -43,7 +43,7 @@ pub(super) async fn render_start_page(
     let labels = &view.messages().start;
     let is_about_name = submitted.token.is_empty()
         && submitted.mistake.is_none()
-        && error.is_some_and(|it| it.code == ErrorCode::BadRequest);
+        && error.is_some_and(|error| error.code == ErrorCode::BadRequest);
     let name_error = error.filter(|_| is_about_name).map(|error| FieldError::at("name", error));
     let content = html! {
         header.head {

@@ -56,7 +56,11 @@ impl SortKey {
 
     /// Returns the key of a number that is not negative. A missing one comes first.
     pub(super) fn number(number: Option<f64>) -> Self {
-        Self(number.map(|it| format!("{it:0width$.4}", width = DIGITS + 5)).unwrap_or_default())
+        Self(
+            number
+                .map(|number| format!("{number:0width$.4}", width = DIGITS + 5))
+                .unwrap_or_default(),
+        )
     }
 }
 

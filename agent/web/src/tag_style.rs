@@ -66,7 +66,7 @@ impl<'v> TagStyle<'v> {
             ("dense", colors) => html! {
                 svg.tag-bar role="img" aria-label=(tag) {
                     title { (tag) }
-                    rect width="100%" height="100%" fill=(colors.as_ref().map_or("currentColor", |it| &it.0)) {}
+                    rect width="100%" height="100%" fill=(colors.as_ref().map_or("currentColor", |colors| &colors.0)) {}
                 }
             },
             (_, None) => html! { span.tag { (tag) } },

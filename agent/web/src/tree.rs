@@ -51,7 +51,7 @@ impl View {
         let count = self.permitted_nodes().len();
         let branches = self.branches.get_or_init(|| self.cached_branches(current, count));
         let is_small = count <= COLLAPSE_THRESHOLD
-            && branches.iter().map(|it| it.guests.len()).sum::<usize>() <= OPEN_MAX;
+            && branches.iter().map(|branch| branch.guests.len()).sum::<usize>() <= OPEN_MAX;
         let open = branches.iter().filter(|branch| is_small || current == Some(&branch.id));
         let open = open
             .filter(|branch| self.permitted_nodes().iter().any(|member| member.id == branch.id));
@@ -59,7 +59,7 @@ impl View {
             view: self,
             current,
             members: self.current_members().map(|member| (member.id.as_str(), member)).collect(),
-            open: open.map(|it| (it.id.as_str(), &it.guests[..])).collect(),
+            open: open.map(|branch| (branch.id.as_str(), &branch.guests[..])).collect(),
         };
         let shown = tree.open.values().flat_map(|guests| guests.iter().take(GUESTS_MAX));
         let inside: BTreeSet<&str> = shown.filter_map(|guest| guest.member.as_deref()).collect();
@@ -71,7 +71,7 @@ impl View {
         members.sort_by_cached_key(|member| SortKey::text(&member.name));
         let is_healthy = |member: &NodeOutline| {
             member.state == MemberState::Alive
-                && tree.members.get(&*member.id).is_none_or(|it| it.maintenance.is_none())
+                && tree.members.get(&*member.id).is_none_or(|details| details.maintenance.is_none())
                 && current != Some(&member.id)
         };
         html! {
@@ -136,13 +136,13 @@ impl Tree<'_> {
                 a href={ "/nodes/" (member.id) } aria-current=[is_here.then_some("true")] {
                     i.g.(member_state_class(&member.state)) role="img" aria-label=(view.state_label(&member.state)) {}
                     span { (member.name) }
-                    @if details.is_some_and(|it| it.maintenance.is_some()) {
+                    @if details.is_some_and(|details| details.maintenance.is_some()) {
                         small { (view.messages().guests.maintenance) }
                     } @else if member.state != MemberState::Alive {
                         small.(if member.state == MemberState::Down { "bad-t" } else { "warn-t" }) {
                             (view.state_label(&member.state))
                         }
-                    } @else if let Some(summary) = details.and_then(|it| it.guests).filter(|_| guests.is_empty()) {
+                    } @else if let Some(summary) = details.and_then(|details| details.guests).filter(|_| guests.is_empty()) {
                         small title=(view.messages().guests.guests) { (summary.vms + summary.containers) }
                     }
                 }
@@ -162,7 +162,7 @@ impl Tree<'_> {
         let view = self.view;
         let page = guest_url(guest);
         let section = view.current_path().strip_prefix(&page);
-        let is_here = section.is_some_and(|it| it.is_empty() || it.starts_with('/'));
+        let is_here = section.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         html! {
             li data-key=(page) {
                 a href=(page) aria-current=[is_here.then_some("true")] {

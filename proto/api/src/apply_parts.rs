@@ -54,8 +54,9 @@ fn estimated_bytes(document: &Document) -> usize {
 
 /// Sorts documents topologically, by a depth-first search along their references.
 fn sort_by_references<'d>(documents: &[&'d Document]) -> Vec<&'d Document> {
-    let mut unvisited = BTreeMap::from_iter(documents.iter().map(|it| (it.path.as_str(), *it)));
-    let mut stack = Vec::from_iter(documents.iter().rev().map(|it| (*it, false)));
+    let mut unvisited =
+        BTreeMap::from_iter(documents.iter().map(|document| (document.path.as_str(), *document)));
+    let mut stack = Vec::from_iter(documents.iter().rev().map(|document| (*document, false)));
     let mut sorted = Vec::new();
     while let Some((document, is_expanded)) = stack.pop() {
         if is_expanded {
@@ -64,7 +65,8 @@ fn sort_by_references<'d>(documents: &[&'d Document]) -> Vec<&'d Document> {
             stack.push((document, true));
             let fields = document.fields.iter().map(|(name, value)| (name.as_str(), value));
             let references = settings::references(&document.path, &fields.collect());
-            let targets = references.iter().filter_map(|it| unvisited.get(it.path.as_str()));
+            let targets =
+                references.iter().filter_map(|reference| unvisited.get(reference.path.as_str()));
             stack.extend(targets.map(|target| (*target, false)));
         }
     }
@@ -98,7 +100,9 @@ mod tests {
             document("z", json!({"a": 1})),
             document("network/main", json!({"type": "simple"})),
         ];
-        let paths = |part: &Vec<&Document>| Vec::from_iter(part.iter().map(|it| it.path.clone()));
+        let paths = |part: &Vec<&Document>| {
+            Vec::from_iter(part.iter().map(|document| document.path.clone()))
+        };
         let parts = Vec::from_iter(split(&documents).iter().map(paths));
         assert_eq!(parts, [vec!["z"], vec!["network/main", "network/lan"]]);
     }

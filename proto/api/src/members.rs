@@ -176,7 +176,7 @@ impl Member {
     #[doc(hidden)]
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let is_overdue = |maintenance: &Maintenance| {
-            let unheard_ms = self.seen_s.map_or(u64::MAX, |it| (it * 1000.0) as u64);
+            let unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);
             maintenance.is_overdue(unheard_ms.min(now_ms.saturating_sub(maintenance.since_ms)))
         };
         self.state != MemberState::Alive && self.maintenance.as_ref().is_some_and(is_overdue)

@@ -330,8 +330,9 @@ mod tests {
         let document = document("1.2.3");
         let schemas = document["components"]["schemas"].as_object().unwrap();
         for (name, schema) in schemas {
-            let unions = ["oneOf", "anyOf"].into_iter().filter_map(|it| schema[it].as_array());
-            assert!(unions.flatten().all(|it| it.get("const").is_none()), "{name}");
+            let unions =
+                ["oneOf", "anyOf"].into_iter().filter_map(|keyword| schema[keyword].as_array());
+            assert!(unions.flatten().all(|variant| variant.get("const").is_none()), "{name}");
         }
         let open = &schemas["MemberState"]["anyOf"];
         assert_eq!((&open[0]["enum"][2], &open[1]["type"]), (&json!("down"), &json!("string")));

@@ -946,7 +946,8 @@ mod tests {
     fn abridged_change_still_verifies() {
         let key = Keypair::from_seed([1; 32]);
         let whole = SignedChange::sign(sample_change(&key), &key);
-        let (small, large): (Field, Field) = ("server".parse().unwrap(), "export".parse().unwrap());
+        let small: Field = "server".parse().unwrap();
+        let large: Field = "export".parse().unwrap();
         let weight = whole.omittable_bytes(&large);
         assert!(weight > 100 && whole.omittable_bytes(&small) == 0);
         let abridged = whole.without_values(&[small.clone(), large.clone()].into());

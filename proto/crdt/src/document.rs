@@ -461,7 +461,7 @@ impl Document {
             return Some(first);
         }
         let mut open =
-            register.siblings().iter().rev().filter(|it| self.hiding_removal(it).is_none());
+            register.siblings().iter().rev().filter(|change| self.hiding_removal(change).is_none());
         let latest = open.next()?;
         if !self.is_expired_trial(latest) {
             return Some(latest);

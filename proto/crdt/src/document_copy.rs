@@ -32,17 +32,17 @@ impl Replica {
         let mut clock = self.clock.clone();
         let mut changes = Vec::new();
         for (original, _) in document.history().filter(|(_, is_live)| *is_live) {
-            let (last, before) = match by_writer.get(&original.dot.writer).and_then(|it| it.last())
-            {
-                Some((_, previous)) => (previous.dot, Some(previous.hash())),
-                None => {
-                    // The offset leaves the version tag in the low bits intact.
-                    let incarnation = incarnation.wrapping_add((by_writer.len() as u64) << 48);
-                    let writer = Writer { node: self.node_id(), incarnation };
-                    let last = Dot { writer, seq: self.vector.seen(&writer) };
-                    (last, self.hash_of(&last))
-                }
-            };
+            let (last, before) =
+                match by_writer.get(&original.dot.writer).and_then(|changes| changes.last()) {
+                    Some((_, previous)) => (previous.dot, Some(previous.hash())),
+                    None => {
+                        // The offset leaves the version tag in the low bits intact.
+                        let incarnation = incarnation.wrapping_add((by_writer.len() as u64) << 48);
+                        let writer = Writer { node: self.node_id(), incarnation };
+                        let last = Dot { writer, seq: self.vector.seen(&writer) };
+                        (last, self.hash_of(&last))
+                    }
+                };
             let translate = |dots: &[Dot]| translate_context(dots, &by_writer);
             let based_on = original.based_on.iter().map(|(f, dots)| (f.clone(), translate(dots)));
             let copy = SignedChange::unsigned(Change {

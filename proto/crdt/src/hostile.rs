@@ -107,7 +107,8 @@ fn every_removal_vote_is_kept() {
             .map(|t| write_and_commit(&mut node, &at, say(format!("{n}.{t}")), 1000 * t + 1000))
             .collect()
     };
-    let (ours, theirs): (Vec<_>, Vec<_>) = (removal(1, 2), removal(2, 3));
+    let ours: Vec<_> = removal(1, 2);
+    let theirs: Vec<_> = removal(2, 3);
     let mut node = new_replica(0);
     theirs.iter().rev().chain(&ours).for_each(|change| receive_change(&mut node, change));
     let document = node.document(&at).unwrap();

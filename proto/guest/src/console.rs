@@ -170,10 +170,13 @@ impl ConsoleRequest {
     /// # Errors
     /// The first invalid value.
     pub fn validate(&self) -> Result<(), ConsoleRequestError> {
-        let is_term_byte = |it: u8| it.is_ascii_alphanumeric() || b"-_.+".contains(&it);
+        let is_term_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.+".contains(&byte);
         if self.command.iter().map(|word| word.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
             Err(ConsoleRequestError::TooLong)
-        } else if self.command.first().is_some_and(|it| it.is_empty() || it.starts_with('-'))
+        } else if self
+            .command
+            .first()
+            .is_some_and(|program| program.is_empty() || program.starts_with('-'))
             || self.command.iter().any(|word| word.contains('\0'))
         {
             Err(ConsoleRequestError::InvalidCommand)
@@ -189,7 +192,7 @@ impl ConsoleRequest {
     /// Returns the value of `TERM`.
     pub fn term(&self) -> &str {
         let default = if self.terminal.is_some() { DEFAULT_TERM } else { "dumb" };
-        self.term.as_deref().filter(|it| !it.is_empty()).unwrap_or(default)
+        self.term.as_deref().filter(|term| !term.is_empty()).unwrap_or(default)
     }
 
     /// Returns the command to run in a container.
@@ -217,7 +220,7 @@ mod tests {
     #[test]
     fn request_rejects_what_no_program_could_take() {
         let run = |words: &[&str]| ConsoleRequest {
-            command: words.iter().map(|it| (*it).to_owned()).collect(),
+            command: words.iter().map(|word| (*word).to_owned()).collect(),
             ..ConsoleRequest::default()
         };
         assert_eq!(run(&["sh", "-c", "", "$HOME %i"]).validate(), Ok(()));

@@ -37,13 +37,13 @@ impl Demultiplexer {
                 2 | 3 => Channel::Stderr,
                 _ => return Err(MalformedStreamError),
             };
-            self.frame = Some((channel, buffer.get_u32() as usize)).filter(|it| it.1 > 0);
+            self.frame = Some((channel, buffer.get_u32() as usize)).filter(|frame| frame.1 > 0);
         }
         let Some((channel, left)) = self.frame.filter(|_| !buffer.is_empty()) else {
             return Ok(None);
         };
         let data = buffer.split_to(left.min(buffer.len())).freeze();
-        self.frame = Some((channel, left - data.len())).filter(|it| it.1 > 0);
+        self.frame = Some((channel, left - data.len())).filter(|frame| frame.1 > 0);
         Ok(Some((channel, data)))
     }
 

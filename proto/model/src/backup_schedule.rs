@@ -196,7 +196,8 @@ impl BackupStorage {
     pub fn find(id: &str, replica: &Replica, roster: &Roster) -> Result<Self, String> {
         let missing = || format!("there is no storage/{id:.80}");
         let path = Path::setting(&format!("storage/{id}")).map_err(|_| missing())?;
-        let document = replica.document(&path).filter(|it| it.exists()).ok_or_else(missing)?;
+        let document =
+            replica.document(&path).filter(|document| document.exists()).ok_or_else(missing)?;
         let fields = effective_fields(&path, document, roster);
         let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
         if Volume::TYPES.contains(&type_name) {
@@ -206,7 +207,7 @@ impl BackupStorage {
         if !content.is_some_and(|kinds| kinds.iter().any(|kind| kind == "backup")) {
             return Err(format!("{path} does not have the content type backup"));
         }
-        if fields.get("disable").is_some_and(|it| it == true) {
+        if fields.get("disable").is_some_and(|value| value == true) {
             return Err(format!("{path} is disabled"));
         }
         if !roster.current().any(|member| applies_to_node(&fields, roster, &member.id)) {
@@ -240,8 +241,8 @@ pub fn file_name(cluster: &str, rfc3339: &str) -> String {
 pub fn cluster_of_file(name: &str) -> Option<&str> {
     let (cluster, time) = name.strip_prefix("peerage-")?.strip_suffix("Z.age")?.split_once('-')?;
     let is_time =
-        time.len() == 17 && time.bytes().all(|it| it.is_ascii_digit() || b"-T".contains(&it));
-    (is_time && cluster.bytes().all(|it| it.is_ascii_alphanumeric())).then_some(cluster)
+        time.len() == 17 && time.bytes().all(|byte| byte.is_ascii_digit() || b"-T".contains(&byte));
+    (is_time && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(cluster)
 }
 
 /// Returns which of the files in a directory are to be deleted now that `new` is there: those of its

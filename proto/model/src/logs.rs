@@ -56,7 +56,7 @@ impl PageBudget {
         Self { is_limited: query.follows(), lines: 0, bytes: 0 }
     }
 
-    /// Returns whether the page has room for another line.
+    /// Returns whether another line fits on the page.
     fn admits(&mut self, line: &LogLine) -> bool {
         (self.lines, self.bytes) = (self.lines + 1, self.bytes + line.text.len() + LINE_OVERHEAD);
         !self.is_limited || self.lines < LINES_MAX && self.bytes <= PAGE_BYTES_MAX
@@ -91,13 +91,13 @@ impl LogLine {
         let mut text = String::new();
         let original = String::from_utf8_lossy(bytes);
         let mut characters = original.trim_end_matches(['\r', '\n']).chars();
-        for it in characters.by_ref().take(LINE_CHARS_MAX) {
+        for character in characters.by_ref().take(LINE_CHARS_MAX) {
             // Bidirectional overrides could make a line read differently than it is.
-            match (it.is_control() && it != '\t')
-                || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            match (character.is_control() && character != '\t')
+                || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
             {
-                true => text.extend(it.escape_default()),
-                false => text.push(it),
+                true => text.extend(character.escape_default()),
+                false => text.push(character),
             }
         }
         text.extend(characters.next().map(|_| '…'));
@@ -122,7 +122,7 @@ impl LogPage {
         let is_timeless = query.since_ms > 0
             && query.after.is_none()
             && !lines.is_empty()
-            && lines.iter().all(|it| it.time_ms.is_none());
+            && lines.iter().all(|line| line.time_ms.is_none());
         lines.retain(|line| line.time_ms.is_none_or(|time_ms| time_ms >= query.since_ms));
         let mut bytes = 0;
         let fits = |line: &&LogLine| {
@@ -165,19 +165,20 @@ impl LogPage {
         let first_whole = if offset == 0 {
             0
         } else {
-            bytes.iter().position(|it| *it == b'\n').map_or(0, |at| at + 1)
+            bytes.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
         };
         let start = query.after.as_ref().and_then(resume).unwrap_or(first_whole);
         let mut time_ms = None;
         let mut budget = PageBudget::of(query);
         let mut bytes = bytes;
         if query.follows() {
-            let lines = bytes[start..].split_inclusive(|it| *it == b'\n');
+            let lines = bytes[start..].split_inclusive(|byte| *byte == b'\n');
             let admitted = lines.take_while(|line| budget.admits(&LogLine::new(None, line)));
             bytes = &bytes[..start + admitted.map(<[u8]>::len).sum::<usize>()];
         }
-        let last =
-            Vec::from_iter(bytes[start..].split_inclusive(|it| *it == b'\n').rev().take(LINES_MAX));
+        let last = Vec::from_iter(
+            bytes[start..].split_inclusive(|byte| *byte == b'\n').rev().take(LINES_MAX),
+        );
         let lines = last.into_iter().rev().map(|line| {
             let line = LogLine::new(None, line);
             time_ms = time_of(&line.text).or(time_ms);
@@ -197,13 +198,13 @@ impl LogPage {
         let mut cursor = None;
         let mut budget = PageBudget::of(query);
         for entry in output
-            .split(|it| *it == b'\n')
+            .split(|byte| *byte == b'\n')
             .filter_map(|line| serde_json::from_slice::<Value>(line).ok())
         {
             // A message with control characters is an array of bytes.
             let message = match &entry["MESSAGE"] {
                 Value::Array(bytes) => {
-                    bytes.iter().filter_map(|it| u8::try_from(it.as_u64()?).ok()).collect()
+                    bytes.iter().filter_map(|value| u8::try_from(value.as_u64()?).ok()).collect()
                 }
                 text => text.as_str().unwrap_or_default().as_bytes().to_vec(),
             };
@@ -234,10 +235,10 @@ impl LogPage {
         while let Some(([0..=3, 0, 0, 0, length @ ..], rest)) = body.split_first_chunk::<8>() {
             let (message, rest) =
                 rest.split_at(rest.len().min(u32::from_be_bytes(*length) as usize));
-            messages.extend(message.split_inclusive(|it| *it == b'\n'));
+            messages.extend(message.split_inclusive(|byte| *byte == b'\n'));
             body = rest;
         }
-        messages.extend(body.split_inclusive(|it| *it == b'\n'));
+        messages.extend(body.split_inclusive(|byte| *byte == b'\n'));
         let after = query.after.as_deref().and_then(DockerCursor::parse);
         let mut lines = Vec::new();
         let mut last = after;
@@ -246,14 +247,20 @@ impl LogPage {
         for message in messages {
             let stamp = message
                 .iter()
-                .position(|it| *it == b' ')
+                .position(|byte| *byte == b' ')
                 .and_then(|end| str::from_utf8(&message[..end]).ok());
-            let Some((stamp, time_ms)) = stamp.and_then(|it| Some((it, parse_time_ms(it)?))) else {
+            let Some((stamp, time_ms)) =
+                stamp.and_then(|stamp| Some((stamp, parse_time_ms(stamp)?)))
+            else {
                 lines.push(LogLine::new(None, message));
                 continue;
             };
             let fraction = String::from_iter(
-                stamp.chars().skip_while(|it| *it != '.').skip(1).take_while(char::is_ascii_digit),
+                stamp
+                    .chars()
+                    .skip_while(|character| *character != '.')
+                    .skip(1)
+                    .take_while(char::is_ascii_digit),
             );
             let nanos = u128::from(time_ms / 1000) * 1_000_000_000
                 + format!("{fraction:0<9.9}").parse::<u128>().unwrap_or_default();
@@ -276,7 +283,7 @@ impl LogPage {
                 _ => Some(DockerCursor { nanos, lines: 1 }),
             };
         }
-        Self::new(lines, last.map(|it| it.to_string()), query)
+        Self::new(lines, last.map(|cursor| cursor.to_string()), query)
     }
 }
 
@@ -408,7 +415,7 @@ mod tests {
     fn error_in_the_middle_of_a_log_is_shown_after_its_lines() {
         let body = b"\x01\0\0\0\0\0\0\x051Z a\n\x03\0\0\0\0\0\0\x14Error grabbing logs\n";
         let query = LogQuery { tail: 9, ..LogQuery::default() };
-        let page = LogPage::from_docker(body, &query, |it| (it == "1Z").then_some(1000));
+        let page = LogPage::from_docker(body, &query, |stamp| (stamp == "1Z").then_some(1000));
         assert_eq!(texts(&page), ["a", "Error grabbing logs"]);
     }
 }

@@ -81,7 +81,7 @@ pub struct Transaction {
 
 /// Returns the names of the packages, as a short list.
 pub fn list_removals(removals: &[PackageRemoval]) -> String {
-    list_names(removals.iter().map(|it| it.name.clone()))
+    list_names(removals.iter().map(|removal| removal.name.clone()))
 }
 
 /// Returns why an upgrade that would remove these packages was not run.
@@ -100,16 +100,16 @@ pub fn parse_apt_simulation(output: &str) -> Transaction {
         let (available, origin) = candidate.rsplit_once(')')?.0.split_once(' ')?;
         Some(PackageUpdate {
             name: name.unwrap_or(package).to_owned(),
-            installed: installed.map(|it| it.trim_matches(['[', ']']).to_owned()),
+            installed: installed.map(|version| version.trim_matches(['[', ']']).to_owned()),
             available: available.to_owned(),
-            origin: origin.rsplit_once('[').map_or(origin, |it| it.0).trim().to_owned(),
+            origin: origin.rsplit_once('[').map_or(origin, |parts| parts.0).trim().to_owned(),
         })
     };
     let parse_removal = |line: &str| {
         let mut words = line.strip_prefix("Remv ").or(line.strip_prefix("Purg "))?.split(' ');
         let name = words.next()?.to_owned();
-        let version = words.next().and_then(|it| it.strip_prefix('[')?.strip_suffix(']'));
-        let installed = version.filter(|it| !it.is_empty()).map(str::to_owned);
+        let version = words.next().and_then(|word| word.strip_prefix('[')?.strip_suffix(']'));
+        let installed = version.filter(|version| !version.is_empty()).map(str::to_owned);
         Some(PackageRemoval { name, installed, replaced_by: None })
     };
     Transaction {
@@ -138,13 +138,13 @@ pub fn parse_dnf_check_update(output: &str) -> Transaction {
         let [name, available, origin] = [name, version, origin].map(str::to_owned);
         if !is_indented {
             last_new = Some(name.clone());
-            if !is_obsoleting || found.packages.iter().all(|it| it.name != name) {
+            if !is_obsoleting || found.packages.iter().all(|package| package.name != name) {
                 found.packages.push(PackageUpdate { name, installed: None, available, origin });
             }
         // A package may obsolete its own older versions.
         } else if is_obsoleting
             && last_new.as_ref() != Some(&name)
-            && found.removals.iter().all(|it| it.name != name)
+            && found.removals.iter().all(|removal| removal.name != name)
         {
             let replaced_by = last_new.clone();
             found.removals.push(PackageRemoval { name, installed: Some(available), replaced_by });
@@ -205,12 +205,23 @@ mod tests {
     use super::*;
 
     fn rows(found: &Transaction) -> Vec<String> {
-        let text = |it: &Option<String>| it.clone().unwrap_or("-".to_owned());
-        let row = |it: &PackageUpdate| {
-            format!("{}|{}|{}|{}", it.name, text(&it.installed), it.available, it.origin)
+        let text = |value: &Option<String>| value.clone().unwrap_or("-".to_owned());
+        let row = |update: &PackageUpdate| {
+            format!(
+                "{}|{}|{}|{}",
+                update.name,
+                text(&update.installed),
+                update.available,
+                update.origin
+            )
         };
-        let removal = |it: &PackageRemoval| {
-            format!("remove {}|{}|{}", it.name, text(&it.installed), text(&it.replaced_by))
+        let removal = |removal: &PackageRemoval| {
+            format!(
+                "remove {}|{}|{}",
+                removal.name,
+                text(&removal.installed),
+                text(&removal.replaced_by)
+            )
         };
         found.packages.iter().map(row).chain(found.removals.iter().map(removal)).collect()
     }

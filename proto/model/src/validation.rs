@@ -95,7 +95,7 @@ fn check_matcher(path: &str, fields: &Fields) -> Result<(), String> {
             }
             None => condition.strip_prefix("regex:kind=").filter(|_| {
                 Condition::try_from(condition.to_owned())
-                    .is_ok_and(|it| !kinds().any(|kind| it.matches(kind)))
+                    .is_ok_and(|condition| !kinds().any(|kind| condition.matches(kind)))
             }),
         };
         if let Some(unknown) = unknown {
@@ -117,7 +117,7 @@ fn check_webhook(path: &str, fields: &Fields) -> Result<(), String> {
 
 fn check_options(fields: &Fields) -> Result<(), String> {
     for (name, threshold) in
-        fields.iter().filter(|(name, it)| name.starts_with("alert-") && it.is_object())
+        fields.iter().filter(|(name, value)| name.starts_with("alert-") && value.is_object())
     {
         let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
         match threshold["above"].as_i64().or(default) {
@@ -145,12 +145,13 @@ fn check_subnet(fields: &Fields) -> Result<(), String> {
     let ip = |value: &Value| value.as_str()?.parse::<IpAddr>().ok();
     let Some(cidr) = text(fields, "cidr") else { return Ok(()) };
     // An IPv6 gateway is often link-local.
-    let gateway = fields.get("gateway").and_then(|it| ip(it));
+    let gateway = fields.get("gateway").and_then(|value| ip(value));
     let gateway = gateway.filter(
-        |it| !matches!(it, IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':')),
+        |gateway| !matches!(gateway, IpAddr::V6(ip) if ip.is_unicast_link_local() && cidr.contains(':')),
     );
     // A single routed address has its gateway elsewhere.
-    let gateway = gateway.filter(|it| !cidr.ends_with(if it.is_ipv4() { "/32" } else { "/128" }));
+    let gateway =
+        gateway.filter(|gateway| !cidr.ends_with(if gateway.is_ipv4() { "/32" } else { "/128" }));
     let mut addresses = Vec::from_iter(gateway.map(|gateway| ("gateway", gateway)));
     for (start, end) in
         items(fields, "dhcp-range").filter_map(|range| ip(&range["start"]).zip(ip(&range["end"])))

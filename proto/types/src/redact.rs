@@ -61,13 +61,17 @@ pub fn split_proxy_password(url: &str) -> Option<(String, String)> {
 
 /// Random base64url has capitals, unlike the name of a metric or a file.
 fn token(rest: &str) -> Option<Range<usize>> {
-    let length =
-        rest.bytes().take_while(|it| it.is_ascii_alphanumeric() || b"-_".contains(it)).count();
+    let length = rest
+        .bytes()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+        .count();
     (length >= TOKEN_CHARS_MIN && rest[..length].contains(char::is_uppercase)).then_some(0..length)
 }
 
 fn url_password(rest: &str) -> Option<Range<usize>> {
-    let authority = rest.split(|it: char| it == '/' || it == '?' || it.is_whitespace()).next()?;
+    let authority = rest
+        .split(|character: char| character == '/' || character == '?' || character.is_whitespace())
+        .next()?;
     let (user, password) = authority.rsplit_once('@')?.0.split_once(':')?;
     // Messages show the syntax with this placeholder.
     (password != "PASSWORD").then(|| user.len() + 1..user.len() + 1 + password.len())
@@ -81,7 +85,7 @@ fn header_value(rest: &str) -> Option<Range<usize>> {
 fn is_prose(text: &str) -> bool {
     let word = text.split_whitespace().next().unwrap_or_default().trim_end_matches([',', '.']);
     word.len() < 12
-        && word.bytes().all(|it| it.is_ascii_lowercase())
+        && word.bytes().all(|byte| byte.is_ascii_lowercase())
         && !["basic", "bearer", "token"].contains(&word)
 }
 

@@ -72,7 +72,7 @@ impl Scratch {
 /// Waits until a process is gone or a zombie. The init of a container may never reap an orphan.
 async fn wait_until_dead(pid: &str) {
     let stat = Path::new("/proc").join(pid).join("stat");
-    while fs::read_to_string(&stat).is_ok_and(|it| !it.contains(") Z ")) {
+    while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")) {
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -95,7 +95,9 @@ fn blocking_capture_needs_no_runtime() {
 async fn missing_program_is_a_spawn_error() {
     let outcome =
         Runner::new(Command::new(Scratch::new().path("missing")), TIMEOUT).capture(0).await;
-    assert!(matches!(outcome, Err(RunError::Spawn(it)) if it.kind() == io::ErrorKind::NotFound));
+    assert!(
+        matches!(outcome, Err(RunError::Spawn(error)) if error.kind() == io::ErrorKind::NotFound)
+    );
 }
 
 #[tokio::test]

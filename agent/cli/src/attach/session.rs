@@ -83,7 +83,7 @@ pub(super) async fn run(
     let fatal = FATAL_SIGNALS
         .iter()
         .filter(|_| options.is_raw)
-        .map(|it| signal(SignalKind::from_raw(it.as_raw())));
+        .map(|number| signal(SignalKind::from_raw(number.as_raw())));
     let mut fatal = fatal.collect::<io::Result<Vec<_>>>().map_err(setup_error)?;
     let mut resizes = signal(SignalKind::window_change()).map_err(setup_error)?;
     let mut raw_mode = options.is_raw.then(RawMode::enter).transpose().map_err(setup_error)?;
@@ -117,7 +117,8 @@ pub(super) async fn run(
             resizes.recv().await;
         }
     };
-    let signalled = async { select_all(fatal.iter_mut().map(|it| Box::pin(it.recv()))).await.1 };
+    let signalled =
+        async { select_all(fatal.iter_mut().map(|signal| Box::pin(signal.recv()))).await.1 };
     let end = tokio::select! {
         biased;
         index = signalled, if options.is_raw => Ok(SessionEnd::Signal(FATAL_SIGNALS[index].as_raw())),

@@ -36,8 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// Returns the size of the terminal, or the usual one if it is unknown.
 pub(super) fn size() -> TerminalSize {
     let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok();
-    let size = size.filter(|it| it.ws_col > 0 && it.ws_row > 0);
-    size.map(|it| TerminalSize { columns: it.ws_col, rows: it.ws_row }).unwrap_or_default()
+    let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
+    size.map(|size| TerminalSize { columns: size.ws_col, rows: size.ws_row }).unwrap_or_default()
 }
 
 /// Keeps the terminal in raw mode until it is dropped.
@@ -121,7 +121,8 @@ pub(super) fn write_output() -> (mpsc::Sender<(Channel, Bytes)>, oneshot::Receiv
 
 /// Returns once stdout is a pipe without a reader. Only the next write would show that otherwise.
 pub(super) async fn stdout_closed() {
-    let stdout = io::stdout().as_fd().try_clone_to_owned().ok().filter(|it| !it.is_terminal());
+    let stdout =
+        io::stdout().as_fd().try_clone_to_owned().ok().filter(|stdout| !stdout.is_terminal());
     match stdout.map(pipe::Sender::from_owned_fd_unchecked) {
         Some(Ok(stdout)) => drop(stdout.ready(Interest::ERROR).await),
         _ => pending().await,

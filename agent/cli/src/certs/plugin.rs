@@ -99,7 +99,7 @@ pub(super) async fn run_plugin_command(
         }
         PluginCommand::Show { name } => {
             let all = client.call(&ListPlugins {}).await?;
-            let plugin = find_named("acme plugin", &name, all, |it| (&it.name, ""))?;
+            let plugin = find_named("acme plugin", &name, all, |plugin| (&plugin.name, ""))?;
             let rows = [
                 ("Name", &*plugin.name),
                 ("Challenge", &plugin.challenge),
@@ -134,16 +134,16 @@ async fn complete_credentials(
             .call(&ListPlugins {})
             .await?
             .iter()
-            .any(|it| it.name == name && api(it) == Some(provider))
+            .any(|plugin| plugin.name == name && api(plugin) == Some(provider))
         {
             return Ok(());
         }
         // The first variable is the usual credential, even where there is an alternative to it.
         let variables = provider.variables().iter().enumerate();
-        for (_, variable) in variables.filter(|(at, it)| *at == 0 || it.is_required) {
+        for (_, variable) in variables.filter(|(at, variable)| *at == 0 || variable.is_required) {
             let question = format!("{} ({})", variable.label, variable.name);
-            let typed = console.prompt_secret(&question)?.filter(|it| !it.trim().is_empty());
-            fields.extend(typed.map(|it| (variable.name.to_owned(), it.trim().into())));
+            let typed = console.prompt_secret(&question)?.filter(|value| !value.trim().is_empty());
+            fields.extend(typed.map(|value| (variable.name.to_owned(), value.trim().into())));
         }
     }
     check_provider_fields(provider, fields.clone()).map_err(|error| {

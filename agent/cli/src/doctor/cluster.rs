@@ -53,16 +53,22 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
             format!("review it with `peerage settings approve {path}`"),
         )
     };
-    let of_former_nodes = |it: &FormerNodes| Finding::warning("settings", it.message(), it.hint());
+    let of_former_nodes =
+        |former: &FormerNodes| Finding::warning("settings", former.message(), former.hint());
     let results = [
         ("members", members.map(|members| check_members(&members))),
         ("certificates", certs.map(|certs| check_certs(&certs))),
         (
             "secrets",
-            approvals.map(|approvals| approvals.iter().map(|it| unapproved(&it.path)).collect()),
+            approvals.map(|approvals| {
+                approvals.iter().map(|approval| unapproved(&approval.path)).collect()
+            }),
         ),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
-        ("the schedule of backups", schedule.map(|it| it.map(check_schedule).unwrap_or_default())),
+        (
+            "the schedule of backups",
+            schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default()),
+        ),
         (
             "the nodes of documents",
             former_nodes.map(|all| all.iter().map(of_former_nodes).collect()),
@@ -84,7 +90,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
 fn check_members(members: &[Member]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for member @ Member { name, .. } in members.iter().filter(|it| !it.state.is_gone()) {
+    for member @ Member { name, .. } in members.iter().filter(|member| !member.state.is_gone()) {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if let Some(by) = member.shut_down_by() {
@@ -123,22 +129,26 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
     }
     // This node's own checks report its notices.
     for Member { name, notices, .. } in
-        members.iter().filter(|it| !it.is_self && !it.state.is_gone())
+        members.iter().filter(|member| !member.is_self && !member.state.is_gone())
     {
-        findings.extend(notices.iter().filter(|it| it.message == BACKUP_NOTICE).map(|_| {
-            Finding::warning(
-                "backups",
-                format!("{BACKUP_NOTICE} on {name}"),
-                "`peerage guest backup status` shows which VM, and why",
-            )
-        }));
-        findings.extend(notices.iter().filter(|it| it.message == IN_DOUBT_NOTICE).map(|_| {
-            Finding::failed(
-                "migration",
-                format!("{IN_DOUBT_NOTICE} on {name}"),
-                "`peerage guest migration list` shows what it waits for, and what to do",
-            )
-        }));
+        findings.extend(notices.iter().filter(|notice| notice.message == BACKUP_NOTICE).map(
+            |_| {
+                Finding::warning(
+                    "backups",
+                    format!("{BACKUP_NOTICE} on {name}"),
+                    "`peerage guest backup status` shows which VM, and why",
+                )
+            },
+        ));
+        findings.extend(notices.iter().filter(|notice| notice.message == IN_DOUBT_NOTICE).map(
+            |_| {
+                Finding::failed(
+                    "migration",
+                    format!("{IN_DOUBT_NOTICE} on {name}"),
+                    "`peerage guest migration list` shows what it waits for, and what to do",
+                )
+            },
+        ));
     }
     let listed = Vec::from_iter(
         versions.iter().map(|(version, names)| format!("{version} on {:.200}", names.join(", "))),

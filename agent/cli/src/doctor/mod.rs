@@ -115,7 +115,7 @@ async fn diagnose(
     rows.sort_by_key(|row| row.finding.level);
     print_rows(&rows, console)?;
     if let Some(path) = &args.bundle {
-        bundle::write_bundle(path, &rows, host.and_then(|it| it.settings.ok()), client).await?;
+        bundle::write_bundle(path, &rows, host.and_then(|host| host.settings.ok()), client).await?;
         console.print_info(format_args!(
             "wrote {}; it has names and addresses, but no values of settings and no keys",
             path.display()
@@ -132,16 +132,16 @@ fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
 async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let direct = client.clone().through(None);
     let members = direct.call(&ListMembers {}).await.unwrap_or_default();
-    let takes_part = |it: &&Member| {
-        it.name != own
-            && it.state == MemberState::Alive
-            && it.version.as_ref().is_none_or(|it| !it.starts_with("0.1."))
+    let takes_part = |member: &&Member| {
+        member.name != own
+            && member.state == MemberState::Alive
+            && member.version.as_ref().is_none_or(|version| !version.starts_with("0.1."))
     };
     let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
-    let others = others.map(|it| {
+    let others = others.map(|member| {
         (
-            it.name.clone(),
-            direct.clone().through(Some(it.id.as_str()).filter(|_| !it.is_self)),
+            member.name.clone(),
+            direct.clone().through(Some(member.id.as_str()).filter(|_| !member.is_self)),
             Some(own.to_owned()).filter(|_| !all),
         )
     });

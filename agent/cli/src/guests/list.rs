@@ -130,7 +130,7 @@ pub(crate) async fn run_who_has(
     let mut nodes = Table::new(&[]);
     owners
         .iter()
-        .filter(|it| it.guest.is_none())
+        .filter(|owner| owner.guest.is_none())
         .for_each(|holder| nodes.add_row(["the node", &holder.node]));
     console.print_table(&nodes)?;
     let guests: Vec<&Guest> = owners.iter().filter_map(|holder| holder.guest.as_ref()).collect();

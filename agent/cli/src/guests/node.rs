@@ -274,7 +274,7 @@ async fn tag_nodes(
         }
         let members = client.call(&ListMembers {}).await?.into_iter();
         nodes = members
-            .filter(|it| !it.state.is_gone() && target.matches(it))
+            .filter(|member| !member.state.is_gone() && target.matches(member))
             .map(|member| member.id)
             .collect();
         if nodes.is_empty() {

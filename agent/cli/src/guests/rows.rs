@@ -87,7 +87,7 @@ pub(super) fn print_inventory_problems(branches: &[Branch], console: &mut Consol
                 branch.name
             ));
         }
-        let engines = branch.engines.iter().filter(|it| it.is_reportable());
+        let engines = branch.engines.iter().filter(|engine| engine.is_reportable());
         engines
             .filter_map(|engine| engine.error_message(&branch.name))
             .for_each(|problem| console.print_info(problem));

@@ -29,7 +29,7 @@ pub(super) async fn select_vm(text: &str, client: &Client) -> Result<(String, Vm
     }
     let guests = client.call(&ListGuests { target: format!("node:{}", name.node) }).await?;
     let (vms, others): (Vec<_>, Vec<_>) =
-        name.find_matches(&guests).into_iter().partition(|it| it.engine == Engine::Libvirt);
+        name.find_matches(&guests).into_iter().partition(|guest| guest.engine == Engine::Libvirt);
     let guest = only_match(text, &name, if vms.is_empty() { &others } else { &vms })?;
     match (guest.engine, guest.key.parse()) {
         (Engine::Libvirt, Ok(uuid)) => Ok((guest.node_id, uuid)),

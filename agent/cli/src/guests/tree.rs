@@ -42,7 +42,10 @@ pub(crate) async fn print_tree(
         format_count(guests, "guest")
     ))?;
     let is_inside = |branch: &Branch| {
-        branches.iter().flat_map(|it| &it.guests).any(|it| it.member.as_ref() == Some(&branch.name))
+        branches
+            .iter()
+            .flat_map(|branch| &branch.guests)
+            .any(|guest| guest.member.as_ref() == Some(&branch.name))
     };
     let top: Vec<&Branch> =
         branches.iter().filter(|branch| branch.host.is_none() || !is_inside(branch)).collect();

@@ -71,7 +71,7 @@ impl Draft {
     /// Changes the IDs that Proxmox VE accepts and peerage does not, in the path and in references.
     fn normalize_ids(&mut self) {
         let Some((section, id)) =
-            self.path.rsplit_once('/').filter(|it| RENAMED_SECTIONS.contains(&it.0))
+            self.path.rsplit_once('/').filter(|parts| RENAMED_SECTIONS.contains(&parts.0))
         else {
             return;
         };
@@ -108,7 +108,8 @@ impl<'a> DocumentWriter<'a> {
         members: &'a BTreeSet<String>,
     ) -> Result<Self, ApiError> {
         let documents = client.call(&ListDocuments::default()).await?;
-        let existing = documents.into_iter().map(|it| (it.path, it.fields)).collect();
+        let existing =
+            documents.into_iter().map(|document| (document.path, document.fields)).collect();
         Ok(Self { client, members, existing, imported: BTreeSet::new(), unwritten: Vec::new() })
     }
 
@@ -170,7 +171,7 @@ impl<'a> DocumentWriter<'a> {
             let is_set = self
                 .existing
                 .get(&draft.path)
-                .is_some_and(|it| fields.keys().any(|field| it.contains_key(field)));
+                .is_some_and(|existing| fields.keys().any(|field| existing.contains_key(field)));
             match self.apply(&draft.path, &fields, is_set || report.is_dry_run()).await {
                 Err(error) => report.reject(&item, error)?,
                 Ok(applied) if applied.changed == 0 => report.record(Outcome::Unchanged, &item, ""),
@@ -339,7 +340,7 @@ impl<'a> DocumentWriter<'a> {
                 } else {
                     // A comparison writes nothing, so it may refer to an edited document.
                     let is_compared =
-                        [&draft.path, &path].iter().all(|it| self.existing.contains_key(*it));
+                        [&draft.path, &path].iter().all(|path| self.existing.contains_key(*path));
                     (!is_compared && !self.is_imported(&path))
                         .then(|| format!("{path} was not imported"))
                 };
@@ -378,8 +379,9 @@ impl<'a> DocumentWriter<'a> {
 }
 
 fn normalize_id(id: &str) -> String {
-    let starts_well = id.len() > 1 && id.starts_with(|it: char| it.is_ascii_alphabetic());
-    let ends_well = id.ends_with(|it: char| it.is_ascii_alphanumeric());
+    let starts_well =
+        id.len() > 1 && id.starts_with(|character: char| character.is_ascii_alphabetic());
+    let ends_well = id.ends_with(|character: char| character.is_ascii_alphanumeric());
     format!("{}{id}{}", if starts_well { "" } else { "pve-" }, if ends_well { "" } else { "pve" })
 }
 

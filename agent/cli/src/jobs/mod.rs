@@ -80,10 +80,12 @@ async fn report_until_end<T: DeserializeOwned>(
         let outcome = details.outcome();
         let line_count = details.job.as_ref().map(|job| job.lines);
         // The caller prints the error, with which the output of a failed job ends.
-        let error = outcome.as_ref().and_then(|it| it.as_ref().err());
-        let first_of_error = error.and_then(|it| it.message.lines().next());
+        let error = outcome.as_ref().and_then(|outcome| outcome.as_ref().err());
+        let first_of_error = error.and_then(|error| error.message.lines().next());
         let lines = cursor.advance(&details.task.record.output, line_count).1.into_iter();
-        for line in lines.take_while(|line| first_of_error.is_none_or(|it| !line.starts_with(it))) {
+        for line in
+            lines.take_while(|line| first_of_error.is_none_or(|first| !line.starts_with(first)))
+        {
             console.print_info(line);
         }
         if let Some(outcome) = outcome {
@@ -186,7 +188,9 @@ async fn poll(request: &FollowTask, client: &Client) -> Result<TaskDetails, ApiE
         // An agent of version 0.2 can only show the task.
         Err(error) if error.code == ErrorCode::NotFound => {
             let shown = client.call(&Detailed(GetTask { id: request.id.clone() })).await;
-            shown.map_err(|it| if it.code == ErrorCode::Forbidden { error } else { it })?
+            shown.map_err(
+                |failure| if failure.code == ErrorCode::Forbidden { error } else { failure },
+            )?
         }
         details => details?,
     };

@@ -46,7 +46,7 @@ pub(crate) fn is_meant_for_node(
 ) -> bool {
     let chain = std::iter::successors(Some(document), |child| {
         let parent = child.fields.get("vnet").or(child.fields.get("zone"))?.as_str()?;
-        all.iter().find(|it| it.path.strip_prefix("network/") == Some(parent))
+        all.iter().find(|document| document.path.strip_prefix("network/") == Some(parent))
     });
     chain.take(NETWORK_DEPTH_MAX).all(|Document { path, fields, .. }| {
         let nodes = fields.get("nodes").and_then(Value::as_array);
@@ -87,9 +87,10 @@ impl StoredOnly {
         client: &Client,
         console: &mut Console,
     ) {
-        if let Some(meant) =
-            likely_path(path, self.0.iter().map(|it| (it.name.as_str(), it.id.is_some())))
-        {
+        if let Some(meant) = likely_path(
+            path,
+            self.0.iter().map(|section| (section.name.as_str(), section.id.is_some())),
+        ) {
             console.warn(to_single_line(&format!(
                 "{path} is not in a built-in section, so peerage only stores it: did you mean {meant}?"
             )));
@@ -103,7 +104,8 @@ impl StoredOnly {
         }
         let of_type = of_type.unwrap_or_default();
         let fields = written.keys().map(String::as_str);
-        let fields = Vec::from_iter(fields.filter(|it| lists(&marks["fields"][&of_type], it)));
+        let fields =
+            Vec::from_iter(fields.filter(|field| lists(&marks["fields"][&of_type], field)));
         let subject = match &fields[..] {
             _ if lists(&marks["types"], &of_type) => format!("the type {of_type} is"),
             [] => return,
@@ -202,7 +204,7 @@ async fn await_warnings(
     )];
     while let Ok(statuses) = timeout_at(deadline + QUERY_GRACE, client.call(&request)).await {
         let progress = statuses.ok()?;
-        let latest = progress.iter().filter_map(|it| it.status.stamp.as_ref()).max();
+        let latest = progress.iter().filter_map(|node| node.status.stamp.as_ref()).max();
         let mut nodes_by_problem = BTreeMap::<NodeProblem, Vec<&str>>::new();
         for node @ ApplyProgress { status, .. } in &progress {
             if is_meant_for_node(document, &all, &marks, (&status.name, &status.id))
@@ -211,7 +213,8 @@ async fn await_warnings(
                 nodes_by_problem.entry(problem).or_default().push(&status.name);
             }
         }
-        let is_pending = nodes_by_problem.keys().any(|it| !matches!(it, NodeProblem::Failed(_)));
+        let is_pending =
+            nodes_by_problem.keys().any(|problem| !matches!(problem, NodeProblem::Failed(_)));
         warnings = Vec::from_iter(nodes_by_problem.iter().map(|(problem, nodes)| {
             let nodes = nodes.join(", ");
             match problem {
@@ -223,7 +226,7 @@ async fn await_warnings(
                 }
             }
         }));
-        let statuses = Vec::from_iter(progress.into_iter().map(|it| it.status));
+        let statuses = Vec::from_iter(progress.into_iter().map(|node| node.status));
         warnings.extend(warnings_of(path, &statuses));
         if !is_pending || Instant::now() + POLL_INTERVAL >= deadline {
             break;
@@ -271,7 +274,7 @@ fn node_problem<'s>(
     let uses = status.uses.iter().filter(|usage| {
         usage.by == path
             || usage.by != "mirror"
-                && !["templates/", "hooks/"].iter().any(|it| usage.by.starts_with(it))
+                && !["templates/", "hooks/"].iter().any(|prefix| usage.by.starts_with(prefix))
     });
     if uses.clone().next().is_none() {
         return Some(NodeProblem::NotStarted("the node has not started to apply it"));

@@ -41,8 +41,9 @@ pub(super) async fn apply(
     let mut named_twice = 0;
     if let Some(prune) = &request.prune {
         let prefix = to_nfc(prune.trim_end_matches('/'));
-        let kept = documents.iter().filter(|it| to_nfc(&it.path).starts_with(&*prefix));
-        let kept = kept.map(|it| Document { path: it.path.clone(), ..Document::default() });
+        let kept = documents.iter().filter(|document| to_nfc(&document.path).starts_with(&*prefix));
+        let kept =
+            kept.map(|document| Document { path: document.path.clone(), ..Document::default() });
         let kept = Vec::from_iter(kept);
         named_twice = kept.len();
         requests.push(with(kept));

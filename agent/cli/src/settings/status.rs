@@ -27,7 +27,7 @@ pub(super) async fn print_apply_status(
         return console.print_json(&progress);
     }
     let request = request.0;
-    let statuses = Vec::from_iter(progress.into_iter().map(|it| it.status));
+    let statuses = Vec::from_iter(progress.into_iter().map(|node| node.status));
     console.print_table(&apply_status_table(&statuses))?;
     let latest = statuses.iter().filter_map(|effect| effect.stamp.as_ref()).max();
     let is_good = |effect: &&NodeApplyStatus| {

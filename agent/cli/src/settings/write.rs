@@ -223,7 +223,8 @@ pub(super) async fn revert_changes(
 ) -> CliResult {
     let RevertArgs { path, stamp, all: _, at, by, since, dry_run, wait } = args;
     let WaitArgs { wait, timeout } = wait;
-    let (at, since) = (at.map(|at| at.resolve(console)), since.map(|at| at.resolve(console)));
+    let at = at.map(|at| at.resolve(console));
+    let since = since.map(|since| since.resolve(console));
     if let Some(at) = at {
         let request = RevertSettings { at, path, dry_run, wait, timeout: Some(timeout) };
         return rollback::roll_back_settings(&request, client, console).await;

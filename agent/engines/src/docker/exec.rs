@@ -82,7 +82,7 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
     let mut docker = Docker::new(site);
     docker.connect().await?;
     let has_terminal = request.terminal.is_some();
-    let size = request.terminal.map(|it| [it.rows, it.columns]);
+    let size = request.terminal.map(|size| [size.rows, size.columns]);
     let config = json!({
         "AttachStdin": true,
         "AttachStdout": true,
@@ -140,7 +140,7 @@ async fn lacks_shell(site: &EngineSite, container: &str) -> bool {
                 .request(Method::HEAD, &path, "")
                 .await
                 .ok()
-                .map(|it| it.status())
+                .map(|response| response.status())
         }
     };
     status("/bin/sh").await == Some(StatusCode::NOT_FOUND)
@@ -149,7 +149,7 @@ async fn lacks_shell(site: &EngineSite, container: &str) -> bool {
 
 impl ExecInstance {
     async fn check_running(self) -> bool {
-        self.poll_until(|_| true).await.is_ok_and(|it| it.running)
+        self.poll_until(|_| true).await.is_ok_and(|state| state.running)
     }
 
     async fn call(&self, method: Method, action: &str) -> Result<Bytes, EngineError> {
@@ -215,7 +215,7 @@ impl Attachment for DockerExec {
     async fn wait(&self) -> Result<Option<u8>, GuestError> {
         let state = timeout(
             EXIT_TIMEOUT,
-            self.instance.poll_until(|it| !it.running && it.exit_code.is_some()),
+            self.instance.poll_until(|state| !state.running && state.exit_code.is_some()),
         )
         .await;
         let state = state.map_err(|_| {
@@ -233,7 +233,8 @@ impl Attachment for DockerExec {
 
     /// Both engines let a command run on when its client disconnects, and have no call to end it.
     async fn hang_up(&self) {
-        let Ok(Ok(state)) = timeout(START_TIMEOUT, self.instance.poll_until(|it| it.pid > 0)).await
+        let Ok(Ok(state)) =
+            timeout(START_TIMEOUT, self.instance.poll_until(|state| state.pid > 0)).await
         else {
             return;
         };

@@ -100,12 +100,12 @@ impl Docker {
         let [pids, mounts] = ["pid", "mnt"].map(|name| namespace(&init_of(container), name));
         // Inspecting every container is slow, so first look for a process that could belong to one.
         let mut processes =
-            fs::read_dir("/proc").map_err(EngineError::failed)?.flatten().map(|it| it.path());
+            fs::read_dir("/proc").map_err(EngineError::failed)?.flatten().map(|entry| entry.path());
         let mut found = Vec::new();
         if pids.is_some()
-            && processes.any(|it| {
-                namespace(&it, "pid") == pids
-                    && namespace(&it, "mnt").is_some_and(|it| Some(it) != mounts)
+            && processes.any(|process| {
+                namespace(&process, "pid") == pids
+                    && namespace(&process, "mnt").is_some_and(|other| Some(other) != mounts)
             })
         {
             for ContainerSummary { id, .. } in self.get_json::<Vec<_>>("/containers/json").await? {

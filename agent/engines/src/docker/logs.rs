@@ -44,7 +44,7 @@ impl ContainerLog<'_> {
     ) -> Result<LogPage, EngineError> {
         // Without `tail`, the engine reads the container's whole log, so that is only done for a burst.
         let (mut body, mut is_cut) = self.fetch(after.seconds(), Some(LINES_MAX)).await?;
-        if body.iter().filter(|it| **it == b'\n').count() >= LINES_MAX || is_cut {
+        if body.iter().filter(|byte| **byte == b'\n').count() >= LINES_MAX || is_cut {
             (body, is_cut) = self.fetch(after.seconds(), None).await?;
         }
         let mut page = LogPage::from_docker(&body, query, parse_time_ms);
@@ -66,7 +66,8 @@ impl ContainerLog<'_> {
         };
         // With times in whole seconds, the cursor must count all lines of the last second.
         let cursor = page.cursor.as_deref().and_then(DockerCursor::parse);
-        if let Some(cursor) = cursor.filter(|it| it.is_whole_second() && it.lines >= tail)
+        if let Some(cursor) =
+            cursor.filter(|cursor| cursor.is_whole_second() && cursor.lines >= tail)
             && let (body, false) = self.fetch(cursor.seconds(), None).await?
         {
             page = LogPage::from_docker(&body, query, parse_time_ms);
@@ -92,7 +93,9 @@ impl ContainerLog<'_> {
             self.docker.client.get_part(&path, BodyPart::Start, BODY_BYTES_MAX).await?;
         let mut body = success_body(response)?;
         if dropped > 0 {
-            body.truncate(body.iter().rposition(|it| *it == b'\n').map_or(body.len(), |at| at + 1));
+            body.truncate(
+                body.iter().rposition(|byte| *byte == b'\n').map_or(body.len(), |at| at + 1),
+            );
         }
         Ok((body, dropped > 0))
     }

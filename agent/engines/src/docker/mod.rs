@@ -202,7 +202,8 @@ impl Docker {
             .map_or_else(|| name.to_owned(), |user| format!("{name}@{user}"));
         // Prefer the inspected state, which is newer than the listed one. dockerd sends the `die`
         // event before its list shows the exit, and no further event follows.
-        let later = self.inspections.get(&id).and_then(|(_, it)| it.state.status.clone());
+        let later =
+            self.inspections.get(&id).and_then(|(_, inspection)| inspection.state.status.clone());
         let runs = |word: &str| !parse_container_state(word).is_off();
         let (word, network_settings) = match (state.unwrap_or_default(), later) {
             (listed, Some(inspected)) if runs(&listed) && !runs(&inspected) => (inspected, None),
@@ -220,11 +221,16 @@ impl Docker {
         guest.manager = MANAGERS.into_iter().find_map(|(label, kind)| {
             Some(Manager::new(kind, labels.as_ref()?.get(label).filter(|name| !name.is_empty())?))
         });
-        let endpoints =
-            network_settings.and_then(|it| it.networks).unwrap_or_default().into_values();
+        let endpoints = network_settings
+            .and_then(|settings| settings.networks)
+            .unwrap_or_default()
+            .into_values();
         for Endpoint { ipv4, ipv6, mac } in endpoints.flatten() {
             guest.addresses.extend(
-                [ipv4, ipv6].iter().flatten().filter_map(|it| it.parse::<std::net::IpAddr>().ok()),
+                [ipv4, ipv6]
+                    .iter()
+                    .flatten()
+                    .filter_map(|address| address.parse::<std::net::IpAddr>().ok()),
             );
             guest.macs.extend(mac);
         }
@@ -242,9 +248,10 @@ impl Docker {
         let policy = host_config
             .restart_policy
             .as_ref()
-            .filter(|it| !["", "no"].contains(&it.name.as_str()));
-        guest.manager =
-            guest.manager.or(policy.map(|it| Manager::new(ManagerKind::Autostart, &it.name)));
+            .filter(|policy| !["", "no"].contains(&policy.name.as_str()));
+        guest.manager = guest
+            .manager
+            .or(policy.map(|policy| Manager::new(ManagerKind::Autostart, &policy.name)));
         guest
     }
 }
@@ -265,8 +272,10 @@ impl Driver for Docker {
             })?;
         self.is_podman = self.site.source.engine == Engine::Podman
             || response.headers().contains_key("libpod-api-version");
-        let version =
-            response.headers().get("api-version").and_then(|it| it.to_str().ok()?.split_once('.'));
+        let version = response
+            .headers()
+            .get("api-version")
+            .and_then(|header| header.to_str().ok()?.split_once('.'));
         let version =
             version.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
         let negotiated = version.map(|theirs| VERSION.min(theirs));
@@ -311,8 +320,10 @@ impl Driver for Docker {
         }
         let mut all: Vec<ContainerSummary> = self.get_json("/containers/json?all=1").await?;
         all.truncate(GUESTS_MAX + 1);
-        let states: BTreeSet<_> =
-            all.iter().map(|it| (&*it.id, it.state.as_deref().unwrap_or_default())).collect();
+        let states: BTreeSet<_> = all
+            .iter()
+            .map(|container| (&*container.id, container.state.as_deref().unwrap_or_default()))
+            .collect();
         self.inspections.retain(|id, (state, inspected)| {
             states.contains(&(id, state))
                 && inspected.failed.is_none_or(|at| at.elapsed() < INSPECT_RETRY_DELAY)

@@ -52,7 +52,7 @@ impl ReadAhead {
                     let permit = tokio::select! {
                         biased;
                         permit = window.clone().acquire_owned() => permit.ok(),
-                        _ = exits.wait_for(|it| *it) => None,
+                        _ = exits.wait_for(|has_exited| *has_exited) => None,
                     };
                     let _ = sender.send((chunk, permit)).await;
                 }
@@ -88,7 +88,7 @@ mod tests {
                 let Some(answer) = answer else { return pending().await };
                 answer
             });
-            let sent = Vec::from_iter((0..2_000_000_u32).map(|it| (it % 251) as u8));
+            let sent = Vec::from_iter((0..2_000_000_u32).map(|index| (index % 251) as u8));
 
             let _ = timeout(Duration::from_secs(2), engine.write_all(&sent)).await;
             drop(engine);

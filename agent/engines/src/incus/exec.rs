@@ -69,7 +69,10 @@ pub(super) async fn start(site: &EngineSite, id: &str, request: &ConsoleRequest)
         let secret =
             url_encoded(created["metadata"]["fds"][name].as_str().unwrap_or_default(), false);
         let mut request = Request::get(format!("{path}/websocket?secret={secret}"));
-        request.headers_mut().into_iter().for_each(|it| it.extend(handshake::request_headers()));
+        request
+            .headers_mut()
+            .into_iter()
+            .for_each(|headers| headers.extend(handshake::request_headers()));
         incus.client.upgrade(request, "")
     };
     let (control, pings) = to_websocket(connect("control").await?).await.split();
@@ -110,11 +113,17 @@ fn data_of(
     messages: impl Stream<Item = tungstenite::Result<Message>> + Send + 'static,
     channel: Channel,
 ) -> Output {
-    let messages = messages
-        .take_while(|it| ready(it.as_ref().is_ok_and(|it| !it.is_text() && !it.is_close())));
+    let messages = messages.take_while(|received| {
+        ready(received.as_ref().is_ok_and(|message| !message.is_text() && !message.is_close()))
+    });
     messages
-        .filter_map(move |it| {
-            ready(it.ok().filter(Message::is_binary).map(|it| (channel, it.into_data())))
+        .filter_map(move |received| {
+            ready(
+                received
+                    .ok()
+                    .filter(Message::is_binary)
+                    .map(|message| (channel, message.into_data())),
+            )
         })
         .boxed()
 }
@@ -126,9 +135,10 @@ impl IncusExec {
         // With a terminal, the operation lasts until both directions have ended.
         let _ = timeout(HANG_UP_GRACE, self.close_input()).await;
         let operation = operation.await.map_err(GuestError::failed)??;
-        let error = operation["err"].as_str().filter(|it| !it.is_empty()).map(EngineError::failed);
+        let error =
+            operation["err"].as_str().filter(|error| !error.is_empty()).map(EngineError::failed);
         let Some(code) =
-            operation["metadata"]["return"].as_u64().and_then(|it| u8::try_from(it).ok())
+            operation["metadata"]["return"].as_u64().and_then(|code| u8::try_from(code).ok())
         else {
             return Err(error
                 .unwrap_or_else(|| {

@@ -33,11 +33,12 @@ pub(super) async fn migrate(
         false => Vec::new(),
     };
     let failed = |why: &str| Ok(CheckKind::State.failed(why).into());
-    let Some(target) = migration.find_member(members.iter().map(|it| it.server_name.as_str()))
+    let Some(target) =
+        migration.find_member(members.iter().map(|member| member.server_name.as_str()))
     else {
         return failed(&format!("{name} is not in the guest's Incus cluster"));
     };
-    if members.iter().any(|it| it.server_name == target && it.status != "Online") {
+    if members.iter().any(|member| member.server_name == target && member.status != "Online") {
         return failed(&format!("Incus does not see {name} as online"));
     }
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
@@ -45,7 +46,7 @@ pub(super) async fn migrate(
         .expanded_config
         .unwrap_or_default()
         .get("migration.stateful")
-        .is_some_and(|it| it == "true");
+        .is_some_and(|value| value == "true");
     let unmovable = |why: &str| Ok(CheckKind::State.failed(why).for_any_target().into());
     if migration.is_running && migration.guest.kind == Kind::Container {
         return unmovable("Incus cannot move a running container reliably: stop it first");

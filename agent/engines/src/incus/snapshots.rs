@@ -25,18 +25,18 @@ pub(super) async fn list(site: &EngineSite, id: &str) -> Result<SnapshotList, En
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
     let path = instance_path(id, "/snapshots") + "&recursion=1";
     let all = incus.request::<Vec<InstanceSnapshot>>(Method::GET, &path, "").await?.metadata;
-    let snapshots = all.into_iter().flatten().map(|it| Snapshot {
-        time_ms: parse_time_ms(&it.created_at).unwrap_or_default(),
-        name: it.name,
-        description: it.description,
-        memory: it.stateful,
+    let snapshots = all.into_iter().flatten().map(|snapshot| Snapshot {
+        time_ms: parse_time_ms(&snapshot.created_at).unwrap_or_default(),
+        name: snapshot.name,
+        description: snapshot.description,
+        memory: snapshot.stateful,
         ..Snapshot::default()
     });
     let is_stateful = instance
         .expanded_config
         .unwrap_or_default()
         .get("migration.stateful")
-        .is_some_and(|it| it == "true");
+        .is_some_and(|value| value == "true");
     Ok(SnapshotList {
         snapshots: snapshots.collect(),
         memory_unavailable: (!is_stateful).then(|| {
@@ -56,7 +56,8 @@ pub(super) async fn change(
             (Method::POST, "/snapshots".to_owned(), json!({"name": name, "stateful": memory}))
         }
         SnapshotChange::Rollback(name) => {
-            let has_memory = list(site, id).await?.find(name).is_some_and(|it| it.memory);
+            let has_memory =
+                list(site, id).await?.find(name).is_some_and(|snapshot| snapshot.memory);
             (Method::PUT, String::new(), json!({"restore": name, "stateful": has_memory}))
         }
         SnapshotChange::Remove(name) => {

@@ -78,14 +78,16 @@ impl LibvirtAdmin {
         let no_emulator = XdrWriter::default().put_u32(0);
         let arguments = ["x86_64", "q35", kind]
             .into_iter()
-            .fold(no_emulator, |to, it| to.put_u32(1).put_string(it));
+            .fold(no_emulator, |to, argument| to.put_u32(1).put_string(argument));
         self.call(GET_DOMAIN_CAPABILITIES, arguments.put_u32(0)).await?.read_string()
     }
 
     /// Returns the UUID and the name of each domain.
     pub async fn list(&mut self) -> Result<Vec<(VmId, String)>> {
         let domains = list_domains(&mut self.0, 0).await?.into_iter();
-        Ok(domains.filter_map(|it| Some((it.uuid_string().parse().ok()?, it.name))).collect())
+        Ok(domains
+            .filter_map(|domain| Some((domain.uuid_string().parse().ok()?, domain.name)))
+            .collect())
     }
 
     /// Returns the state of a domain, if it exists.

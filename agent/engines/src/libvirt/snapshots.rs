@@ -122,7 +122,7 @@ impl LibvirtAdmin {
     /// Returns the XML of a domain's backup job, if it has one.
     pub async fn backup_xml(&mut self, id: &VmId) -> Result<Option<String>> {
         let reply = self.0.call_procedure(GET_BACKUP_XML, domain(id).put_u32(0)).await?;
-        reply.ok().map(|mut it| it.read_string()).transpose()
+        reply.ok().map(|mut reply| reply.read_string()).transpose()
     }
 
     /// Runs a QMP command, which libvirt notes in the domain's log.

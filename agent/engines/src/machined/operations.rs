@@ -46,7 +46,8 @@ impl MachinedEngine<'_> {
     /// Returns the PID of a container's init process. The leader of a VM is a process of the host.
     async fn init_pid(&self, name: &str) -> Result<u32, GuestError> {
         let machines = list_guests(&Bus::connect(&self.0.place).await?).await?;
-        let container = machines.iter().find(|it| it.id == name && it.kind == Kind::Container);
-        container.and_then(|it| it.pid).ok_or_else(not_running_error)
+        let container =
+            machines.iter().find(|machine| machine.id == name && machine.kind == Kind::Container);
+        container.and_then(|machine| machine.pid).ok_or_else(not_running_error)
     }
 }

@@ -66,9 +66,9 @@ pub(super) async fn migrate(
             CheckKind::State.warning("the container is shut down, and started on the target"),
         );
     }
-    let bwlimit = migration.bwlimit.map(|it| it.to_string());
-    argv.extend(migration.storage.iter().flat_map(|it| [storage_option, it]));
-    argv.extend(bwlimit.iter().flat_map(|it| ["--bwlimit", it]));
+    let bwlimit = migration.bwlimit.map(|limit| limit.to_string());
+    argv.extend(migration.storage.iter().flat_map(|storage| [storage_option, storage]));
+    argv.extend(bwlimit.iter().flat_map(|limit| ["--bwlimit", limit]));
     if !migration.is_dry_run {
         run_command_within(None, &argv, EngineMigration::TIMEOUT).await?;
         wait_for_arrival(site, id, kind, target).await?;
@@ -89,11 +89,13 @@ async fn wait_for_arrival(
         let folder = if kind == Kind::Vm { "qemu-server" } else { "lxc" };
         let locate = move |pve: super::Pve| {
             let list = serde_json::from_str::<VmList>(&pve.read_file(".vmlist")?).ok();
-            let node =
-                list.and_then(|mut it| it.ids.remove(&id)).map(|it| it.node).unwrap_or_default();
+            let node = list
+                .and_then(|mut list| list.ids.remove(&id))
+                .map(|entry| entry.node)
+                .unwrap_or_default();
             let config =
                 pve.read_file(&format!("nodes/{node}/{folder}/{id}.conf")).unwrap_or_default();
-            Ok((node, config.lines().any(|it| it.trim() == "lock: migrate")))
+            Ok((node, config.lines().any(|line| line.trim() == "lock: migrate")))
         };
         match read_files(site, locate).await? {
             (_, true) => deadline = Instant::now() + START_TIMEOUT,

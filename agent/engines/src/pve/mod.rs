@@ -171,7 +171,7 @@ fn with_config(guest: Guest, config: &str, cluster: Option<&str>) -> Option<Gues
         tags: tags.map(str::to_owned).collect(),
         machine: options(value("smbios1").unwrap_or_default())
             .iter()
-            .find_map(|it| machine_id_hash(it)),
+            .find_map(|value| machine_id_hash(value)),
         pve: Some(PveDetails::new(cluster, value("startup").unwrap_or_default())),
         ..guest
     })

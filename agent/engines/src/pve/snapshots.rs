@@ -24,7 +24,7 @@ pub(super) async fn list(site: &EngineSite, id: &str) -> Result<SnapshotList, En
 fn parse(config: &str) -> SnapshotList {
     let mut sections = vec![Snapshot::default()];
     for line in config.lines().map(str::trim_end) {
-        if let Some(name) = line.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             sections.push(Snapshot { name: name.to_owned(), ..Snapshot::default() });
         }
         let entry =
@@ -41,7 +41,8 @@ fn parse(config: &str) -> SnapshotList {
             }
             "parent" => section.parent = Some(value.to_owned()),
             "snaptime" => {
-                section.time_ms = value.parse::<u32>().map_or(0, |it| u64::from(it) * 1000)
+                section.time_ms =
+                    value.parse::<u32>().map_or(0, |seconds| u64::from(seconds) * 1000)
             }
             "vmstate" => section.memory = true,
             "snapstate" => {
@@ -52,7 +53,7 @@ fn parse(config: &str) -> SnapshotList {
         }
     }
     let current = sections.remove(0).parent;
-    sections.retain(|it| !it.name.contains(':') && it.name != "PENDING");
+    sections.retain(|section| !section.name.contains(':') && section.name != "PENDING");
     SnapshotList { snapshots: sections, current, ..SnapshotList::default() }
 }
 
@@ -73,6 +74,6 @@ pub(super) async fn change(site: &EngineSite, request: &EngineSnapshot) -> Resul
         SnapshotChange::Remove(_) => ("delsnapshot", Vec::new()),
     };
     let mut argv = vec![program, command, id, request.change.name()];
-    argv.extend(options.iter().filter(|it| it.0).map(|it| it.1.as_str()));
+    argv.extend(options.iter().filter(|option| option.0).map(|option| option.1.as_str()));
     run_command_within(None, &argv, EngineSnapshot::TIMEOUT).await.map(drop)
 }

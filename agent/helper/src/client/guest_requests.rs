@@ -101,7 +101,7 @@ impl HelperClient {
                     Err(GuestError::HelperOutdated)
                 }
                 Ok(HelperResponse::Failed(why)) => Err(GuestError::Failed(why)),
-                _ => serde_json::from_slice::<Result<T, _>>(&line)?.map(|it| (it, socket)),
+                _ => serde_json::from_slice::<Result<T, _>>(&line)?.map(|value| (value, socket)),
             })
         };
         let response = with_response_timeout(exchange).await.map_err(GuestError::Failed)?;

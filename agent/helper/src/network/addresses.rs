@@ -23,8 +23,9 @@ pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) {
         if link.is_some_and(is_wanted) || pass.kept.contains(name.as_str()) {
             continue;
         }
-        let has_it =
-            |pass: &Pass<'_>| pass.host.owned(name).is_some_and(|it| it.has_address(address));
+        let has_it = |pass: &Pass<'_>| {
+            pass.host.owned(name).is_some_and(|device| device.has_address(address))
+        };
         if let Some(link) = link.filter(|_| has_it(pass)) {
             // It may have gone with its primary address.
             let _ = pass.change(&link.document, &format!("ip address delete {address} dev {name}"));
@@ -60,7 +61,7 @@ pub(super) fn add_missing(link: &Link, pass: &mut Pass<'_>) {
         }
         let outcome = pass.change(document, &line).map_err(|why| {
             let is_off = observe::sysctl(&format!("ipv6/conf/{name}/disable_ipv6"))
-                .is_none_or(|it| it != "0");
+                .is_none_or(|value| value != "0");
             match is_ipv6 {
                 true if device.mtu < IPV6_MTU_MIN => small_mtu_problem(device.mtu),
                 true if is_off => format!("IPv6 is disabled on {name}: enable it on this host"),
@@ -75,32 +76,38 @@ pub(super) fn reconcile_routes(plan: &Plan, pass: &mut Pass<'_>) {
     for link @ Link { name, document, .. } in &plan.links {
         let Some(device) = pass.host.owned(name).filter(|device| device.is_up()) else { continue };
         let default_metric = ROUTE_METRIC + device.ifindex;
-        let own =
-            pass.host.routes.iter().filter(|it| it.dev == name.as_str() && it.is_in_main_table);
+        let own = pass
+            .host
+            .routes
+            .iter()
+            .filter(|route| route.dev == name.as_str() && route.is_in_main_table);
         let own = Vec::from_iter(own.cloned());
         let with_metric = |metric| own.iter().filter(move |route: &&Route| route.metric == metric);
 
-        let gateways = Vec::from_iter(with_metric(default_metric).filter_map(|it| it.gateway));
+        let gateways =
+            Vec::from_iter(with_metric(default_metric).filter_map(|route| route.gateway));
         let via = |gateway| format!("default via {gateway} dev {name} metric {default_metric}");
-        for gateway in gateways.iter().filter(|it| !link.gateways.contains(it)) {
+        for gateway in gateways.iter().filter(|gateway| !link.gateways.contains(gateway)) {
             let _ = pass.change(document, &format!("ip route delete {}", via(gateway)));
         }
-        for gateway in link.gateways.iter().filter(|it| !gateways.contains(it)) {
+        for gateway in link.gateways.iter().filter(|gateway| !gateways.contains(gateway)) {
             let added =
                 pass.change(document, &format!("ip route replace {} proto static", via(gateway)));
             pass.report(document, added);
         }
 
         let to = |network| format!("{network} dev {name} metric {ROUTE_METRIC}");
-        let is_stale = |route: &&Route| link.routes.iter().all(|it| it.network != route.network);
+        let is_stale =
+            |route: &&Route| link.routes.iter().all(|planned| planned.network != route.network);
         for route in with_metric(ROUTE_METRIC).filter(is_stale) {
             let _ = pass.change(document, &format!("ip route delete {}", to(route.network)));
         }
         for route in &link.routes {
-            if !with_metric(ROUTE_METRIC)
-                .any(|it| it.network == route.network && it.source == route.source)
-            {
-                let source = route.source.map(|it| format!(" src {it}")).unwrap_or_default();
+            if !with_metric(ROUTE_METRIC).any(|existing| {
+                existing.network == route.network && existing.source == route.source
+            }) {
+                let source =
+                    route.source.map(|source| format!(" src {source}")).unwrap_or_default();
                 let line = format!("ip route replace {} proto static{source}", to(route.network));
                 let added = pass.change(&route.document, &line);
                 pass.report(&route.document, added);
@@ -108,11 +115,13 @@ pub(super) fn reconcile_routes(plan: &Plan, pass: &mut Pass<'_>) {
         }
 
         // The kernel adds the route to an address's network only together with the address.
-        let needs_route = |it: &&Cidr| {
-            !matches!(link.kind, LinkKind::Macvlan { .. }) && **it != Cidr::host(it.address())
+        let needs_route = |address: &&Cidr| {
+            !matches!(link.kind, LinkKind::Macvlan { .. })
+                && **address != Cidr::host(address.address())
         };
         for address in link.addresses.iter().filter(needs_route) {
-            let has_address = pass.host.owned(name).is_some_and(|it| it.has_address(address));
+            let has_address =
+                pass.host.owned(name).is_some_and(|device| device.has_address(address));
             if has_address && own.iter().all(|route| route.network != address.network()) {
                 let document = link.document_of(address);
                 let network = address.network();

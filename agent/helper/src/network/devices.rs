@@ -9,9 +9,10 @@ use crate::program::run_with;
 
 /// Deletes peerage's devices that the plan lacks, or that cannot be changed to match it.
 pub(super) fn delete_stale(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> {
-    let planned = |device: &Device| plan.links.iter().find(|it| it.name.as_str() == device.ifname);
-    let is_stale = |it: &&Device| {
-        it.is_owned() && !planned(it).is_some_and(|link| can_keep(it, link, &pass.host))
+    let planned =
+        |device: &Device| plan.links.iter().find(|link| link.name.as_str() == device.ifname);
+    let is_stale = |device: &&Device| {
+        device.is_owned() && !planned(device).is_some_and(|link| can_keep(device, link, &pass.host))
     };
     let mut stale = Vec::from_iter(pass.host.devices.values().filter(is_stale).cloned());
     stale.retain(|device| !pass.kept.contains(&device.ifname));
@@ -194,7 +195,7 @@ fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
             Some(host.get(parent).ok()?.mtu.saturating_sub(u32::from(*is_nested) * VLAN_TAG_BYTES))
         }
         LinkKind::Bridge { .. } => {
-            link.ports.iter().filter_map(|it| Some(host.get(it).ok()?.mtu)).min()
+            link.ports.iter().filter_map(|port| Some(host.get(port).ok()?.mtu)).min()
         }
         _ => None,
     }
@@ -205,7 +206,7 @@ fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
 fn keep_gateway_local(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
     let bridge = link.guest_bridge();
     let mac = link.mac_text().unwrap_or_default();
-    match observe::fdb(bridge)?.iter().any(|it| it.mac == mac && it.master.is_some()) {
+    match observe::fdb(bridge)?.iter().any(|entry| entry.mac == mac && entry.master.is_some()) {
         true => Ok(()),
         false => pass
             .change(&link.document, &format!("bridge fdb replace {mac} dev {bridge} self local")),

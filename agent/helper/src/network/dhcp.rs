@@ -17,14 +17,16 @@ pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) -> Result<(), String> 
     let mut served = BTreeSet::new();
     for link in plan.links.iter().filter(|link| dnsmasq_options(link).is_some()) {
         let config = pass.state_dir.join(format!("{}.{CONFIG}", link.name));
-        let subnets = Vec::from_iter(link.subnets.iter().filter(|it| !it.dhcp_ranges.is_empty()));
+        let subnets =
+            Vec::from_iter(link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()));
         let outcome = start(link, &subnets[0].document, &config, pass);
         subnets.iter().for_each(|subnet| pass.report(&subnet.document, outcome.clone()));
         served.insert(config);
     }
     let files = fs::read_dir(pass.state_dir).map_err(|error| error.to_string())?.flatten();
-    let is_unused =
-        |it: &PathBuf| it.extension().is_some_and(|it| it == CONFIG) && !served.contains(it);
+    let is_unused = |path: &PathBuf| {
+        path.extension().is_some_and(|extension| extension == CONFIG) && !served.contains(path)
+    };
     for config in files.map(|entry| entry.path()).filter(is_unused) {
         if !pass.needs(NO_DOCUMENT, "kill dnsmasq") {
             break;
@@ -93,7 +95,8 @@ fn stop(config: &Path) {
 fn running(config: &Path) -> Option<Pid> {
     let pid: i32 = fs::read_to_string(config.with_extension("pid")).ok()?.trim().parse().ok()?;
     let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    Pid::from_raw(pid).filter(|_| command_line.split('\0').any(|it| it == config_argument(config)))
+    Pid::from_raw(pid)
+        .filter(|_| command_line.split('\0').any(|argument| argument == config_argument(config)))
 }
 
 fn config_argument(config: &Path) -> String {

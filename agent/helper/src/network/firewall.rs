@@ -88,7 +88,7 @@ fn reconcile_iptables(
     plan: &Plan,
     pass: &mut Pass<'_>,
 ) {
-    let has_line = |line: &str| listing.lines().any(|it| it == line);
+    let has_line = |line: &str| listing.lines().any(|listed| listed == line);
     // At boot this runs before Docker has created its chains.
     if has_line("-N DOCKER-USER")
         || !is_ipv6 && is_installed("dockerd")
@@ -113,18 +113,21 @@ fn report_drop_policy(
     plan: &Plan,
     pass: &mut Pass<'_>,
 ) {
-    let filters_bridges =
-        observe::sysctl(&format!("bridge/bridge-nf-call-{program}")).is_some_and(|it| it == "1");
+    let filters_bridges = observe::sysctl(&format!("bridge/bridge-nf-call-{program}"))
+        .is_some_and(|value| value == "1");
     let has_rules = listing.lines().any(|line| line.starts_with("-A FORWARD "));
     for link in plan
         .links
         .iter()
-        .filter(|link| !listing.split_whitespace().any(|it| it == link.name.as_str()))
+        .filter(|link| !listing.split_whitespace().any(|word| word == link.name.as_str()))
     {
-        let subnets = link.subnets.iter().filter(|it| it.gateway.address().is_ipv6() == is_ipv6);
+        let subnets =
+            link.subnets.iter().filter(|subnet| subnet.gateway.address().is_ipv6() == is_ipv6);
         let is_filtered =
             filters_bridges && !is_ipv6 && matches!(link.kind, LinkKind::Bridge { .. });
-        for id in subnets.map(|it| &it.document).chain(is_filtered.then_some(&link.document)) {
+        for id in
+            subnets.map(|subnet| &subnet.document).chain(is_filtered.then_some(&link.document))
+        {
             let name = &link.name;
             let text = format!(
                 "this host's firewall drops forwarded packets, and no rule names {name}: allow its traffic"
@@ -147,7 +150,7 @@ fn allow_forwarding(
     let observe = |listing: &str| {
         digest(
             &rules.join("\n"),
-            &String::from_iter(listing.lines().filter(|it| it.contains(CHAIN))),
+            &String::from_iter(listing.lines().filter(|line| line.contains(CHAIN))),
         )
     };
     let is_current = match rules.is_empty() {

@@ -29,7 +29,7 @@ fn key_of(interface: &str) -> String {
 pub(super) fn reconcile(plan: &Plan, pass: &mut Pass<'_>) {
     let mut documents = Vec::new();
     for (link, subnet) in
-        plan.links.iter().flat_map(|link| link.subnets.iter().map(move |it| (link, it)))
+        plan.links.iter().flat_map(|link| link.subnets.iter().map(move |subnet| (link, subnet)))
     {
         let id = subnet.document.as_str();
         let outcome = match subnet.gateway.address().is_ipv6() {
@@ -68,7 +68,7 @@ fn reconcile_interfaces(
             .host
             .routes
             .iter()
-            .any(|it| it.dev == device.ifname && it.network.address().is_ipv4());
+            .any(|route| route.dev == device.ifname && route.network.address().is_ipv4());
         let is_for_guests = |link: &Link| link.is_guest_only && link.name.as_str() == device.ifname;
         (has_route || known.contains(&device.ifname))
             && !device.is_of_vnet()
@@ -77,8 +77,9 @@ fn reconcile_interfaces(
     };
     let routed = Vec::from_iter(pass.host.devices.values().filter(is_routed));
     let is_ours = |name: &String| !is_on(&key_of(name)) || is_same_boot && known.contains(name);
-    let ours =
-        Vec::from_iter(routed.iter().copied().filter(|it| !is_router && is_ours(&it.ifname)));
+    let ours = Vec::from_iter(
+        routed.iter().copied().filter(|device| !is_router && is_ours(&device.ifname)),
+    );
     let names = BTreeSet::from_iter(ours.iter().map(|device| device.ifname.clone()));
     let indexes = |devices: &[&Device]| Vec::from_iter(devices.iter().map(|device| device.ifindex));
     let bridges = Vec::from_iter(ours.iter().copied().filter(|device| device.kind() == "bridge"));

@@ -26,11 +26,12 @@ struct Detached {
 
 /// Records the guests' ports on the devices that are about to be deleted.
 pub(super) fn record(stale: &[Device], pass: &Pass<'_>) -> Result<(), String> {
-    let is_ours = |port: &Device| pass.state.ports.iter().any(|(_, it)| it.as_str() == port.ifname);
+    let is_ours =
+        |port: &Device| pass.state.ports.iter().any(|(_, name)| name.as_str() == port.ifname);
     let ports = pass.host.foreign().filter(|port| !is_ours(port)).filter_map(|port| {
-        let bridge = stale
-            .iter()
-            .find(|it| it.kind() == "bridge" && port.master.as_ref() == Some(&it.ifname))?;
+        let bridge = stale.iter().find(|device| {
+            device.kind() == "bridge" && port.master.as_ref() == Some(&device.ifname)
+        })?;
         Some(Detached {
             bridge: bridge.ifname.clone(),
             name: port.ifname.clone(),
@@ -53,11 +54,16 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
     let count = detached.len();
     detached.retain(|Detached { bridge, name, ifindex, vlan }| {
         let devices = &pass.host.devices;
-        if !devices.get(name).is_some_and(|it| it.ifindex == *ifindex && it.master.is_none()) {
+        if !devices
+            .get(name)
+            .is_some_and(|device| device.ifindex == *ifindex && device.master.is_none())
+        {
             return false;
         }
-        let is_back = devices.get(bridge).is_some_and(|it| {
-            it.is_owned() && it.kind() == "bridge" && (vlan.is_none() || it.filters_vlans())
+        let is_back = devices.get(bridge).is_some_and(|device| {
+            device.is_owned()
+                && device.kind() == "bridge"
+                && (vlan.is_none() || device.filters_vlans())
         });
         let is_attached = is_back
             && pass.needs(bridge, &format!("ip link set dev {name} master {bridge}"))
@@ -78,7 +84,7 @@ pub(super) fn reattach(pass: &mut Pass<'_>) -> Result<(), String> {
 fn attach(name: &str, bridge: &str, vlan: Option<u64>) -> Result<String, String> {
     let set =
         |words: &[&str]| run_with(&[&["ip", "link", "set", "dev", name], words].concat(), "", &[]);
-    let Some(vlan) = vlan.map(|it| it.to_string()) else { return set(&["master", bridge]) };
+    let Some(vlan) = vlan.map(|vlan| vlan.to_string()) else { return set(&["master", bridge]) };
     set(&["down", "master", bridge])?;
     run_with(&["bridge", "vlan", "del", "dev", name, "vid", "1"], "", &[])?;
     run_with(&["bridge", "vlan", "add", "dev", name, "vid", &vlan, "pvid", "untagged"], "", &[])?;

@@ -51,14 +51,18 @@ impl Host {
 
     /// Returns the device that has this address.
     pub(super) fn holder_of(&self, address: IpAddr) -> Option<&Device> {
-        self.devices.values().find(|it| it.configured_addresses().any(|(ip, _)| ip == address))
+        self.devices
+            .values()
+            .find(|device| device.configured_addresses().any(|(ip, _)| ip == address))
     }
 
     /// Returns the route of the main table that packets to `address` take.
     pub(super) fn route_to(&self, address: IpAddr) -> Option<&Route> {
-        let matching =
-            self.routes.iter().filter(|it| it.is_in_main_table && it.network.contains(address));
-        matching.min_by_key(|it| (u8::MAX - it.network.prefix_len(), it.metric))
+        let matching = self
+            .routes
+            .iter()
+            .filter(|route| route.is_in_main_table && route.network.contains(address));
+        matching.min_by_key(|route| (u8::MAX - route.network.prefix_len(), route.metric))
     }
 
     /// Returns the plan without the devices and gateways that the host does not have.
@@ -66,7 +70,8 @@ impl Host {
         let mut plan = plan.clone();
         plan.links.retain_mut(|link| {
             let device = self.owned(&link.name);
-            link.subnets.retain(|subnet| device.is_some_and(|it| it.has_address(&subnet.gateway)));
+            link.subnets
+                .retain(|subnet| device.is_some_and(|device| device.has_address(&subnet.gateway)));
             device.is_some()
         });
         plan
@@ -109,7 +114,7 @@ impl Device {
     }
 
     pub(super) fn has_flag(&self, flag: &str) -> bool {
-        self.flags.iter().any(|it| it == flag)
+        self.flags.iter().any(|name| name == flag)
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -134,18 +139,18 @@ impl Device {
         let is_automatic = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
         self.addr_info
             .iter()
-            .filter_map(move |it| Some((it.local.filter(|ip| !is_automatic(ip))?, it)))
+            .filter_map(move |info| Some((info.local.filter(|ip| !is_automatic(ip))?, info)))
     }
 
     /// Returns its configured addresses with their prefixes.
     pub(super) fn cidrs(&self) -> impl Iterator<Item = Cidr> {
-        self.configured_addresses().filter_map(|(ip, it)| Cidr::new(ip, it.prefixlen))
+        self.configured_addresses().filter_map(|(ip, info)| Cidr::new(ip, info.prefixlen))
     }
 
     pub(super) fn has_address(&self, address: &Cidr) -> bool {
-        self.addr_info
-            .iter()
-            .any(|it| it.local == Some(address.address()) && it.prefixlen == address.prefix_len())
+        self.addr_info.iter().any(|info| {
+            info.local == Some(address.address()) && info.prefixlen == address.prefix_len()
+        })
     }
 }
 
@@ -202,7 +207,7 @@ fn routes(family: &str, any: IpAddr) -> Result<Vec<Route>, String> {
                 gateway: hop.gateway,
                 source: route.prefsrc,
                 metric: route.metric,
-                is_in_main_table: route.table.as_ref().is_none_or(|it| it == "main"),
+                is_in_main_table: route.table.as_ref().is_none_or(|table| table == "main"),
             })
         }));
     }
@@ -230,9 +235,9 @@ pub(super) fn fdb(name: &LinkName) -> Result<Vec<FdbEntry>, String> {
 pub(super) fn vlans(name: &LinkName) -> Result<Vec<(u64, u64)>, String> {
     let ports: Vec<Value> = query(&format!("bridge -json -compressvlans vlan show dev {name}"))?;
     let listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
-    let range = |it: &Value| {
-        let first = it["vlan"].as_u64()?;
-        Some((first, it["vlanEnd"].as_u64().unwrap_or(first)))
+    let range = |entry: &Value| {
+        let first = entry["vlan"].as_u64()?;
+        Some((first, entry["vlanEnd"].as_u64().unwrap_or(first)))
     };
     Ok(listed.filter_map(range).collect())
 }
@@ -242,7 +247,7 @@ pub(super) fn access_vlan(port: &str) -> Option<u64> {
     let ports: Vec<Value> =
         query(&format!("bridge -json -compressvlans vlan show dev {port}")).ok()?;
     let mut listed = ports.iter().filter_map(|port| port["vlans"].as_array()).flatten();
-    listed.find(|it| it["flags"][0] == "PVID")?["vlan"].as_u64().filter(|vlan| *vlan != 1)
+    listed.find(|entry| entry["flags"][0] == "PVID")?["vlan"].as_u64().filter(|vlan| *vlan != 1)
 }
 
 /// Returns a kernel parameter below [`SYSCTLS`].

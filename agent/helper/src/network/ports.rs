@@ -14,7 +14,10 @@ pub(super) fn release_stale(plan: &Plan, pass: &mut Pass<'_>) {
             continue;
         }
         let is_attached = pass.host.owned(master).is_some()
-            && pass.host.get(port).is_ok_and(|it| it.master.as_deref() == Some(master.as_str()));
+            && pass
+                .host
+                .get(port)
+                .is_ok_and(|device| device.master.as_deref() == Some(master.as_str()));
         let document = link.map_or(NO_DOCUMENT, |link| &link.document);
         if !is_attached || pass.set(document, port, "nomaster").is_ok() {
             pass.state.ports.remove(entry);
@@ -68,7 +71,7 @@ pub(super) fn enslave(
         if is_bond
             || device.is_owned()
                 && !master.is_of_vnet
-                && device.cidrs().any(|it| it.address().is_ipv6())
+                && device.cidrs().any(|cidr| cidr.address().is_ipv6())
         {
             pass.set(document, port, "down")?;
         }
@@ -113,7 +116,8 @@ pub(super) fn add_vlans(
 pub(super) fn check_carrier(link: &Link, pass: &mut Pass<'_>) {
     let is_cabled = !link.is_of_vnet || matches!(link.kind, LinkKind::Vlan { .. });
     let lower = Vec::from_iter(link.lower_devices().filter(|_| is_cabled && link.autostart));
-    let is_dead = |name: &&LinkName| pass.host.get(name).is_ok_and(|it| it.has_flag("NO-CARRIER"));
+    let is_dead =
+        |name: &&LinkName| pass.host.get(name).is_ok_and(|device| device.has_flag("NO-CARRIER"));
     if let Some(name) = lower.first().filter(|_| lower.iter().all(is_dead)) {
         let why = format!("{name} has no carrier: check its cable and the switch");
         pass.report.no_carrier.insert(link.document.clone(), why);

@@ -55,7 +55,8 @@ struct Sender<'p> {
 pub(super) fn send(probes: &[Probe], plan: &Plan, pass: &Pass<'_>) -> Vec<ProbeOutcome> {
     let sources = plan.links.iter().map(|link| local_address(link, &pass.host));
     let sources = Vec::from_iter(sources);
-    let mut prepared = Vec::from_iter(probes.iter().map(|it| prepare(it, plan, &sources, pass)));
+    let mut prepared =
+        Vec::from_iter(probes.iter().map(|probe| prepare(probe, plan, &sources, pass)));
     let mut senders = Vec::from_iter(prepared.iter_mut().flatten());
     if !senders.is_empty() && exchange(&mut senders).is_err() {
         return vec![ProbeOutcome::Skipped; probes.len()];
@@ -65,7 +66,7 @@ pub(super) fn send(probes: &[Probe], plan: &Plan, pass: &Pass<'_>) -> Vec<ProbeO
         Some(_) => ProbeOutcome::TooLarge { mtu: sender.mtu, route_mtu: None },
         None => ProbeOutcome::Lost,
     };
-    prepared.into_iter().map(|it| it.map_or_else(|outcome| outcome, outcome)).collect()
+    prepared.into_iter().map(|probe| probe.map_or_else(|outcome| outcome, outcome)).collect()
 }
 
 /// Returns the outcome instead if it is known without sending.
@@ -83,8 +84,9 @@ fn prepare<'p>(
     let device =
         pass.host.owned(&link.name).filter(|_| !pass.report.drift.contains_key(&link.document));
     let device = device.ok_or(ProbeOutcome::Skipped)?;
-    let mac =
-        Vec::from_iter(device.address.split(':').filter_map(|it| u8::from_str_radix(it, 16).ok()));
+    let mac = Vec::from_iter(
+        device.address.split(':').filter_map(|octet| u8::from_str_radix(octet, 16).ok()),
+    );
     let mac = mac.try_into().map_err(|_| ProbeOutcome::Skipped)?;
     let route = route_to(probe.address).filter(|_| pass.host.holder_of(probe.address).is_none());
     let route = route.ok_or(ProbeOutcome::NoRoute)?;

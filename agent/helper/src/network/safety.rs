@@ -29,14 +29,14 @@ fn is_present(element: &Element, link: &Link, host: &Host) -> bool {
     let Some(device) = host.owned(&link.name) else { return false };
     let mut routes = host.routes.iter().filter(|route| route.dev == device.ifname);
     match element {
-        Element::Port(_, port) => {
-            host.get(port).is_ok_and(|it| it.master.as_ref() == Some(&device.ifname))
-        }
+        Element::Port(_, port) => host
+            .get(port)
+            .is_ok_and(|port_device| port_device.master.as_ref() == Some(&device.ifname)),
         Element::Network(_, network) => {
-            device.cidrs().any(|it| it.network() == *network)
-                || routes.any(|it| it.network == *network)
+            device.cidrs().any(|cidr| cidr.network() == *network)
+                || routes.any(|route| route.network == *network)
         }
-        Element::DefaultRoute(_, gateway) => routes.any(|it| it.gateway == Some(*gateway)),
+        Element::DefaultRoute(_, gateway) => routes.any(|route| route.gateway == Some(*gateway)),
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn without_hazards(
         link.elements().map(move |element| (is_present(&element, link, host), link, element))
     }));
     // Of two networks that overlap each other, the one that is in effect stays.
-    elements.sort_by_key(|(is_present, _, it)| (!is_present, !confirmed.contains(it)));
+    elements.sort_by_key(|(is_present, _, element)| (!is_present, !confirmed.contains(element)));
     let mut networks: Vec<(Cidr, &Link)> = Vec::new();
     for (is_present, link, element) in elements {
         let host = &pass.host;
@@ -95,8 +95,9 @@ pub(super) fn without_hazards(
             networks.push((*network, link));
         }
         if let Element::Network(id, network) = &element
-            && let Some(member) =
-                members.iter().find(|it| is_present && link.is_of_vnet && network.contains(**it))
+            && let Some(member) = members
+                .iter()
+                .find(|member| is_present && link.is_of_vnet && network.contains(**member))
         {
             pass.warn(id, format!(
                 "{network} contains {member}, a member's address: unless that member is a guest in \
@@ -114,24 +115,29 @@ pub(super) fn without_hazards(
 /// Refuses a device through which the host communicates, directly or through a VLAN on it. A port
 /// cannot use its addresses.
 fn port_in_use(port: &LinkName, host: &Host) -> Option<String> {
-    let is_upper = |it: &Device| it.link.as_deref() == Some(port.as_str()) && it.kind() != "veth";
-    let mut devices = host.foreign().filter(|it| it.ifname == port.as_str() || is_upper(it));
+    let is_upper =
+        |device: &Device| device.link.as_deref() == Some(port.as_str()) && device.kind() != "veth";
+    let mut devices =
+        host.foreign().filter(|device| device.ifname == port.as_str() || is_upper(device));
     devices.find_map(|device| {
         let is_owned = |name: &&String| host.devices.get(*name).is_some_and(Device::is_owned);
         let is_released = device.ifname == port.as_str()
-            && device.master.as_ref().is_some_and(|it| is_owned(&it));
-        let reason = if host.routes.iter().any(|it| it.is_default() && it.dev == device.ifname) {
-            "carries this host's default route".to_owned()
-        } else if let Some((address, _)) = device.configured_addresses().next() {
-            format!("has the address {address}, which may be its cluster link")
-        } else if let Some(route) =
-            host.routes.iter().find(|it| it.dev == device.ifname && !it.is_link_local())
-        {
-            format!("has a route to {}", route.network)
-        } else {
-            let master = device.master.as_ref().filter(|_| !is_released)?;
-            format!("is a port of {master}")
-        };
+            && device.master.as_ref().is_some_and(|master| is_owned(&master));
+        let reason =
+            if host.routes.iter().any(|route| route.is_default() && route.dev == device.ifname) {
+                "carries this host's default route".to_owned()
+            } else if let Some((address, _)) = device.configured_addresses().next() {
+                format!("has the address {address}, which may be its cluster link")
+            } else if let Some(route) = host
+                .routes
+                .iter()
+                .find(|route| route.dev == device.ifname && !route.is_link_local())
+            {
+                format!("has a route to {}", route.network)
+            } else {
+                let master = device.master.as_ref().filter(|_| !is_released)?;
+                format!("is a port of {master}")
+            };
         let device = &device.ifname;
         Some(format!(
             "{port} was not added as a port, because {device} {reason}: use another interface, or \
@@ -152,7 +158,8 @@ fn port_without_network(
     members: &BTreeSet<IpAddr>,
     host: &Host,
 ) -> Option<String> {
-    let is_offline = !members.is_empty() && members.iter().all(|it| host.route_to(*it).is_none());
+    let is_offline =
+        !members.is_empty() && members.iter().all(|member| host.route_to(*member).is_none());
     (is_offline && host.owned(port).is_none()).then(|| {
         format!(
             "{port} was not added as a port, because it may be the uplink and this host has \
@@ -177,15 +184,17 @@ fn port_carries_traffic(
 
 /// Returns whether the host's best default route, or its route to a member, is on this device.
 fn carries_traffic(name: &str, members: &BTreeSet<IpAddr>, host: &Host) -> bool {
-    let defaults = host.routes.iter().filter(|it| it.is_default() && it.is_in_main_table);
+    let defaults = host.routes.iter().filter(|route| route.is_default() && route.is_in_main_table);
     let has_default = defaults.clone().any(|own| {
-        let is_better = |it: &Route| it.network == own.network && it.metric < own.metric;
+        let is_better = |route: &Route| route.network == own.network && route.metric < own.metric;
         own.dev == name && !defaults.clone().any(is_better)
     });
     let has_routes = host.routes.iter().any(|route| route.dev == name && !route.is_link_local());
     has_default
         || has_routes
-            && members.iter().any(|it| host.route_to(*it).is_some_and(|it| it.dev == name))
+            && members
+                .iter()
+                .any(|member| host.route_to(*member).is_some_and(|route| route.dev == name))
 }
 
 /// Keeps a removed device through which the host communicates with an address that another program
@@ -194,19 +203,19 @@ pub(super) fn keep_devices_in_use(plan: &Plan, members: &BTreeSet<IpAddr>, pass:
     let removed = pass.host.devices.values().filter(|device| {
         device.is_owned()
             && !device.is_of_vnet()
-            && plan.links.iter().all(|it| it.name.as_str() != device.ifname)
+            && plan.links.iter().all(|link| link.name.as_str() != device.ifname)
     });
-    let in_use = removed.filter(|it| carries_traffic(&it.ifname, members, &pass.host)).filter_map(
-        |device| {
+    let in_use = removed
+        .filter(|device| carries_traffic(&device.ifname, members, &pass.host))
+        .filter_map(|device| {
             let is_ours = |address| {
                 pass.state
                     .addresses
                     .iter()
-                    .any(|(name, it)| name.as_str() == device.ifname && *it == address)
+                    .any(|(name, added)| name.as_str() == device.ifname && *added == address)
             };
-            Some((device.ifname.clone(), device.cidrs().find(|it| !is_ours(*it))?))
-        },
-    );
+            Some((device.ifname.clone(), device.cidrs().find(|cidr| !is_ours(*cidr))?))
+        });
     for (name, address) in Vec::from_iter(in_use) {
         let why = format!(
             "{name} is not deleted, because the host uses it with the address {address}, which peerage \
@@ -216,14 +225,15 @@ pub(super) fn keep_devices_in_use(plan: &Plan, members: &BTreeSet<IpAddr>, pass:
         // It needs the devices below it too.
         let mut needed = vec![name];
         while let Some(name) = needed.pop() {
-            let ports = pass.host.devices.values().filter(|it| it.master.as_ref() == Some(&name));
+            let ports =
+                pass.host.devices.values().filter(|device| device.master.as_ref() == Some(&name));
             let parent = pass
                 .host
                 .devices
                 .get(&name)
-                .filter(|it| it.is_owned())
-                .and_then(|it| it.link.clone());
-            let lower = Vec::from_iter(ports.map(|it| it.ifname.clone()).chain(parent));
+                .filter(|device| device.is_owned())
+                .and_then(|device| device.link.clone());
+            let lower = Vec::from_iter(ports.map(|port| port.ifname.clone()).chain(parent));
             if pass.kept.insert(name) {
                 needed.extend(lower);
             }
@@ -238,9 +248,10 @@ fn network_hides_traffic(
     host: &Host,
 ) -> Option<String> {
     let routers = host.routes.iter().filter_map(|route| route.gateway);
-    let mut hidden = routers.chain(members.iter().copied()).filter(|it| network.contains(*it));
+    let mut hidden =
+        routers.chain(members.iter().copied()).filter(|address| network.contains(*address));
     let is_on_link =
-        |address| host.foreign().flat_map(Device::cidrs).any(|it| it.contains(address));
+        |address| host.foreign().flat_map(Device::cidrs).any(|cidr| cidr.contains(address));
     overlap(network, host).filter(|_| hidden.any(is_on_link))
 }
 
@@ -249,7 +260,7 @@ fn overlap(network: &Cidr, host: &Host) -> Option<String> {
     host.foreign().find_map(|device| {
         let routes = host.routes.iter().filter(|route| route.dev == device.ifname);
         let routers = routes.filter_map(|route| route.gateway).map(Cidr::host);
-        let taken = device.cidrs().chain(routers).find(|it| network.overlaps(it))?;
+        let taken = device.cidrs().chain(routers).find(|cidr| network.overlaps(cidr))?;
         let name = &device.ifname;
         Some(format!("{network} overlaps {taken} on this host's {name}: choose another network"))
     })
@@ -263,11 +274,14 @@ fn shadowed(network: &Cidr, members: &BTreeSet<IpAddr>, host: &Host) -> Option<S
         ));
     }
     let is_of_vnet = |name: &String| host.devices.get(name).is_some_and(Device::is_of_vnet);
-    let mut routes = host.routes.iter().filter(|it| !it.is_default() && !is_of_vnet(&it.dev));
-    let is_own_network = |it: &Route| {
-        it.gateway.is_none() && host.devices.get(&it.dev).is_some_and(Device::is_owned)
+    let mut routes =
+        host.routes.iter().filter(|route| !route.is_default() && !is_of_vnet(&route.dev));
+    let is_own_network = |route: &Route| {
+        route.gateway.is_none() && host.devices.get(&route.dev).is_some_and(Device::is_owned)
     };
-    if let Some(route) = routes.find(|it| network.overlaps(&it.network) && !is_own_network(it)) {
+    if let Some(route) =
+        routes.find(|route| network.overlaps(&route.network) && !is_own_network(route))
+    {
         let other = route.network;
         let name = &route.dev;
         return Some(format!(
@@ -275,12 +289,13 @@ fn shadowed(network: &Cidr, members: &BTreeSet<IpAddr>, host: &Host) -> Option<S
         ));
     }
     let files = String::from_iter(
-        RESOLVER_FILES.map(|it| fs::read_to_string(it).unwrap_or_default() + "\n"),
+        RESOLVER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default() + "\n"),
     );
     let mut servers =
-        files.lines().filter_map(|it| it.strip_prefix("nameserver")?.trim().parse().ok());
-    let is_reached = |it: &IpAddr| host.route_to(*it).is_some_and(|route| !is_of_vnet(&route.dev));
-    let server = servers.find(|it| network.contains(*it) && is_reached(it))?;
+        files.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok());
+    let is_reached =
+        |server: &IpAddr| host.route_to(*server).is_some_and(|route| !is_of_vnet(&route.dev));
+    let server = servers.find(|server| network.contains(*server) && is_reached(server))?;
     Some(format!("{network} contains {server}, this host's DNS server: choose another network"))
 }
 

@@ -39,13 +39,13 @@ impl State {
     pub(super) fn of_released_plan(plan: &Plan) -> Self {
         let links = plan.links.iter();
         let ports =
-            links.flat_map(|it| it.ports.iter().map(|port| (it.name.clone(), port.clone())));
+            links.flat_map(|link| link.ports.iter().map(|port| (link.name.clone(), port.clone())));
         let tables = nft_tables(plan).into_iter().filter(|table| !table.documents.is_empty());
         let rules = tables.map(|table| (table.name.to_owned(), String::new())).collect();
         let addresses = plan
             .links
             .iter()
-            .flat_map(|link| link.addresses.iter().map(|it| (link.name.clone(), *it)));
+            .flat_map(|link| link.addresses.iter().map(|address| (link.name.clone(), *address)));
         Self { ports: ports.collect(), addresses: addresses.collect(), rules, ..Self::default() }
     }
 

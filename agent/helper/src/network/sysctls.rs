@@ -10,7 +10,7 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) {
     let mut parameters = Vec::new();
     if link.is_guest_only {
         parameters.extend(
-            guest_only_parameters(link).map(|(family, key, it)| (family, key, it.to_owned())),
+            guest_only_parameters(link).map(|(family, key, value)| (family, key, value.to_owned())),
         );
         if !pass.state.guest_only.contains(name) {
             pass.needs(document, &format!("sysctl net/*/conf/{name}"));

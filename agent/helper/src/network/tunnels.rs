@@ -15,7 +15,8 @@ const FLOOD_MAC: &str = "00:00:00:00:00:00";
 
 /// Returns the peers that are not this host.
 fn remote(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
-    let own = host.devices.values().flat_map(|it| it.configured_addresses()).map(|(ip, _)| ip);
+    let own =
+        host.devices.values().flat_map(|device| device.configured_addresses()).map(|(ip, _)| ip);
     &BTreeSet::from_iter(peers.iter().copied()) - &own.collect()
 }
 
@@ -23,12 +24,13 @@ fn remote(peers: &[IpAddr], host: &Host) -> BTreeSet<IpAddr> {
 /// addresses that the peers expect, which may differ from peer to peer.
 pub(super) fn local_address(link: &Link, host: &Host) -> Option<IpAddr> {
     let LinkKind::Vxlan { peers, sources, .. } = &link.kind else { return None };
-    let sources =
-        Vec::from_iter(sources.iter().filter_map(|it| Some((*it, host.holder_of(*it)?.ifindex))));
+    let sources = Vec::from_iter(
+        sources.iter().filter_map(|source| Some((*source, host.holder_of(*source)?.ifindex))),
+    );
     let (first, _) = sources.first()?;
     let routed = BTreeSet::from_iter(peers.iter().filter_map(|peer| Some(route_to(*peer)?.source)));
     let is_expected = |address: &IpAddr| sources.iter().any(|(source, _)| source == address);
-    let on_same_device = routed.iter().filter(|it| !is_expected(it)).find_map(|address| {
+    let on_same_device = routed.iter().filter(|route| !is_expected(route)).find_map(|address| {
         let device = host.holder_of(*address)?.ifindex;
         sources.iter().find(|(_, index)| *index == device).map(|(source, _)| *source)
     });
@@ -43,7 +45,7 @@ pub(super) fn derived_mtu(link: &Link, host: &Host) -> Option<u32> {
     // While the uplink is down there are no routes, which says nothing about their MTU.
     let is_unknown = narrowest.is_none()
         && !peers.is_empty()
-        && host.owned(&link.name).is_some_and(|it| it.is_up());
+        && host.owned(&link.name).is_some_and(|device| device.is_up());
     (!is_unknown)
         .then(|| narrowest.unwrap_or(ETHERNET_MTU).saturating_sub(vxlan_overhead(*is_ipv6)))
 }
@@ -55,8 +57,9 @@ pub(super) fn reconcile_peers(
 ) -> Result<(), String> {
     let name = &link.name;
     let peers = remote(peers, &pass.host);
-    let entries =
-        Vec::from_iter(observe::fdb(name)?.into_iter().filter_map(|it| Some((it.mac, it.dst?))));
+    let entries = Vec::from_iter(
+        observe::fdb(name)?.into_iter().filter_map(|entry| Some((entry.mac, entry.dst?))),
+    );
     let flooded = entries.iter().filter(|(mac, _)| mac == FLOOD_MAC).map(|(_, dst)| *dst);
     let flooded = BTreeSet::from_iter(flooded);
     if flooded == peers || !pass.needs(&link.document, &format!("bridge fdb append dev {name}")) {
@@ -68,7 +71,7 @@ pub(super) fn reconcile_peers(
         stale.map(|(mac, dst)| format!("fdb delete {mac} dev {name} dst {dst}\n")),
     );
     let missing = peers.difference(&flooded);
-    commands.extend(missing.map(|it| format!("fdb append {FLOOD_MAC} dev {name} dst {it}\n")));
+    commands.extend(missing.map(|peer| format!("fdb append {FLOOD_MAC} dev {name} dst {peer}\n")));
     // A learned entry may have aged out meanwhile. The next comparison shows a real failure.
     let _ = run_with(&["bridge", "-force", "-batch", "-"], &commands, &[]);
     Ok(())
@@ -77,8 +80,9 @@ pub(super) fn reconcile_peers(
 /// Replaces the kernel's error with the cause, if another program has the tunnel's port or tag.
 pub(super) fn explain_conflict(link: &Link, host: &Host, why: String) -> String {
     let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return why };
-    let mut others =
-        host.foreign().filter(|it| it.kind() == "vxlan" && it.parameter("port") == *port);
+    let mut others = host
+        .foreign()
+        .filter(|device| device.kind() == "vxlan" && device.parameter("port") == *port);
     if let Some(other) = others.find(|device| device.parameter("id") == *vni) {
         let other = &other.ifname;
         format!("this host's {other} already uses the VXLAN tag {vni}: choose another `tag`")

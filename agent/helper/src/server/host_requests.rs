@@ -31,8 +31,9 @@ impl HelperServer {
         stream: &mut UnixStream,
     ) -> Result<HostResponse, String> {
         let allowlist = self.read_allowlist().await?;
-        let storage_of =
-            |type_name: &str| allowlist.storage.as_ref().filter(|it| it.allows_type(type_name));
+        let storage_of = |type_name: &str| {
+            allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
+        };
         match request {
             HostRequest::CheckNetwork if allowlist.network.is_some() => Ok(HostResponse::Allowed),
             HostRequest::CheckStorageType(name) if storage_of(&name).is_some() => {
@@ -60,7 +61,9 @@ impl HelperServer {
                     .map_err(|error| error.to_string())?;
                 Ok(HostResponse::Capabilities(
                     Capability::all()
-                        .map(|it| (it.name().to_owned(), editor.status(it).allowed))
+                        .map(|capability| {
+                            (capability.name().to_owned(), editor.status(capability).allowed)
+                        })
                         .collect(),
                 ))
             }
@@ -168,7 +171,8 @@ impl HelperServer {
         let upgrade = commands.get(UPGRADE).and_then(|run| DefaultCommand::of(run));
         let mut report = UpdateReport {
             commands: allowlist.rollout_commands(),
-            has_default_upgrade: upgrade.is_some_and(|it| it.1 == DefaultCommand::Upgrade),
+            has_default_upgrade: upgrade
+                .is_some_and(|upgrade| upgrade.1 == DefaultCommand::Upgrade),
             ..updates::check_host().await?
         };
         if !skip_packages {
@@ -194,7 +198,7 @@ impl HelperServer {
         let (command, is_unconfined) = allowlist.find_rollout_command(name)?;
         let state_dir = self.job_dir()?;
         let is_about_packages = DefaultCommand::of(&command.run).is_some()
-            || DefaultCommand::ALL.iter().any(|it| it.name() == name);
+            || DefaultCommand::ALL.iter().any(|default| default.name() == name);
         let packages = (is_unconfined && is_about_packages).then(|| PackageJob {
             allows_removals,
             refresh_record: refresh_record_path(&self.allowlist_path, &state_dir),
@@ -213,7 +217,8 @@ impl HelperServer {
         stream: &mut UnixStream,
     ) -> Result<HostResponse, String> {
         let type_name = upload.storage.type_name();
-        let Some(allowed) = allowlist.storage.as_ref().filter(|it| it.allows_type(type_name))
+        let Some(allowed) =
+            allowlist.storage.as_ref().filter(|storage| storage.allows_type(type_name))
         else {
             return Ok(HostResponse::NotAllowed);
         };

@@ -59,7 +59,7 @@ impl DefaultCommand {
 impl PackageManager {
     /// Returns the package manager of the host whose file system is at `root`.
     pub(crate) fn detect(root: &Path) -> Option<Self> {
-        let has = |path: &str| root.join(path).metadata().is_ok_and(|it| it.len() > 0);
+        let has = |path: &str| root.join(path).metadata().is_ok_and(|metadata| metadata.len() > 0);
         if has("usr/bin/apt-get") && has("var/lib/dpkg/status") {
             return Some(Self::Apt);
         }
@@ -112,7 +112,7 @@ impl PackageManager {
             }
             Self::Dnf => {
                 let repositories = entries("/var/cache/dnf").chain(entries("/var/cache/libdnf5"));
-                newest_ms(repositories.flat_map(|it| entries(it.join("repodata"))))
+                newest_ms(repositories.flat_map(|repository| entries(repository.join("repodata"))))
             }
         }
     }
@@ -124,7 +124,9 @@ impl PackageManager {
             Self::Dnf => {
                 let files = entries("/var/lib/rpm").chain(entries("/usr/lib/sysimage/rpm"));
                 newest_ms(
-                    files.filter(|it| it.ends_with("rpmdb.sqlite") || it.ends_with("Packages")),
+                    files.filter(|file| {
+                        file.ends_with("rpmdb.sqlite") || file.ends_with("Packages")
+                    }),
                 )
             }
         }
@@ -163,8 +165,9 @@ impl PackageManager {
 
 /// Returns the line that names the cause of a failure. Notes and summaries follow it.
 pub(super) fn error_line(output: &str) -> &str {
-    let is_error =
-        |line: &&str| ["E: ", "Error: ", "Failed to "].iter().any(|it| line.starts_with(it));
+    let is_error = |line: &&str| {
+        ["E: ", "Error: ", "Failed to "].iter().any(|prefix| line.starts_with(prefix))
+    };
     output.lines().find(is_error).or(output.lines().last()).unwrap_or_default()
 }
 

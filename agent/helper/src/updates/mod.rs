@@ -51,7 +51,7 @@ async fn is_booting() -> bool {
     let mut command = clean_command("systemctl");
     command.arg("is-system-running");
     let output = Runner::new(command, HOST_STATE_TIMEOUT).capture(1024).await;
-    output.is_ok_and(|it| matches!(it.stdout.trim_ascii(), b"initializing" | b"starting"))
+    output.is_ok_and(|output| matches!(output.stdout.trim_ascii(), b"initializing" | b"starting"))
 }
 
 /// Adds the packages to a report. `record` is the file with the outcome of the last refresh, if the
@@ -96,9 +96,10 @@ async fn list_with_cache(
 ) -> Result<Transaction, String> {
     let file = state_dir.join("packages.json");
     let now_ms = to_ms(SystemTime::now());
-    let cache = fs::read(&file).ok().and_then(|it| serde_json::from_slice::<Cache>(&it).ok());
-    let is_fresh =
-        |it: &Cache| it.changed_ms == changed_ms && it.listed_ms.abs_diff(now_ms) < CACHE_MS;
+    let cache = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Cache>(&bytes).ok());
+    let is_fresh = |cache: &Cache| {
+        cache.changed_ms == changed_ms && cache.listed_ms.abs_diff(now_ms) < CACHE_MS
+    };
     if let Some(cache) = cache.filter(is_fresh) {
         return Ok(cache.transaction);
     }
@@ -126,7 +127,7 @@ fn is_reboot_required(root: &Path) -> bool {
                 .metadata()
                 .ok()
                 .zip(booted_s)
-                .is_some_and(|(it, booted_s)| it.ctime() > booted_s)
+                .is_some_and(|(metadata, booted_s)| metadata.ctime() > booted_s)
     };
     let is_container = root.join("run/systemd/container").exists();
     root.join("run/reboot-required").exists()

@@ -29,7 +29,10 @@ pub(crate) fn refresh_record_path(config: &Path, state_dir: &Path) -> PathBuf {
 
 impl RefreshRecord {
     pub(super) fn load(file: &Path) -> Self {
-        fs::read(file).ok().and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default()
+        fs::read(file)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default()
     }
 
     pub(super) fn save(&self, file: &Path) -> io::Result<()> {
@@ -41,7 +44,7 @@ impl RefreshRecord {
     pub(super) fn refreshed_ms(&self, lists_ms: Option<u64>) -> Option<u64> {
         match self.error {
             Some(_) => self.complete_ms,
-            None => lists_ms.map(|it| it.max(self.complete_ms.unwrap_or_default())),
+            None => lists_ms.map(|time_ms| time_ms.max(self.complete_ms.unwrap_or_default())),
         }
     }
 }

@@ -181,7 +181,7 @@ fn parse_response(mut response: &[u8], mut add: impl FnMut(&[u8])) -> io::Result
 fn parse_device(message: &[u8]) -> Option<Device> {
     let (fixed, attributes) = message.split_first_chunk::<INTERFACE_LEN>()?;
     let flags = parse_number(&fixed[8..12])?;
-    let attribute = |it| find_attribute(attributes, it);
+    let attribute = |kind| find_attribute(attributes, kind);
     let info = attribute(IFLA_LINKINFO).unwrap_or_default();
     // Strings are NUL-terminated.
     let text = |bytes: &[u8]| {

@@ -26,7 +26,11 @@ pub(super) struct GuestInterfaces {
 /// The netlink request failed.
 pub(super) fn query_guest_interfaces() -> io::Result<GuestInterfaces> {
     let devices = query_devices()?;
-    let of_vnets = devices.iter().filter(|it| it.group == VNET_GROUP).map(|it| it.index).collect();
+    let of_vnets = devices
+        .iter()
+        .filter(|device| device.group == VNET_GROUP)
+        .map(|device| device.index)
+        .collect();
     Ok(GuestInterfaces { guest_only_bridges: guest_only_bridges(&devices), of_vnets })
 }
 

@@ -122,7 +122,9 @@ fn list_addresses(ipv6_flags: &BTreeMap<IpAddr, u8>) -> io::Result<Vec<HostAddre
     };
     // A vnet's gateway address is on other nodes too, and its tunnel runs over this host's links.
     let mut all = if_addrs::get_if_addrs()?;
-    all.retain(|interface| interface.index.is_none_or(|it| !for_guests.of_vnets.contains(&it)));
+    all.retain(|interface| {
+        interface.index.is_none_or(|index| !for_guests.of_vnets.contains(&index))
+    });
     Ok(all.into_iter().map(address).collect())
 }
 

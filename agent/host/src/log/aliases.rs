@@ -40,7 +40,9 @@ const ALIASES: &[(&str, &str)] = &[
 /// Returns the log filter extended with a directive for the internal crate path of each public
 /// module path that it names.
 pub(super) fn expand_module_aliases(filter: &str) -> String {
-    let directives = filter.split(',').filter_map(|it| Some(it.split_at(it.find(['[', '='])?)));
+    let directives = filter
+        .split(',')
+        .filter_map(|directive| Some(directive.split_at(directive.find(['[', '='])?)));
     let mut public: Vec<_> = directives.filter(|(path, _)| path.starts_with("peerage:")).collect();
     // Of two directives with the same target the later wins, so the more specific one goes last.
     public.sort_by_key(|(path, _)| path.len());

@@ -35,10 +35,8 @@ impl<S: Subscriber> Layer<S> for RecentLines {
 
 /// Returns lines that this process has logged.
 pub fn recent_lines(query: &LogQuery) -> LogPage {
-    let (lines, after) = (
-        LINES.lock().unwrap_or_else(PoisonError::into_inner),
-        query.after.as_ref().and_then(|it| it.parse().ok()),
-    );
+    let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+    let after = query.after.as_ref().and_then(|cursor| cursor.parse().ok());
     let new =
         lines.iter().filter(|(number, _)| Some(*number) > after).map(|(_, line)| line.clone());
     LogPage::new(new.collect(), lines.back().map(|last| last.0.to_string()), query)

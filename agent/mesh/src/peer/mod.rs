@@ -306,7 +306,7 @@ impl Peer {
         PeerStatus {
             carried: [stats.frame_rx, stats.frame_tx]
                 .iter()
-                .map(|it| it.stream + it.datagram)
+                .map(|frames| frames.stream + frames.datagram)
                 .sum(),
             peer: self.id,
             path: self.path(),

@@ -195,11 +195,12 @@ async fn accept_join(
 ) {
     let busy = CloseCode::Busy.number().into();
     let remote = canonical(connection.remote_address());
-    let Some(at_door) = limiter.admit_join_connection(remote.ip(), guard) else {
+    let Some(pending_join) = limiter.admit_join_connection(remote.ip(), guard) else {
         return connection.close(busy, b"too many nodes join at once, try again");
     };
-    let end = at_door.eviction_token();
-    let incoming_join = IncomingJoin { connection: connection.clone(), peer, remote, at_door };
+    let end = pending_join.eviction_token();
+    let incoming_join =
+        IncomingJoin { connection: connection.clone(), peer, remote, at_door: pending_join };
     if pool.router.enqueue_join(incoming_join).is_err() {
         return connection.close(busy, b"joining is not served here now");
     }

@@ -488,7 +488,8 @@ impl Pool {
         id: NodeId,
         except: Option<NodeId>,
     ) -> Vec<DialCandidate> {
-        let others = self.peers().into_iter().filter(|it| Some(it.id) != except && it.can_relay());
+        let others =
+            self.peers().into_iter().filter(|peer| Some(peer.id) != except && peer.can_relay());
         let others = others.map(|other| other.id).collect();
         let through = self.read_state().routes.order_relays(id, others, &mut rand::rng());
         let relays = through.into_iter().filter_map(|other| self.relays.get_or_insert(id, other));

@@ -106,5 +106,5 @@ impl Backup {
 /// Loads the cluster that has the most data in `image`, as the node with this key.
 fn load_cluster(image: &RecoveredState, key: &Keypair) -> Option<RecoveredCluster> {
     let now = Now { mono: Duration::ZERO, wall_ms: 0 };
-    RecoveredCluster::all(image, key, now).into_iter().max_by_key(|it| it.replica.bytes())
+    RecoveredCluster::all(image, key, now).into_iter().max_by_key(|cluster| cluster.replica.bytes())
 }

@@ -60,7 +60,7 @@ impl Backup {
         let mut edits = Vec::from_iter(
             ["", network::RECORDS]
                 .into_iter()
-                .flat_map(|it| self.replica.documents(it))
+                .flat_map(|prefix| self.replica.documents(prefix))
                 .map(to_edit)
                 .chain(access.edits),
         );
@@ -95,12 +95,12 @@ impl Backup {
         edits.extend(jobs.iter().map(|(id, job)| {
             BackupJob { enabled: false, requested_ms: 0, ..job.clone() }.edit(id)
         }));
-        let jobs = jobs.iter().filter(|it| it.1.enabled).map(|(id, _)| {
+        let jobs = jobs.iter().filter(|job| job.1.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
         });
         // The other hosts get new IDs, or have yet to join.
         let limited = documents_with_nodes(&self.replica)
-            .filter(|(_, nodes)| nodes.iter().any(|it| *it != me));
+            .filter(|(_, nodes)| nodes.iter().any(|node| *node != me));
         let nodes = limited.map(|(path, nodes)| {
             let names = Vec::from_iter(nodes.iter().map(|node| self.roster.name_of(node))).join(",");
             format!("the nodes of {path}; when they have joined, run `peerage settings set {path} nodes={names}`")

@@ -112,7 +112,10 @@ None => format!("{path}: the secret {field}; set it again"),
 }),
         });
     let keys = StoredCertificate::all(replica)
-        .filter(|it| it.issued.source == Source::Imported && !meta.contains_key(&key_name(it)))
+        .filter(|certificate| {
+            certificate.issued.source == Source::Imported
+                && !meta.contains_key(&key_name(certificate))
+        })
         .map(|StoredCertificate { slot, .. }| {
             let of = slot.node.map(|node| format!(" of {}", roster.name_of(&node)));
             let name = slot.name;
@@ -123,7 +126,8 @@ None => format!("{path}: the secret {field}; set it again"),
 }
 
 fn sealed_fields(replica: &Replica) -> impl Iterator<Item = (&Path, &Field, &Value)> {
-    let documents = ["", USERS, REALM_RECORDS].into_iter().flat_map(|it| replica.documents(it));
+    let documents =
+        ["", USERS, REALM_RECORDS].into_iter().flat_map(|prefix| replica.documents(prefix));
     documents.flat_map(|(path, document)| {
         let sealed = document.fields().filter(|(_, value, _)| is_sealed(value));
         sealed.map(move |(field, value, _)| (path, field, value))

@@ -39,7 +39,7 @@ pub(super) async fn maintain_connections(members: Members, mesh: Mesh, tasks: Ta
             let dials = upkeep.dial.into_iter().map(|node| (node, Duration::ZERO));
             let mut spacing = Duration::ZERO;
             for (node, mut wait) in
-                dials.chain(upkeep.expect.into_iter().map(|it| (it, DIALLED_WITHIN)))
+                dials.chain(upkeep.expect.into_iter().map(|node| (node, DIALLED_WITHIN)))
             {
                 if !before.contains(&node) {
                     if active_view.alive.contains(&node) {
@@ -97,7 +97,7 @@ pub(super) async fn send_gc_request(
     request: &[u8],
     time_limit: Duration,
 ) -> Result<Bytes, RpcError> {
-    let is_alive = members.status(&peer).is_some_and(|it| it.state == State::Alive);
+    let is_alive = members.status(&peer).is_some_and(|status| status.state == State::Alive);
     if !is_alive && !mesh.is_connected(peer) {
         return Err(RpcError::NotConnected);
     }

@@ -42,8 +42,8 @@ impl LagTracker {
         let mut seen_own = None;
         loop {
             ticks.tick().await;
-            let (all, own) =
-                (node_meta.all().borrow().clone(), replica.progress().borrow().digest.clone());
+            let all = node_meta.all().borrow().clone();
+            let own = replica.progress().borrow().digest.clone();
             // Skip the comparison if neither the members' metadata nor our digest has changed.
             if Arc::ptr_eq(&all, &seen) && seen_own.as_ref() == Some(&own) {
                 continue;

@@ -92,8 +92,9 @@ pub(super) fn load_replica(
     let is_shared = first.len() >= PARALLEL_LOAD_MIN && !disk.clock.is_simulated();
     let second = first.split_off(first.len() / if is_shared { 2 } else { 1 });
     let helper = is_shared.then(|| thread::spawn(|| Vec::from_iter(decode_changes(second))));
-    let second =
-        helper.into_iter().flat_map(|it| it.join().unwrap_or_else(|why| resume_unwind(why)));
+    let second = helper
+        .into_iter()
+        .flat_map(|thread| thread.join().unwrap_or_else(|why| resume_unwind(why)));
     Replica::load(
         datacenter,
         disk.key,

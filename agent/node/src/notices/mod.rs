@@ -69,7 +69,8 @@ impl Notices {
     #[doc(hidden)]
     pub fn set_part(&self, kind: NoticeKind, source: &'static str, state: Option<(&str, &str)>) {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        let first = |parts: &Parts| parts.iter().find(|it| it.0.0 == kind).map(|it| it.1.clone());
+        let first =
+            |parts: &Parts| parts.iter().find(|part| part.0.0 == kind).map(|part| part.1.clone());
         let shown = first(&parts);
         let is_new = parts.remove(&(kind, source)).is_none();
         if let Some((message, hint)) = state {

@@ -68,7 +68,7 @@ impl TreeRouter {
             groups.entry(indexes).or_default().push(node);
         }
         let select =
-            |indexes: Vec<usize>| indexes.into_iter().map(|it| changes[it].clone()).collect();
+            |indexes: Vec<usize>| indexes.into_iter().map(|index| changes[index].clone()).collect();
         groups.into_iter().map(|(indexes, nodes)| (nodes, select(indexes))).collect()
     }
 
@@ -144,7 +144,7 @@ mod tests {
             let absent = self.absent.borrow().clone();
             let mut copies = BTreeMap::new();
             let mut rng = StdRng::seed_from_u64(1);
-            for router in self.routers.iter_mut().filter(|it| !absent.contains(&it.me)) {
+            for router in self.routers.iter_mut().filter(|router| !absent.contains(&router.me)) {
                 let mut overlay = Overlay::new(router.me, ACTIVE_VIEW_MAX);
                 overlay.set_members(self.members.clone(), |index| {
                     match absent.contains(&ids[index]) {
@@ -156,8 +156,9 @@ mod tests {
                 for (nodes, changes) in
                     router.route(changes, &others, overlay.active_view(), &mut rng)
                 {
-                    for (node, change) in
-                        nodes.iter().flat_map(|node| changes.iter().map(move |it| (node, it)))
+                    for (node, change) in nodes
+                        .iter()
+                        .flat_map(|node| changes.iter().map(move |change| (node, change)))
                     {
                         *copies.entry((*node, change.dot.writer.node)).or_default() += 1;
                     }

@@ -487,7 +487,8 @@ mod tests {
     /// callers must not need a lock for that.
     #[tokio::test]
     async fn concurrent_transaction_sees_the_earlier_one() {
-        let (replica, taken): (_, NodeName) = (spawn_replica(), "pve-1".parse().unwrap());
+        let replica = spawn_replica();
+        let taken: NodeName = "pve-1".parse().unwrap();
         let admit = |n: u8| {
             let id = NodeId([n; 32]);
             let name = taken.clone();
@@ -584,7 +585,7 @@ mod tests {
         })
         .await;
         assert_eq!(pushes.try_recv().unwrap().1, 1);
-        let floor = replica.read(|it| it.gc_watermark().version().id).await.unwrap();
+        let floor = replica.read(|replica| replica.gc_watermark().version().id).await.unwrap();
         let push = PushInfo { from: OTHER, gc_watermark_id: floor, receipt: false };
         replica.merge_pushed(Vec::new(), false, push).await.unwrap();
         write_edit(&replica, false, |_| {

@@ -47,8 +47,9 @@ impl ReplicaHandle {
             });
         }
         let look_up = move |replica: &Replica| {
-            let stored =
-                |bytes: &ByteBuf| UnverifiedHeader::peek(bytes).filter(|it| replica.has_stored(it));
+            let stored = |bytes: &ByteBuf| {
+                UnverifiedHeader::peek(bytes).filter(|header| replica.has_stored(header))
+            };
             // An honest peer sends changes in order. If the first and last are new, so are the
             // rest, and the duplicate lookup can be skipped.
             let mut ends = changes.first().into_iter().chain(changes.last());

@@ -70,8 +70,8 @@ impl Files {
         };
         let running_path = folder.join("running");
         let running = Some(&running_path)
-            .filter(|it| it.is_file())
-            .and_then(|it| serde_json::from_slice(&fs::read(it).ok()?).ok());
+            .filter(|path| path.is_file())
+            .and_then(|path| serde_json::from_slice(&fs::read(path).ok()?).ok());
         let classes = CLASSES.into_iter().map(open).collect::<Result<_, _>>()?;
         let events = open(("events", EVENTS_SHARE))?;
         let mut files =

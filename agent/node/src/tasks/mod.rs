@@ -136,7 +136,7 @@ impl State {
     fn end(&mut self, task: TaskEntry) {
         self.running.remove(&task.id);
         if self.pending.len() >= PENDING_MAX {
-            let expendable = self.pending.iter().position(|it| class_of(it) > 0);
+            let expendable = self.pending.iter().position(|task| class_of(task) > 0);
             self.pending.remove(expendable.unwrap_or(0));
         }
         self.pending.push_back(task);
@@ -206,7 +206,9 @@ impl TaskLog {
         let suspended = task.checkpoint.as_ref().and_then(|wanted| {
             let mut state = lock(&self.0.state);
             let mut all = state.suspended.keys().filter_map(|id| state.running.get(id));
-            let found = all.find(|it| it.checkpoint.iter().any(|it| it.key == wanted.key))?.clone();
+            let found = all
+                .find(|task| task.checkpoint.iter().any(|checkpoint| checkpoint.key == wanted.key))?
+                .clone();
             state.suspended.remove(&found.id);
             Some(found)
         });
@@ -304,7 +306,7 @@ impl TaskLog {
                         .running
                         .values()
                         .chain(&state.pending)
-                        .filter(|it| classes.contains(&class_of(it)))
+                        .filter(|task| classes.contains(&class_of(task)))
                         .cloned(),
                 )
             };
@@ -382,20 +384,21 @@ impl TaskLog {
         };
         let mut events = Vec::new();
         if self.0.events.count() > writer.events_written {
-            let number =
-                |id: &str| id.rsplit('-').next().and_then(|it| it.parse().ok()).unwrap_or(0);
+            let number = |id: &str| {
+                id.rsplit('-').next().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+            };
             let new = self
                 .0
                 .events
                 .newest()
-                .take_while(|it| number(&it.id) > writer.events_written)
+                .take_while(|event| number(&event.id) > writer.events_written)
                 .take(EVENTS_PER_WRITE_MAX as usize);
-            events.extend(
-                new.map(|it| StoredEvent::new(it.id, it.at_ms, FeedEvent::clone(&it.thing))),
-            );
+            events.extend(new.map(|event| {
+                StoredEvent::new(event.id, event.at_ms, FeedEvent::clone(&event.thing))
+            }));
             events.reverse();
             writer.events_written =
-                events.last().map_or(writer.events_written, |it| number(&it.id));
+                events.last().map_or(writer.events_written, |event| number(&event.id));
         }
         let result = writer.files.write(&ended, running, &events, self.now_ms());
         if let (Err(error), false) = (&result, writer.has_failed) {
@@ -461,7 +464,7 @@ mod tests {
         assert_eq!(open(folder.path()).await.search(filter, 9, |_| true).await.len(), 1);
         let size: u64 = std::fs::read_dir(folder.path())
             .unwrap()
-            .map(|it| it.unwrap().metadata().unwrap().len())
+            .map(|entry| entry.unwrap().metadata().unwrap().len())
             .sum();
         assert!(size <= 1 << 20, "{size}");
     }

@@ -109,7 +109,7 @@ impl Segments {
 /// Passes the entries to `visit`, newest first, until it returns false. Damaged lines are skipped.
 pub(super) fn scan<T: DeserializeOwned>(paths: &[PathBuf], mut visit: impl FnMut(T) -> bool) {
     for bytes in paths.iter().flat_map(fs::read) {
-        if !bytes.rsplit(|it| *it == b'\n').flat_map(serde_json::from_slice).all(&mut visit) {
+        if !bytes.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice).all(&mut visit) {
             return;
         }
     }
@@ -132,13 +132,14 @@ mod tests {
     fn oldest_entries_are_dropped_by_size_and_by_age() {
         let folder = tempfile::tempdir().unwrap();
         let mut segments = Segments::open(folder.path(), "log", 8_000, SEGMENT_MS_MAX, 0).unwrap();
-        segments.append((0..10_000).map(|it| [it]), 1).unwrap();
+        segments.append((0..10_000).map(|number| [number]), 1).unwrap();
         let kept = entries(&segments);
         assert!(
             kept.len() > 900 && kept.iter().copied().eq((10_000 - kept.len() as u32..10_000).rev())
         );
         assert!(
-            segments.paths().iter().map(|it| fs::metadata(it).unwrap().len()).sum::<u64>() <= 8_000
+            segments.paths().iter().map(|path| fs::metadata(path).unwrap().len()).sum::<u64>()
+                <= 8_000
         );
         segments.append([[7]].into_iter(), 3 * SEGMENT_MS_MAX).unwrap();
         assert_eq!(

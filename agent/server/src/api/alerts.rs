@@ -29,7 +29,9 @@ impl Serve<AcknowledgeAlert> for Agent {
         }
         let mut alerts = self.visible_alerts(caller).await;
         let node = self.node.name();
-        alerts.retain(|it| it.id == alert || Path::new(&it.name) == Path::new(&alert));
+        alerts.retain(|candidate| {
+            candidate.id == alert || Path::new(&candidate.name) == Path::new(&alert)
+        });
         let id = match &alerts[..] {
             [only] => &only.id,
             [] => {
@@ -40,7 +42,7 @@ impl Serve<AcknowledgeAlert> for Agent {
                 .hint(format!("`peerage node alerts {node}` lists its alerts")));
             }
             several => {
-                let ids = Vec::from_iter(several.iter().map(|it| it.id.as_str())).join(", ");
+                let ids = Vec::from_iter(several.iter().map(|alert| alert.id.as_str())).join(", ");
                 return Err(ApiError::new(
                     ErrorCode::BadRequest,
                     format!("{node} has several alerts about {alert}"),
@@ -60,8 +62,9 @@ impl Agent {
     pub(super) async fn visible_alerts(&self, caller: &Caller) -> Vec<Alert> {
         let mut alerts = self.resources.current_alerts().await;
         let visibility = self.visibility_filter(caller);
-        alerts.retain(|it| {
-            it.kind != AlertKind::Storage || visibility.can_read(&format!("storage/{}", it.name))
+        alerts.retain(|alert| {
+            alert.kind != AlertKind::Storage
+                || visibility.can_read(&format!("storage/{}", alert.name))
         });
         alerts
     }

@@ -31,7 +31,7 @@ impl Serve<CheckAllowlist> for Agent {
             storage_type,
             place: place.map(Into::into),
             has_secrets: secrets,
-            commands: commands.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect(),
+            commands: commands.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         };
         let helper = self.guests.helper();
         let (own, others) = tokio::join!(
@@ -44,7 +44,10 @@ impl Serve<CheckAllowlist> for Agent {
             refusal: result.err(),
         });
         // A member speaks only for itself.
-        let others = others.into_iter().filter(|(from, it)| it.id == *from).map(|(_, it)| it);
+        let others = others
+            .into_iter()
+            .filter(|(from, verdict)| verdict.id == *from)
+            .map(|(_, verdict)| verdict);
         let mut verdicts = Vec::from_iter(own.into_iter().chain(others));
         verdicts.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(List::from_vec(verdicts))

@@ -37,7 +37,10 @@ impl Serve<ListPendingApprovals> for Agent {
                     path: pending.path.to_string(),
                     secrets,
                     destination: fields_to_api(&pending.path, &pending.destination, &roster),
-                    etag: replica.document(&pending.path).map(|it| it.tag()).unwrap_or_default(),
+                    etag: replica
+                        .document(&pending.path)
+                        .map(|document| document.tag())
+                        .unwrap_or_default(),
                 }
             };
             Pending::all(replica, &request.prefix).into_iter().map(to_api).collect()

@@ -88,7 +88,7 @@ impl Serve<GetBackupSchedule> for Agent {
         caller: &Caller,
         request: GetBackupSchedule,
     ) -> ApiResult<Option<ScheduledBackups>> {
-        Ok(self.serve(caller, Detailed(request)).await?.map(|it| it.schedule))
+        Ok(self.serve(caller, Detailed(request)).await?.map(|details| details.schedule))
     }
 }
 
@@ -108,7 +108,7 @@ impl Serve<RemoveBackupSchedule> for Agent {
         caller: &Caller,
         request: RemoveBackupSchedule,
     ) -> ApiResult<Option<ScheduledBackups>> {
-        Ok(self.serve(caller, Detailed(request)).await?.map(|it| it.schedule))
+        Ok(self.serve(caller, Detailed(request)).await?.map(|details| details.schedule))
     }
 }
 
@@ -123,17 +123,17 @@ impl Agent {
             // Other members write these times, and a year beyond 9999 cannot be formatted.
             let time = |ms: u64| rfc3339(ms.min(1 << 44));
             let keep_within_s = schedule.age_min_s();
-            let missing = last.iter().flat_map(|it| it.missing.clone()).collect();
+            let missing = last.iter().flat_map(|backup| backup.missing.clone()).collect();
             let schedule = ScheduledBackups {
                 every_s: schedule.every_s,
                 at: format!("{:02}:{:02}", schedule.at_s / 3600, schedule.at_s / 60 % 60),
                 keep: schedule.keep,
                 next: time(schedule.next_ms(now_ms)),
                 due: schedule.is_due(last.as_ref(), now_ms),
-                last: last.map(|it| StoredBackup {
-                    time: time(it.made_ms),
-                    node: roster.name_of(&it.node),
-                    file: it.file,
+                last: last.map(|backup| StoredBackup {
+                    time: time(backup.made_ms),
+                    node: roster.name_of(&backup.node),
+                    file: backup.file,
                 }),
                 problem: schedule.pinned_storage(replica, &roster).err(),
                 storage: schedule.storage,
@@ -147,15 +147,15 @@ impl Agent {
         };
         let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
         let reported = members.into_iter().find_map(|member| {
-            let notice = member.notices.iter().find(|it| {
-                it.kind == NoticeKind::Backups.as_str() && it.message != BACKUP_NOTICE
+            let notice = member.notices.iter().find(|notice| {
+                notice.kind == NoticeKind::Backups.as_str() && notice.message != BACKUP_NOTICE
             })?;
             Some(format!("{}: {}", member.name, notice.message))
         });
         let schedule = &mut scheduled.schedule;
         schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));
         if !self.visibility_filter(caller).can_read(&format!("storage/{}", schedule.storage)) {
-            let file = schedule.last.iter_mut().map(|it| &mut it.file);
+            let file = schedule.last.iter_mut().map(|backup| &mut backup.file);
             for text in file.chain([&mut schedule.storage]).chain(&mut schedule.problem) {
                 HIDDEN.clone_into(text);
             }
@@ -209,7 +209,7 @@ fn schedule_edits(
         )));
     }
     schedule.keep_within_s =
-        request.keep_within.map_or(schedule.keep_within_s, |it| it.duration().as_secs());
+        request.keep_within.map_or(schedule.keep_within_s, |span| span.duration().as_secs());
     // A number without a unit is in seconds, and would have older files deleted at once.
     if request.keep_within.is_some() && (1..schedule.every_s).contains(&schedule.keep_within_s) {
         return Err(invalid("the time to keep backups is shorter than their interval")
@@ -234,6 +234,7 @@ fn schedule_edits(
 /// Parses `HH:MM` into seconds after midnight.
 fn parse_time_of_day(text: &str) -> Option<u64> {
     let (hours, minutes) = text.split_once(':').filter(|(_, minutes)| minutes.len() == 2)?;
-    let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: u64 = hours.parse().ok()?;
+    let minutes: u64 = minutes.parse().ok()?;
     (hours < 24 && minutes < 60).then(|| hours * 3600 + minutes * 60)
 }

@@ -269,7 +269,8 @@ impl Agent {
 
 /// Recognizes an unknown route by its hint, in which every release suggests other routes.
 fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
-    if error.code != ErrorCode::NotFound || !error.hint.as_ref().is_some_and(|it| it.contains(ROOT))
+    if error.code != ErrorCode::NotFound
+        || !error.hint.as_ref().is_some_and(|hint| hint.contains(ROOT))
     {
         return error;
     }

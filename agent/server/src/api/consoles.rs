@@ -91,13 +91,13 @@ impl Agent {
         let session = ConsoleSession {
             agent: self.clone(),
             caller: caller.clone(),
-            node_id: other.as_ref().map_or_else(|| self.id(), |it| it.id.to_string()),
+            node_id: other.as_ref().map_or_else(|| self.id(), |member| member.id.to_string()),
             has_host_access: AtomicBool::new(guest.is_none()),
             guest,
         };
         session.authorize()?;
         Ok(DuplexReply {
-            forwarded_to: other.as_ref().map(|it| (it.id, it.name.clone())),
+            forwarded_to: other.as_ref().map(|member| (member.id, member.name.clone())),
             traffic: Traffic::Interactive,
             run: Box::new(|client| Box::pin(session.run(client, other))),
         })
@@ -168,7 +168,7 @@ impl ConsoleSession {
 
     /// Returns the node to which the guest has just migrated.
     fn departure(&self) -> Option<NodeId> {
-        let guest = self.guest.as_ref().filter(|it| it.engine == Engine::Libvirt)?;
+        let guest = self.guest.as_ref().filter(|guest| guest.engine == Engine::Libvirt)?;
         self.agent.vms.departure(&guest.key.parse().ok()?)
     }
 

@@ -162,7 +162,7 @@ impl IncomingStreams {
         let (sender, connections) = mpsc::channel(1);
         {
             let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            streams.retain(|_, it| !it.is_closed());
+            streams.retain(|_, stream| !stream.is_closed());
             streams.insert(key, sender);
         }
         let stream = IncomingStream {
@@ -182,7 +182,7 @@ impl IncomingStreams {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(key)
-            .filter(|it| !it.is_closed())
+            .filter(|stream| !stream.is_closed())
             .cloned()
     }
 }

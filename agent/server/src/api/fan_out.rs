@@ -55,7 +55,8 @@ impl Agent {
         request_for: impl Fn(&Member) -> O,
     ) -> BoxStream<'a, (Member, Result<Output<O>, MemberError>)> {
         let deadline = Instant::now() + limits.total_timeout;
-        let requests = Vec::from_iter(members.into_iter().map(|it| (request_for(&it), it)));
+        let requests =
+            Vec::from_iter(members.into_iter().map(|member| (request_for(&member), member)));
         let ask = move |(request, member): (O, Member)| async move {
             let is_asked = member.state == MemberState::Alive
                 || limits.asks_suspects && member.state != MemberState::Down;

@@ -22,7 +22,7 @@ impl Serve<ListFormerNodes> for Agent {
                     .map(|node| roster.name_of(node))
                     .collect(),
             });
-            documents.filter(|it| !it.nodes.is_empty()).collect()
+            documents.filter(|document| !document.nodes.is_empty()).collect()
         };
         membership.replica.read(read).await.map(List::from_vec).map_err(write_error_to_api)
     }

@@ -25,8 +25,8 @@ impl Serve<FollowTask> for Agent {
             self.follow_remote(caller, &member, &request).await?
         };
         let visibility = self.visibility_filter(caller);
-        task.filter(|it| visibility.can_follow_task(it, &member.id))
-            .and_then(|it| to_task(self.with_live_state(it, &visibility), &member, &visibility))
+        task.filter(|task| visibility.can_follow_task(task, &member.id))
+            .and_then(|task| to_task(self.with_live_state(task, &visibility), &member, &visibility))
             .ok_or_else(|| no_task_error(id))
     }
 }
@@ -71,9 +71,9 @@ impl Agent {
         match (&response, member.id.parse()) {
             (Some(Err(error)), _) if error.code == ErrorCode::Forbidden => return Ok(None),
             // The caller's next list of guests must show what the job has done.
-            (Some(Ok(it)), Ok(node)) if it.task.record.status != TaskStatus::Running => {
+            (Some(Ok(details)), Ok(node)) if details.task.record.status != TaskStatus::Running => {
                 self.guests.refresh(node);
-                if let Some(target) = it.job.as_ref().and_then(migration_target) {
+                if let Some(target) = details.job.as_ref().and_then(migration_target) {
                     self.guests.refresh(target);
                 }
             }

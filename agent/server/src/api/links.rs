@@ -167,21 +167,26 @@ impl Serve<ListReach> for Agent {
         let after = request.after.clone().unwrap_or_default();
         let listed = || -> Vec<Member> {
             let members = members::list_members(&self.node).into_iter();
-            members.filter(|it| !it.state.is_gone() && it.name > after).take(limit).collect()
+            members
+                .filter(|member| !member.state.is_gone() && member.name > after)
+                .take(limit)
+                .collect()
         };
         let mut members = listed();
         let own = self.node.id().to_string();
         let has_row =
             matches!(caller, Caller::Forwarded(_)) || members.iter().any(|member| member.id == own);
         if has_row && request.measure {
-            let alive = members.iter().filter(|it| it.state == MemberState::Alive && !it.is_self);
+            let alive = members
+                .iter()
+                .filter(|member| member.state == MemberState::Alive && !member.is_self);
             let policy = self.sign_in.rights().policy();
             let may_see = |member: &&Member| {
                 decide(&policy, caller, ListReach::VERB.on(Resource::Node(&member.id))).allows()
             };
             let dials = alive
                 .filter(may_see)
-                .filter_map(|it| Some(self.node.mesh().connect(it.id.parse().ok()?)));
+                .filter_map(|member| Some(self.node.mesh().connect(member.id.parse().ok()?)));
             // Wait only a third of the timeout, because this request is forwarded to the members in
             // up to two batches that must all respond within two seconds. Members not connected by
             // then are reported as not measured.

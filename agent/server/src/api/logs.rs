@@ -51,7 +51,9 @@ impl Serve<GetAgentLog> for Agent {
             return self.remote_log(caller, other, &request).await;
         }
         // The cursors of the lines in memory are numbers.
-        if log::to_journal() && query.after.as_ref().is_none_or(|it| it.parse::<u128>().is_err()) {
+        if log::to_journal()
+            && query.after.as_ref().is_none_or(|cursor| cursor.parse::<u128>().is_err())
+        {
             let _permit = self.diagnosis_permits.acquire().await;
             match self.guests.helper().request_host(&HostRequest::ReadAgentLog(query.clone())).await
             {
@@ -85,8 +87,8 @@ impl Agent {
                 format!("at most {LINES_MAX} lines can be read at once"),
             ));
         }
-        if after.as_ref().is_some_and(|it| {
-            it.len() > CURSOR_BYTES_MAX || !it.bytes().all(|it| it.is_ascii_graphic())
+        if after.as_ref().is_some_and(|cursor| {
+            cursor.len() > CURSOR_BYTES_MAX || !cursor.bytes().all(|byte| byte.is_ascii_graphic())
         }) {
             return Err(ApiError::new(
                 ErrorCode::BadRequest,
@@ -108,7 +110,10 @@ impl Agent {
             timeout(REMOTE_TIMEOUT, self.ask(caller, other, request)).await.map_err(|_| late)??;
         // The other node is not trusted to have escaped its text, or to give a time that can be shown.
         for line in &mut page.lines {
-            *line = LogLine::new(line.time_ms.filter(|it| *it < 1 << 44), line.text.as_bytes());
+            *line = LogLine::new(
+                line.time_ms.filter(|time_ms| *time_ms < 1 << 44),
+                line.text.as_bytes(),
+            );
         }
         Ok(page)
     }

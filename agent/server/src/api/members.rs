@@ -93,7 +93,7 @@ fn member_state(member: &roster::Member, me: NodeId, statuses: &MemberStatuses) 
         MembershipState::Removed(_) => MemberState::Removed,
         MembershipState::Member if member.id == me => MemberState::Alive,
         MembershipState::Member => {
-            state_to_api(statuses.get(&member.id).map_or(State::Unknown, |it| it.state))
+            state_to_api(statuses.get(&member.id).map_or(State::Unknown, |status| status.state))
         }
     }
 }
@@ -429,7 +429,8 @@ pub(super) fn replication_lag(node: &Node, filter: NoticeFilter) -> Vec<Lag> {
     else {
         return Vec::new();
     };
-    let (held, lagging) = (membership.replica.progress().borrow().clone(), &membership.lagging);
+    let held = membership.replica.progress().borrow().clone();
+    let lagging = &membership.lagging;
     let mut list: Vec<Lag> = view
         .roster
         .current()

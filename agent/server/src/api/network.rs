@@ -43,7 +43,8 @@ impl Serve<ListInterfaces> for Agent {
             mac: device.mac.clone(),
             addresses: device.addresses.clone(),
             master: master_of(device).map(|master| master.name.clone()),
-            guest_ports: guests.iter().filter(|it| it.master == Some(device.index)).count() as u32,
+            guest_ports: guests.iter().filter(|port| port.master == Some(device.index)).count()
+                as u32,
             managed: device.is_managed(),
         };
         Ok(own.into_iter().filter(|device| !device.is_loopback).map(describe).collect())
@@ -66,12 +67,13 @@ impl Serve<ListAttachedGuests> for Agent {
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
         let has_bridge =
             |host: &Host| bridges.values().any(|nodes| host.is_among(nodes.as_deref()));
-        let named = roster.current().filter(|it| it.id != membership.me && !is_forwarded);
+        let named = roster.current().filter(|member| member.id != membership.me && !is_forwarded);
         let named = named.map(Host::from_member).filter(has_bridge);
         let named = BTreeMap::from_iter(named.map(|host| (host.id, host.name)));
         let mut all = vec![self.own_attached_guests(caller, bridges.into_keys().collect()).await?];
         if !named.is_empty() {
-            let reports = self.list_from_members(caller, &request, |it| named.contains_key(&it.id));
+            let reports =
+                self.list_from_members(caller, &request, |member| named.contains_key(&member.id));
             let mut reports: BTreeMap<String, AttachedGuests> = reports.await.into_iter().collect();
             // A node is believed only about itself.
             all.extend(named.into_iter().map(|(id, node)| match reports.remove(&id) {
@@ -93,10 +95,13 @@ impl Agent {
     ) -> ApiResult<AttachedGuests> {
         let devices = read_devices().await?;
         let planned = self.programs.network_devices();
-        let bridges = devices.iter().filter(|it| it.is_managed() && bridges.contains(&it.name));
+        let bridges =
+            devices.iter().filter(|device| device.is_managed() && bridges.contains(&device.name));
         let bridges = BTreeSet::from_iter(bridges.map(|bridge| Some(bridge.index)));
-        let is_guest = |it: &&Device| {
-            bridges.contains(&it.master) && !it.is_managed() && !planned.contains(&it.name)
+        let is_guest = |device: &&Device| {
+            bridges.contains(&device.master)
+                && !device.is_managed()
+                && !planned.contains(&device.name)
         };
         let ports = Vec::from_iter(devices.iter().filter(is_guest));
         let mut report = AttachedGuests {
@@ -123,9 +128,10 @@ impl Agent {
             };
             // A port's name can contain that of a guest which the caller may not see.
             match inventory.guests.iter().any(|guest| guest.macs.iter().any(is_its)) {
-                true => {
-                    visible.iter().find(|it| it.macs.iter().any(is_its)).map(|it| it.name.clone())
-                }
+                true => visible
+                    .iter()
+                    .find(|guest| guest.macs.iter().any(is_its))
+                    .map(|guest| guest.name.clone()),
                 false => sees_ports.then(|| port.name.clone()),
             }
         });

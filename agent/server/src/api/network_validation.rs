@@ -17,8 +17,9 @@ pub(super) fn check_network(
     visibility: &VisibilityFilter,
 ) -> ApiResult<()> {
     let id = |path: &Path| path.as_str().strip_prefix(SECTION).map(str::to_owned);
-    let written =
-        Documents::from_iter(after.iter().filter_map(|(path, it)| Some((id(path)?, it.clone()))));
+    let written = Documents::from_iter(
+        after.iter().filter_map(|(path, fields)| Some((id(path)?, fields.clone()))),
+    );
     if written.is_empty() {
         return Ok(());
     }
@@ -31,8 +32,9 @@ pub(super) fn check_network(
     let known = BTreeSet::from_iter(find_conflicts(&documents));
     documents.extend(written.clone());
     documents.retain(|_, fields| !fields.is_empty());
-    let new = find_conflicts(&documents).into_iter().filter(|it| !known.contains(it));
-    let Some(conflict) = new.min_by_key(|it| !written.contains_key(&it.document)) else {
+    let new = find_conflicts(&documents).into_iter().filter(|conflict| !known.contains(conflict));
+    let Some(conflict) = new.min_by_key(|conflict| !written.contains_key(&conflict.document))
+    else {
         return Ok(());
     };
     let paths = [Some(&conflict.document), conflict.other.as_ref()];

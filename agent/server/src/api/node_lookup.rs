@@ -55,14 +55,16 @@ impl Agent {
                 .guests
                 .known_inventories()
                 .into_iter()
-                .map(|(node, it)| (node.to_string(), it));
+                .map(|(node, inventory)| (node.to_string(), inventory));
             let can_see = |node: &str, guest: &Guest| {
                 let resource =
                     Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
                 decide(&policy, caller, Verb::audit(Area::Guest).on(resource)).allows()
             };
             inventories
-                .filter(|(node, it)| it.guests.iter().any(|guest| can_see(node, guest)))
+                .filter(|(node, inventory)| {
+                    inventory.guests.iter().any(|guest| can_see(node, guest))
+                })
                 .map(|(node, _)| node)
                 .collect()
         };
@@ -95,7 +97,7 @@ impl Agent {
                 let changes =
                     replica.document(&member_path(&member.id))?.history().map(|(change, _)| change);
                 let had_name = changes.filter(|change| {
-                    let given = change.set.get(&field).and_then(|it| it.as_str());
+                    let given = change.set.get(&field).and_then(|value| value.as_str());
                     given.is_some_and(|given| given.eq_ignore_ascii_case(&name))
                 });
                 Some((had_name.map(|change| change.stamp()).max()?, member.id))

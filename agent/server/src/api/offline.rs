@@ -71,7 +71,8 @@ pub fn query_backup(path: &Path, operation: Outline, fields: Value) -> ApiResult
             return Err(ApiError::new(ErrorCode::Refused, message));
         }
         let path = replica::Path::setting(&get.path).map_err(|e| bad_name_error(&e))?;
-        let (reveal, get) = (get.reveal, GetDocument { reveal: false, ..get });
+        let reveal = get.reveal;
+        let get = GetDocument { reveal: false, ..get };
         let mut document = settings::document_to_api(replica, roster, path.clone(), get)?.make();
         if reveal {
             reveal_secrets(&backup, &path, &mut document);

@@ -126,7 +126,7 @@ impl RevertReport {
         let shown = |name: &str| if can_read { name } else { HIDDEN }.to_owned();
         let path = shown(path.as_str());
         let field = |field: &Field| shown(field.as_str());
-        self.lost.extend(lost.map(|it| LostField { path: path.clone(), field: field(it) }));
+        self.lost.extend(lost.map(|change| LostField { path: path.clone(), field: field(change) }));
         let set = Vec::from_iter(set.map(field));
         let unset = Vec::from_iter(unset.map(field));
         if !set.is_empty() || !unset.is_empty() {

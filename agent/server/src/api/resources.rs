@@ -63,7 +63,7 @@ impl Serve<ListUsage> for Agent {
             (_, Some(answer)) => with_identity(answer, member),
             _ => {
                 let record = member.id.parse().ok().and_then(|id| records.get(&id));
-                self.gossiped_usage(member, record.map(|it| &**it))
+                self.gossiped_usage(member, record.map(|record| &**record))
             }
         };
         Ok(List::from_vec(members.into_iter().map(usage).collect()))
@@ -110,8 +110,10 @@ impl Serve<GetHost> for Agent {
         Ok(match self.ask_if_online(caller, &request.node, &request).await {
             Some(host) => Host { usage: with_identity(host.usage, member), ..host },
             None => Host {
-                usage: self
-                    .gossiped_usage(member, self.resources.records().get(&id).map(|it| &**it)),
+                usage: self.gossiped_usage(
+                    member,
+                    self.resources.records().get(&id).map(|record| &**record),
+                ),
                 system: None,
                 disks: None,
             },
@@ -170,7 +172,7 @@ impl Agent {
             records
                 .iter()
                 .filter(|(node, _)| **node == membership.me || alive.contains(node))
-                .map(|(_, it)| &**it),
+                .map(|(_, record)| &**record),
         )
     }
 
@@ -234,7 +236,7 @@ impl Agent {
             uptime_s: time_s.zip(boot_s).map(|(time_s, boot_s)| time_s.saturating_sub(boot_s)),
             figures: Figure::ALL
                 .iter()
-                .filter_map(|it| Some((it.as_str().to_owned(), figures[*it]?)))
+                .filter_map(|figure| Some((figure.as_str().to_owned(), figures[*figure]?)))
                 .collect(),
             disks: disks.to_vec(),
         }

@@ -68,7 +68,8 @@ pub fn describe_section(section: &'static Section) -> SectionInfo {
     let fields = section.types.iter().map(Some).chain(untyped).filter_map(|of_type| {
         let type_name = of_type.map(|one| one.name);
         let names = section.rules(of_type).map(|rule| rule.name);
-        let names = Vec::from_iter(names.filter(|it| section.is_field_stored_only(type_name, it)));
+        let names =
+            Vec::from_iter(names.filter(|field| section.is_field_stored_only(type_name, field)));
         (!names.is_empty()).then(|| (type_name.unwrap_or_default(), names))
     });
     let fields = BTreeMap::from_iter(fields);

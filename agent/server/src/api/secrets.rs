@@ -207,7 +207,7 @@ fn move_proxy_password(edit: &mut Edit, options: Option<&Document>) -> ApiResult
     }
     if has_no_password
         && !edit.set.contains_key(&secret)
-        && options.is_some_and(|it| it.value(secret.as_str()).is_some())
+        && options.is_some_and(|options| options.value(secret.as_str()).is_some())
     {
         edit.unset.insert(secret);
     }

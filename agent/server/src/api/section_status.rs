@@ -24,7 +24,8 @@ impl Serve<ListSectionStatus> for Agent {
         caller: &Caller,
         request: ListSectionStatus,
     ) -> ApiResult<List<DocumentStatus>> {
-        let section = Section::of(&request.section).filter(|it| it.name == request.section);
+        let section =
+            Section::of(&request.section).filter(|section| section.name == request.section);
         let section = section.ok_or_else(|| {
             ApiError::new(
                 ErrorCode::NotFound,
@@ -41,11 +42,11 @@ impl Serve<ListSectionStatus> for Agent {
             let documents = replica.documents(section.name).filter(|(path, _)| {
                 Section::of(path.as_str()).is_some() && visibility.can_read(path.as_str())
             });
-            let mut documents = Vec::from_iter(documents.map(|(path, it)| {
+            let mut documents = Vec::from_iter(documents.map(|(path, document)| {
                 (
                     path.clone(),
-                    it.stamp().map(|it| it.to_string()),
-                    effective_fields(path, it, &members),
+                    document.stamp().map(|stamp| stamp.to_string()),
+                    effective_fields(path, document, &members),
                 )
             }));
             if section.name == "network" {
@@ -59,11 +60,11 @@ impl Serve<ListSectionStatus> for Agent {
         };
         let documents = membership.replica.read(read).await.map_err(write_error_to_api)?;
         let is_forwarded = matches!(caller, Caller::Forwarded(_));
-        let asked = roster.current().filter(|it| {
+        let asked = roster.current().filter(|member| {
             if is_forwarded {
-                it.id == me
+                member.id == me
             } else {
-                request.node.as_ref().is_none_or(|name| *name == it.name)
+                request.node.as_ref().is_none_or(|name| *name == member.name)
             }
         });
         let asked =
@@ -76,18 +77,19 @@ impl Serve<ListSectionStatus> for Agent {
         let named = documents
             .iter()
             .flat_map(|(_, _, nodes)| nodes)
-            .filter(|it| it.state != DocumentState::Disabled);
+            .filter(|status| status.state != DocumentState::Disabled);
         let named = BTreeSet::from_iter(named.map(|status| status.node.clone()));
         let mut reports = BTreeMap::new();
         let mut answered = BTreeSet::new();
         if !named.is_empty() {
             let request = ListSectionStatus { section: section.name.to_owned(), node: None };
-            for (from, status) in
-                self.list_from_members(caller, &request, |it| named.contains(&it.name)).await
+            for (from, status) in self
+                .list_from_members(caller, &request, |member| named.contains(&member.name))
+                .await
             {
                 let Ok(name) = from.parse().map(|id| roster.name_of(&id)) else { continue };
                 // A node is believed only about itself.
-                let own = status.nodes.into_iter().find(|it| it.node == name);
+                let own = status.nodes.into_iter().find(|status| status.node == name);
                 answered.insert(name.clone());
                 reports.extend(own.map(|own| ((status.path, name), (status.stamp, own))));
             }
@@ -95,13 +97,14 @@ impl Serve<ListSectionStatus> for Agent {
         let own_name = roster.name_of(&me);
         let mut all = Vec::new();
         for (path, stamp, mut nodes) in documents {
-            for status in nodes.iter_mut().filter(|it| it.state != DocumentState::Disabled) {
+            for status in nodes.iter_mut().filter(|status| status.state != DocumentState::Disabled)
+            {
                 if status.node == own_name {
                     (status.state, status.reason) =
                         summarize(self.visible_uses(caller, &path).await?);
                 } else if let Some((_, report)) = reports
                     .remove(&(path.to_string(), status.node.clone()))
-                    .filter(|it| it.0 == stamp)
+                    .filter(|report| report.0 == stamp)
                 {
                     *status = report;
                 } else if answered.contains(&status.node) {
@@ -122,7 +125,9 @@ impl Agent {
         // Templates and hooks that only read the document have a status of their own.
         uses.retain(|usage| {
             usage.by == path.as_str()
-                || !["mirror", "hooks/", "templates/"].iter().any(|it| usage.by.starts_with(it))
+                || !["mirror", "hooks/", "templates/"]
+                    .iter()
+                    .any(|prefix| usage.by.starts_with(prefix))
         });
         let redact = move |replica: &Replica| {
             uses.iter_mut().for_each(|usage| redact_hidden_documents(usage, replica, &visibility));
@@ -141,7 +146,7 @@ fn inherit_scope(
 ) {
     let type_name = fields.get(TYPE).and_then(Value::as_str);
     match section.id_in(path.as_str()).and_then(|id| nodes.get(id)) {
-        Some(nodes) => fields.extend(nodes.clone().map(|it| ("nodes".to_owned(), it.into()))),
+        Some(nodes) => fields.extend(nodes.clone().map(|nodes| ("nodes".to_owned(), nodes.into()))),
         None if type_name.is_none_or(|name| section.is_type_stored_only(name)) => {}
         None => drop(fields.insert("disable".to_owned(), true.into())),
     }
@@ -149,14 +154,14 @@ fn inherit_scope(
 
 /// Returns the nodes that a document names, before any has reported. `asked` maps names to IDs.
 fn unreported_nodes(fields: &Fields, asked: &BTreeMap<&str, String>) -> Vec<DocumentOnNode> {
-    let (state, reason) = match fields.get("disable").is_some_and(|it| it == true) {
+    let (state, reason) = match fields.get("disable").is_some_and(|value| value == true) {
         true => (DocumentState::Disabled, None),
         false => (DocumentState::Unknown, Some("the node does not answer, or runs version 0.1")),
     };
     let listed = fields.get("nodes").and_then(Value::as_array);
     let listed = listed.map(|nodes| BTreeSet::from_iter(nodes.iter().filter_map(Value::as_str)));
     let named = asked.iter().filter(|(name, id)| {
-        listed.as_ref().is_none_or(|it| it.contains(**name) || it.contains(id.as_str()))
+        listed.as_ref().is_none_or(|nodes| nodes.contains(**name) || nodes.contains(id.as_str()))
     });
     named
         .map(|(name, _)| DocumentOnNode {

@@ -21,12 +21,13 @@ impl Serve<ListStorage> for Agent {
         let me = membership.me;
         let only = matches!(caller, Caller::Forwarded(_)).then_some(me);
         let members = roster.clone();
-        let read = move |replica: &Replica| {
-            let documents = replica.documents(SECTION);
-            Vec::from_iter(
-                documents.filter_map(|(path, it)| unreported_status(path, it, &members, only)),
-            )
-        };
+        let read =
+            move |replica: &Replica| {
+                let documents = replica.documents(SECTION);
+                Vec::from_iter(documents.filter_map(|(path, document)| {
+                    unreported_status(path, document, &members, only)
+                }))
+            };
         let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
         let mut reports = BTreeMap::new();
         for (from, storage) in self.list_from_members(caller, &ListStorage {}, |_| true).await {
@@ -37,7 +38,9 @@ impl Serve<ListStorage> for Agent {
         }
         let own_name = roster.name_of(&me);
         for storage in &mut storages {
-            for status in storage.nodes.iter_mut().filter(|it| it.state != StorageState::Disabled) {
+            for status in
+                storage.nodes.iter_mut().filter(|status| status.state != StorageState::Disabled)
+            {
                 if status.node == own_name {
                     *status = self.programs.storage_status(&storage.path, own_name.clone());
                 } else if let Some(report) =
@@ -59,7 +62,7 @@ fn unreported_status(
     only: Option<NodeId>,
 ) -> Option<StorageStatus> {
     let mut fields = effective_fields(path, document, roster);
-    let (state, reason) = match fields.remove("disable").is_some_and(|it| it == true) {
+    let (state, reason) = match fields.remove("disable").is_some_and(|value| value == true) {
         true => (StorageState::Disabled, None),
         false => (StorageState::Unknown, Some("the node does not answer, or runs version 0.1")),
     };

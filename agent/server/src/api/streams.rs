@@ -92,7 +92,7 @@ impl Agent {
             .past_events()
             .iter()
             .rev()
-            .filter(|it| event_filter(&it.to_feed_event()))
+            .filter(|event| event_filter(&event.to_feed_event()))
             .cloned();
         let newest =
             newest.chain(past).map(|event| event_to_api(event, || visibility.notice_filter()));

@@ -123,9 +123,10 @@ impl Agent {
     ) -> TaskRecord {
         // A node is recorded by its name at that time, and its ID decides who sees the task.
         let node = |name: &str| {
-            let roster = self.node.membership().map(|it| it.roster());
-            let member =
-                roster.and_then(|it| it.resolve(name).ok().map(|it| (it.name.clone(), it.id)));
+            let roster = self.node.membership().map(|membership| membership.roster());
+            let member = roster.and_then(|roster| {
+                roster.resolve(name).ok().map(|member| (member.name.clone(), member.id))
+            });
             member.unwrap_or_else(|| (name.to_owned(), self.node.id()))
         };
         let own = (self.node.name(), self.node.id());
@@ -235,7 +236,7 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
         fields
             .iter()
             .filter(|(name, _)| !["path", "node", "name", "user", "realm"].contains(&name.as_str()))
-            .map(|it| it.1),
+            .map(|parameter| parameter.1),
     );
     let mut secrets = Vec::new();
     while let Some(value) = values.pop() {
@@ -253,7 +254,7 @@ fn masked_error(error: &ApiError, fields: &Value) -> String {
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     let message = match error.message.split_once('"') {
         Some((before, rest)) => {
-            format!("{before}\"***\"{}", rest.rsplit_once('"').map_or("", |it| it.1))
+            format!("{before}\"***\"{}", rest.rsplit_once('"').map_or("", |parts| parts.1))
         }
         None => error.message.clone(),
     };
@@ -270,7 +271,7 @@ mod tests {
     #[test]
     fn every_changing_operation_declares_a_task_or_that_it_has_none() {
         macro_rules! declarations {
-            ($($it:ty),*) => { [$((<$it>::METHOD, <$it>::PATH, <$it>::TASK)),*] };
+            ($($operation:ty),*) => { [$((<$operation>::METHOD, <$operation>::PATH, <$operation>::TASK)),*] };
         }
         for (method, path, task) in operations!(declarations) {
             assert!(method.is_read_only() || task != Recording::Undeclared, "{method:?} {path}");

@@ -28,7 +28,8 @@ impl VisibilityFilter {
 
     /// Returns whether the caller has the privilege that a job's action needs.
     pub(super) fn can_control_task(&self, task: &TaskEntry, node: &str) -> bool {
-        task.control_right(node).is_some_and(|it| decide(&self.policy, &self.caller, it).allows())
+        task.control_right(node)
+            .is_some_and(|right| decide(&self.policy, &self.caller, right).allows())
     }
 
     /// Returns whether the caller may follow a task. Whoever may start a job may also learn its

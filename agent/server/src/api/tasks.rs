@@ -36,7 +36,11 @@ impl Serve<ListTasks> for Agent {
     async fn serve(&self, caller: &Caller, request: ListTasks) -> ApiResult<TaskPage> {
         let TaskDetailsPage { tasks, next, missing } =
             self.serve(caller, Detailed(request)).await?;
-        Ok(TaskPage { tasks: tasks.into_iter().map(|it| it.task).collect(), next, missing })
+        Ok(TaskPage {
+            tasks: tasks.into_iter().map(|details| details.task).collect(),
+            next,
+            missing,
+        })
     }
 }
 
@@ -83,8 +87,8 @@ impl Serve<Detailed<ListTasks>> for Agent {
             };
             let tasks = records
                 .into_iter()
-                .filter(|it| filter.matches(it) && visibility.can_see_task(it, &member.id))
-                .filter_map(|it| to_task(it, &member, visibility));
+                .filter(|task| filter.matches(task) && visibility.can_see_task(task, &member.id))
+                .filter_map(|task| to_task(task, &member, visibility));
             let tasks = tasks.map(without_output);
             Some((
                 Vec::from_iter(tasks.take(limit + 1 + ListTasks::LIMIT_MAX as usize)),
@@ -109,7 +113,8 @@ impl Serve<Detailed<ListTasks>> for Agent {
             page.missing.extend(missing);
         }
         page.missing.sort_by(|a, b| a.node.cmp(&b.node));
-        page.next = page.tasks.last().filter(|_| has_more).map(|it| it.task.record.id.clone());
+        page.next =
+            page.tasks.last().filter(|_| has_more).map(|details| details.task.record.id.clone());
         Ok(page)
     }
 }
@@ -126,13 +131,13 @@ impl Serve<Detailed<GetTask>> for Agent {
         let visibility = self.visibility_filter(caller);
         let member = self.node_of_task(id)?;
         let task = if member.is_self {
-            self.node.tasks().find(id).await.map(|it| self.with_live_state(it, &visibility))
+            self.node.tasks().find(id).await.map(|task| self.with_live_state(task, &visibility))
         } else {
             let response = self.ask_for_task(caller, &member, &request).await;
             self.reported_or_copied(&member, id, response).await?
         };
-        task.filter(|it| visibility.can_see_task(it, &member.id))
-            .and_then(|it| to_task(it, &member, &visibility))
+        task.filter(|task| visibility.can_see_task(task, &member.id))
+            .and_then(|task| to_task(task, &member, &visibility))
             .ok_or_else(|| no_task_error(id))
     }
 }
@@ -154,12 +159,12 @@ impl Agent {
         response: Option<ApiResult<TaskDetails>>,
     ) -> ApiResult<Option<TaskEntry>> {
         match response {
-            Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|it| it.id == id)),
+            Some(Ok(task)) => Ok(Some(to_entry(task)).filter(|task| task.id == id)),
             Some(Err(error)) if error.code == ErrorCode::NotFound => Ok(None),
             _ => {
                 let copy =
                     self.copied_tasks(member.id.parse().map_err(|_| no_task_error(id))?).await;
-                let task = copy.into_iter().flatten().find(|it| it.id == id);
+                let task = copy.into_iter().flatten().find(|task| task.id == id);
                 task.map(Some).ok_or_else(|| {
                     let message = format!(
                         "{} does not answer, and no other node has a copy of this task",
@@ -189,16 +194,16 @@ impl Agent {
 
     fn task_filter(&self, request: &ListTasks) -> ApiResult<TaskFilter> {
         let ListTasks { user, action, subject, status, since, until, before, .. } = request.clone();
-        if before.as_ref().is_some_and(|it| {
-            it.is_empty()
-                || it.len() > 40
-                || !it.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-')
+        if before.as_ref().is_some_and(|cursor| {
+            cursor.is_empty()
+                || cursor.len() > 40
+                || !cursor.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
         }) {
             return Err(ApiError::new(ErrorCode::BadRequest, "`before` must be the ID of a task"));
         }
         let until = until
-            .filter(|it| *it != Since::Ever)
-            .map(|it| format!("{:011x}", it.ms(self.now_ms()).min((1 << 44) - 1)));
+            .filter(|until| *until != Since::Ever)
+            .map(|until| format!("{:011x}", until.ms(self.now_ms()).min((1 << 44) - 1)));
         let since_ms = since.map_or(0, |since| since.ms(self.now_ms()));
         Ok(TaskFilter {
             user,
@@ -242,8 +247,8 @@ impl Agent {
         let mut tasks = self.task_copies.as_ref()?.recall(node).await?;
         tasks
             .iter_mut()
-            .filter(|it| it.status == TaskStatus::Running)
-            .for_each(|it| it.status = TaskStatus::Unknown);
+            .filter(|task| task.status == TaskStatus::Running)
+            .for_each(|task| task.status = TaskStatus::Unknown);
         Some(tasks)
     }
 }

@@ -31,9 +31,10 @@ impl Serve<Detailed<ListUpdates>> for Agent {
         require_membership(&self.node)?;
         let policy = self.sign_in.rights().policy();
         let mut members = list_members(&self.node);
-        members.retain(|it| {
-            !it.state.is_gone()
-                && authorize(&policy, caller, GetUpdates::VERB.on(Resource::Node(&it.id))).is_ok()
+        members.retain(|member| {
+            !member.state.is_gone()
+                && authorize(&policy, caller, GetUpdates::VERB.on(Resource::Node(&member.id)))
+                    .is_ok()
         });
         Ok(List::from_vec(self.updates_of_members(caller, &members, request.skip_packages).await))
     }
@@ -49,7 +50,7 @@ impl Serve<Detailed<GetUpdates>> for Agent {
             Target::Here => return Ok(self.local_updates(&request).await),
             Target::There(other) => other.id.to_string(),
         };
-        let member = list_members(&self.node).into_iter().find(|it| it.id == id);
+        let member = list_members(&self.node).into_iter().find(|member| member.id == id);
         let member =
             member.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "there is no such node"))?;
         Ok(self.updates_of(caller, &[member], &request).await.remove(0))
@@ -59,7 +60,7 @@ impl Serve<Detailed<GetUpdates>> for Agent {
 impl Serve<ListUpdates> for Agent {
     async fn serve(&self, caller: &Caller, request: ListUpdates) -> ApiResult<List<NodeUpdates>> {
         let nodes = self.serve(caller, Detailed(request)).await?.all();
-        Ok(List::from_vec(nodes.into_iter().map(|it| it.updates).collect()))
+        Ok(List::from_vec(nodes.into_iter().map(|node| node.updates).collect()))
     }
 }
 
@@ -90,18 +91,19 @@ impl Agent {
         request: &GetUpdates,
     ) -> Vec<UpdateDetails> {
         let mut asked = members.to_vec();
-        asked.retain(|it| !it.is_self && !is_version_0_1(it.version.as_deref()));
+        asked.retain(|member| !member.is_self && !is_version_0_1(member.version.as_deref()));
         let others = self.fan_out(caller, asked, LIMITS, |member| {
             Detailed(GetUpdates { node: member.id.clone(), ..*request })
         });
         let own = async {
-            let member = members.iter().find(|it| it.is_self)?;
+            let member = members.iter().find(|member| member.is_self)?;
             let updates = timeout(NODES_TIMEOUT, self.local_updates(request)).await;
             Some((member.clone(), updates.map_err(|_| MemberError::TimedOut)))
         };
         let (own, others) = tokio::join!(own, others.collect::<Vec<_>>());
-        let mut answers =
-            BTreeMap::from_iter(own.into_iter().chain(others).map(|(member, it)| (member.id, it)));
+        let mut answers = BTreeMap::from_iter(
+            own.into_iter().chain(others).map(|(member, report)| (member.id, report)),
+        );
         let answer = |member: &Member| match answers.remove(&member.id) {
             Some(Ok(mut details)) => {
                 (details.updates.node, details.updates.id) =
@@ -143,7 +145,9 @@ impl Agent {
         let updates = NodeUpdates {
             manager: report.manager,
             pending: is_known.then_some(report.packages.len() as u64),
-            lists_age_s: report.refreshed_ms.map(|it| self.now_ms().saturating_sub(it) / 1000),
+            lists_age_s: report
+                .refreshed_ms
+                .map(|time_ms| self.now_ms().saturating_sub(time_ms) / 1000),
             reboot_required: Some(report.reboot_required),
             commands: Some(report.commands),
             packages: if summary { Vec::new() } else { report.packages },

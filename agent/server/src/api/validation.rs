@@ -272,7 +272,7 @@ fn check_usable(
         // The placeholders of a webhook need the names of its secrets, but not their values.
         let opened = fields
             .get("secret")
-            .and_then(|it| replica.open(path, &Field::named("secret").ok()?, it).ok());
+            .and_then(|sealed| replica.open(path, &Field::named("secret").ok()?, sealed).ok());
         let names = opened
             .as_ref()
             .and_then(Value::as_object)

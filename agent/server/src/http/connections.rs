@@ -126,8 +126,10 @@ async fn serve_connection(
     });
     let stream = TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT));
     let connection = http1_builder().serve_connection(stream, with_caller).with_upgrades();
-    if let Err(error) =
-        serve_until_shutdown(shutdown.cancelled(), connection, |it| it.graceful_shutdown()).await
+    if let Err(error) = serve_until_shutdown(shutdown.cancelled(), connection, |connection| {
+        connection.graceful_shutdown()
+    })
+    .await
     {
         debug!(%error, "a connection broke");
     }

@@ -216,9 +216,9 @@ impl Credential {
     }
 
     async fn wait_for_end(self) {
-        let generation = self.with_requester(|it| forwarded_session_generation(it));
-        while self.with_requester(|it| {
-            it.is_still_signed_in() && forwarded_session_generation(it) == generation
+        let generation = self.with_requester(|requester| forwarded_session_generation(requester));
+        while self.with_requester(|requester| {
+            requester.is_still_signed_in() && forwarded_session_generation(requester) == generation
         }) {
             sleep(CHECK_INTERVAL).await;
         }

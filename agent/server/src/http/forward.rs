@@ -276,8 +276,10 @@ pub async fn serve_calls(mut calls: Calls, router: Router, shutdown: Cancellatio
                 .serve_connection(stream, with_caller)
                 .with_upgrades();
             if let Err(error) =
-                serve_until_shutdown(shutdown.cancelled(), connection, |it| it.graceful_shutdown())
-                    .await
+                serve_until_shutdown(shutdown.cancelled(), connection, |connection| {
+                    connection.graceful_shutdown()
+                })
+                .await
             {
                 debug!(%error, "a call through another node broke off");
             }

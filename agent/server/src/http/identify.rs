@@ -99,7 +99,10 @@ fn authenticate(
     // A peerage token takes precedence over a cookie. Any other may be a proxy's own, and only
     // serves to explain the refusal if there is no cookie.
     let tokens = || {
-        headers.get_all(AUTHORIZATION).into_iter().filter_map(|it| bearer_token(it.to_str().ok()?))
+        headers
+            .get_all(AUTHORIZATION)
+            .into_iter()
+            .filter_map(|header| bearer_token(header.to_str().ok()?))
     };
     let token = tokens().find(|token| token.starts_with(TOKEN_PREFIX));
     if let Some(token) = token.or_else(|| tokens().next().filter(|_| tickets.peek().is_none())) {

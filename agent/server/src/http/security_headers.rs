@@ -69,7 +69,7 @@ async fn check_upgrade_origin(
     let is_own = |origin: &HeaderValue| {
         let hosts = origin.as_bytes().strip_prefix(b"https://").zip(headers.get(HOST));
         hosts.is_some_and(|(named, own)| named.eq_ignore_ascii_case(own.as_bytes()))
-            || trusted.iter().any(|it| it == origin)
+            || trusted.iter().any(|allowed| allowed == origin)
     };
     if headers.contains_key(UPGRADE) && !headers.get_all(ORIGIN).iter().all(is_own) {
         return cross_site_response();
@@ -100,7 +100,10 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
     // Responses are specific to the signed-in user, so forbid caching by default.
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     // nginx would otherwise hold back the events of a stream until its buffer is full.
-    if headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+    if headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|header| header.as_bytes().starts_with(b"text/event-stream"))
+    {
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
     response

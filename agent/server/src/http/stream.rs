@@ -134,7 +134,7 @@ pub(super) fn forwarded_session_generation(requester: &RequestCaller) -> Option<
     access
         .account(&user.id)
         .filter(|_| !access.is_session_revoked(id))
-        .map(|it| it.generation.clone())
+        .map(|account| account.generation.clone())
 }
 
 impl<T: Item> SseState<T> {

@@ -227,12 +227,12 @@ async fn serve_connection(
                 () = over => {}
             }
         };
-        serve_until_shutdown(end, connection, |it| it.graceful_shutdown()).await
+        serve_until_shutdown(end, connection, |connection| connection.graceful_shutdown()).await
     } else {
         serve_until_shutdown(
             shutdown.cancelled(),
             http1_builder().serve_connection(TokioIo::new(stream), service).with_upgrades(),
-            |it| it.graceful_shutdown(),
+            |connection| connection.graceful_shutdown(),
         )
         .await
     };

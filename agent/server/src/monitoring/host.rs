@@ -43,19 +43,24 @@ impl HostSnapshot {
         self.measurement
             .file_systems
             .iter()
-            .filter_map(|it| Some((it.mount.clone(), read(it)?.to_string())))
+            .filter_map(|file_system| {
+                Some((file_system.mount.clone(), read(file_system)?.to_string()))
+            })
             .collect()
     }
 
     pub(super) fn storages(&self, read: fn(&StorageUsage) -> u64) -> Vec<Sample> {
-        self.storages.iter().map(|it| (it.id.clone(), read(it).to_string())).collect()
+        self.storages
+            .iter()
+            .map(|storage| (storage.id.clone(), read(storage).to_string()))
+            .collect()
     }
 
     pub(super) fn disk_health(&self) -> Vec<Sample> {
-        let disks = self.disks.disks.iter().map(|it| (&it.device, it.health));
+        let disks = self.disks.disks.iter().map(|disk| (&disk.device, disk.health));
         let known = disks
-            .chain(self.disks.pools.iter().map(|it| (&it.name, it.health)))
-            .filter(|it| it.1 != Health::Unknown);
+            .chain(self.disks.pools.iter().map(|pool| (&pool.name, pool.health)))
+            .filter(|entry| entry.1 != Health::Unknown);
         known
             .map(|(name, health)| (name.clone(), u8::from(health == Health::Ok).to_string()))
             .collect()

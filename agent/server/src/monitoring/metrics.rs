@@ -120,7 +120,8 @@ pub const METRICS: &[Metric] = &[
         State::ALL.map(|state| labelled_sample(state.as_str(), count(state))).into()
     }),
     gauge("peerage_engines", Some("health"), "The engines of this node by their health.", |f| {
-        let count = |health| f.guests.sources.iter().filter(|it| it.health == health).count();
+        let count =
+            |health| f.guests.sources.iter().filter(|source| source.health == health).count();
         Health::ALL.map(|health| labelled_sample(health.as_str(), count(health))).into()
     }),
     counter(
@@ -374,43 +375,43 @@ pub const METRICS: &[Metric] = &[
         "peerage_filesystem_used_bytes",
         Some("mount"),
         "Space in use on each local file system.",
-        |h| h.file_systems(|it| Some(it.used)),
+        |h| h.file_systems(|usage| Some(usage.used)),
     ),
     host_gauge(
         "peerage_filesystem_available_bytes",
         Some("mount"),
         "Space that users other than root can still use.",
-        |h| h.file_systems(|it| Some(it.available)),
+        |h| h.file_systems(|usage| Some(usage.available)),
     ),
     host_gauge(
         "peerage_filesystem_size_bytes",
         Some("mount"),
         "Size of each local file system.",
-        |h| h.file_systems(|it| Some(it.total)),
+        |h| h.file_systems(|usage| Some(usage.total)),
     ),
     host_gauge(
         "peerage_filesystem_inodes_used",
         Some("mount"),
         "Inodes in use on each local file system.",
-        |h| h.file_systems(|it| Some(it.inodes?.0)),
+        |h| h.file_systems(|usage| Some(usage.inodes?.0)),
     ),
     host_gauge(
         "peerage_filesystem_inodes",
         Some("mount"),
         "Inodes of each local file system.",
-        |h| h.file_systems(|it| Some(it.inodes?.1)),
+        |h| h.file_systems(|usage| Some(usage.inodes?.1)),
     ),
     host_gauge(
         "peerage_storage_used_bytes",
         Some("storage"),
         "Space in use on each active storage.",
-        |h| h.storages(|it| it.used),
+        |h| h.storages(|usage| usage.used),
     ),
     host_gauge(
         "peerage_storage_size_bytes",
         Some("storage"),
         "Size of each active storage.",
-        |h| h.storages(|it| it.total),
+        |h| h.storages(|usage| usage.total),
     ),
 ];
 

@@ -103,7 +103,7 @@ impl MonitoringState {
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
         let mut cache = self.cache.lock().await;
-        let cached = match cache.take().filter(|it| it.collected_at.elapsed() < CACHE_TTL) {
+        let cached = match cache.take().filter(|cached| cached.collected_at.elapsed() < CACHE_TTL) {
             Some(cached) => cached,
             None => CachedMetrics {
                 agent: self.agent.metrics().await?,
@@ -113,7 +113,9 @@ impl MonitoringState {
         };
         let CachedMetrics { agent, host, .. } = cache.insert(cached);
         let is_hidden = |label: &str, value: &str| {
-            visibility.as_ref().is_some_and(|it| names_denied_object(it, label, value))
+            visibility
+                .as_ref()
+                .is_some_and(|visibility| names_denied_object(visibility, label, value))
         };
         let text = metrics::render_prometheus_text(agent, host.as_ref(), is_hidden);
         Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())

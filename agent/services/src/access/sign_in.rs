@@ -415,7 +415,8 @@ impl SignIn {
         let attempt = lock_ignoring_poison(&state.attempts)
             .begin_reauth(account.id, state.node.now().mono)?;
         let access = state.rights.policy().access;
-        let directory = access.realms().of_user(&account.id).filter(|it| it.kind.is_directory());
+        let directory =
+            access.realms().of_user(&account.id).filter(|realm| realm.kind.is_directory());
         let is_right = match directory.zip(access.realms().link(&account.id)) {
             Some((realm, link)) => {
                 match self.ask_directory(realm, UserQuery::Subject(&link.subject), &password).await

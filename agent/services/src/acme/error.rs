@@ -19,7 +19,7 @@ pub enum AcmeError {
     #[error("no answer from the CA: {0}")]
     Unanswered(String),
     /// The CA returned an error.
-    #[error("the CA responded with {status}{}", .problem.iter().map(|it| format!(": {it}")).collect::<String>())]
+    #[error("the CA responded with {status}{}", .problem.iter().map(|problem| format!(": {problem}")).collect::<String>())]
     Refused {
         /// The HTTP status.
         status: StatusCode,

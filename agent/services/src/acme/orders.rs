@@ -100,7 +100,7 @@ impl Authorization {
 
     /// Describes the error of a challenge, if one has an error.
     pub fn failure(&self) -> Option<String> {
-        let problem = self.challenges.iter().find_map(|it| it.error.as_ref())?;
+        let problem = self.challenges.iter().find_map(|challenge| challenge.error.as_ref())?;
         Some(format!("the CA could not validate {}: {problem}", self.name()))
     }
 
@@ -183,13 +183,15 @@ impl Client {
             for authorization in &mut open {
                 authorization
                     .challenges
-                    .retain(|it| offers.iter().any(|offer| offer.url == it.url));
+                    .retain(|challenge| offers.iter().any(|offer| offer.url == challenge.url));
             }
-            open.retain(|it| it.status == Status::Pending && !it.challenges.is_empty());
+            open.retain(|authorization| {
+                authorization.status == Status::Pending && !authorization.challenges.is_empty()
+            });
             if open.is_empty() && !are_last {
                 break;
             }
-            open.retain(|it| it.challenges[0].error.is_some());
+            open.retain(|authorization| authorization.challenges[0].error.is_some());
             if !open.is_empty()
                 && first_error.get_or_insert_with(Instant::now).elapsed() >= CHALLENGE_RETRY_TIME
             {

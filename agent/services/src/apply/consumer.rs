@@ -331,9 +331,12 @@ impl Consumer {
             if let ConsumerKind::Template(template) = kind { Some(template) } else { None };
         let group = context.file_groups.for_command(template.and_then(Template::program));
         group.has_secrets.fetch_or(template.is_some_and(Template::has_secrets), Relaxed);
-        context
-            .secret_commands
-            .add(template.filter(|it| it.has_secrets()).into_iter().flat_map(Template::commands));
+        context.secret_commands.add(
+            template
+                .filter(|template| template.has_secrets())
+                .into_iter()
+                .flat_map(Template::commands),
+        );
         let mut failures = 0;
         let mut is_woken_by_group = false;
         let mut last_error = None;

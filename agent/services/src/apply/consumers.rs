@@ -125,8 +125,9 @@ impl Consumers {
         let running = self.lock_running();
         let storages = running.iter().filter(|(path, _)| path.begins_with(STORAGES));
         // The built-in consumers always exist then.
-        (!running.is_empty())
-            .then(|| storages.map(|(path, it)| (path.clone(), it.consumer.clone())).collect())
+        (!running.is_empty()).then(|| {
+            storages.map(|(path, storage)| (path.clone(), storage.consumer.clone())).collect()
+        })
     }
 
     /// Returns all consumers. There are none until the settings have been read.
@@ -312,12 +313,13 @@ impl Consumers {
         let failing = running.values().flat_map(|one| one.consumer.failed_paths());
         let failing = BTreeSet::from_iter(failing.chain(self.units.awaited_secret_paths()));
         let networks = running.values().filter_map(|one| one.consumer.as_network());
-        let detached = networks.flat_map(|it| it.paths_with_detached_guests()).next().map(|path| {
-            let message = format!(
-                "guests have no network, because {path} was removed while they were attached"
-            );
-            (message, format!("`peerage settings status {path}` shows what to do"))
-        });
+        let detached =
+            networks.flat_map(|network| network.paths_with_detached_guests()).next().map(|path| {
+                let message = format!(
+                    "guests have no network, because {path} was removed while they were attached"
+                );
+                (message, format!("`peerage settings status {path}` shows what to do"))
+            });
         let join = |(what, hint): (String, String), (more, _)| (format!("{what}; {more}"), hint);
         let state = failure_notice(&failing).into_iter().chain(detached).reduce(join);
         let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));

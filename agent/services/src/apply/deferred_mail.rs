@@ -60,7 +60,8 @@ impl DeferredMail {
     /// Removes and returns the backlogs whose retry is due.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<(String, Backlog)> {
         let due: BTreeMap<_, _>;
-        (due, self.0) = std::mem::take(&mut self.0).into_iter().partition(|(_, it)| it.due <= now);
+        (due, self.0) =
+            std::mem::take(&mut self.0).into_iter().partition(|(_, mail)| mail.due <= now);
         due.into_iter()
             .map(|(to, backlog)| (to, Backlog { retries: backlog.retries + 1, ..backlog }))
             .collect()

@@ -210,7 +210,7 @@ impl TargetSender {
         let mut fields: Value = read_decrypted(&self.membership, to).await?;
         if let Some(address) = only_to {
             let mut recipients = fields["mailto"].as_array().into_iter().flatten();
-            if !recipients.any(|it| it == address) {
+            if !recipients.any(|recipient| recipient == address) {
                 return Ok(());
             }
             fields["mailto"] = Value::from_iter([address]);

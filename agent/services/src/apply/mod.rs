@@ -196,7 +196,7 @@ impl Programs {
         let sender = self.sender.borrow().clone();
         let Some(sender) = &sender else { return Vec::new() };
         let paths = Vec::from_iter(
-            self.notifications.borrow().uses.keys().filter(|it| is_wanted(it)).cloned(),
+            self.notifications.borrow().uses.keys().filter(|path| is_wanted(path)).cloned(),
         );
         let check = |path: Path| async move {
             sender.connect_to_target(&path).await.err().map(|why| (path, why))
@@ -266,9 +266,9 @@ impl Programs {
     /// Returns the state of the storage at `path` on this node, whose name is `node`.
     pub fn storage_status(&self, path: &str, node: String) -> StorageOnNode {
         let consumer = self.consumers.get(path);
-        let usage = consumer.as_ref().and_then(|it| it.usage()).unwrap_or_default();
+        let usage = consumer.as_ref().and_then(|consumer| consumer.usage()).unwrap_or_default();
         let pending = StorageOnNode::new(node, StorageState::Pending, None);
-        match consumer.as_ref().map(|it| (it.status(), it.usage().is_some())) {
+        match consumer.as_ref().map(|consumer| (consumer.status(), consumer.usage().is_some())) {
             Some((ConsumerStatus::Failed(why), _)) => StorageOnNode {
                 state: StorageState::Failed,
                 reason: Some(why.to_string()),
@@ -278,7 +278,7 @@ impl Programs {
                 state: StorageState::Active,
                 total: usage.total,
                 used: usage.used,
-                reason: consumer.and_then(|it| it.limitation()),
+                reason: consumer.and_then(|consumer| consumer.limitation()),
                 ..pending
             },
             _ => pending,

@@ -397,7 +397,7 @@ impl Notifier {
             return self.record_dropped(dropped as u64);
         }
         let mut dropped = rejected.len();
-        for refused in refused_recipients.into_iter().filter(|it| it.is_temporary) {
+        for refused in refused_recipients.into_iter().filter(|refusal| refusal.is_temporary) {
             dropped += queue.deferred.defer(
                 refused.address,
                 Backlog::new(batch.messages.clone()),
@@ -407,8 +407,9 @@ impl Notifier {
         self.status.send_modify(|status_out| status_out.counts.sent += sent.len() as u64);
         let finished = [sent, rejected].concat();
         queue.outbox.on_send_result(&finished, now);
-        let pause = error
-            .and_then(|it| Pause::after(target_name(&target), it.kind, queue.outbox.refusals()));
+        let pause = error.and_then(|error| {
+            Pause::after(target_name(&target), error.kind, queue.outbox.refusals())
+        });
         if let Some(pause) = &pause {
             queue.outbox.on_pause(self.node.id(), pause.clone(), now);
         }

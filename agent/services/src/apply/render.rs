@@ -178,8 +178,8 @@ pub fn render_main() -> io::Result<()> {
 
 fn compile_in_process(templates: &[(String, String)]) -> RenderOutcome {
     for (name, text) in templates {
-        let compiled =
-            jinja::environment().and_then(|it| it.template_from_named_str(name, text).map(drop));
+        let compiled = jinja::environment()
+            .and_then(|environment| environment.template_from_named_str(name, text).map(drop));
         if let Err(error) = compiled {
             let line = error.line().unwrap_or(1);
             let detail = error.detail().unwrap_or_default();

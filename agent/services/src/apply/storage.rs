@@ -93,8 +93,8 @@ impl StorageConsumer {
         Self {
             type_name: type_name.to_owned(),
             is_shared: SHARED_TYPES.contains(&type_name)
-                || fields.get("shared").is_some_and(|it| it == true),
-            libvirt: fields.get("libvirt").is_some_and(|it| it == true),
+                || fields.get("shared").is_some_and(|value| value == true),
+            libvirt: fields.get("libvirt").is_some_and(|value| value == true),
             auth_error: OnceLock::new(),
             usage: Mutex::default(),
             limitation: Mutex::default(),

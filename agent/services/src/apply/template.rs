@@ -129,7 +129,7 @@ impl Template {
             file,
             inherited: self.inherited_attributes(context).await?,
             hides_output: permit.group_has_secrets()
-                || self.commands().any(|it| context.secret_commands.contains(it)),
+                || self.commands().any(|command| context.secret_commands.contains(command)),
         };
         if context.checkpoints.load(template_path).await.as_ref() == Some(&digest) {
             let compared = context

@@ -144,7 +144,7 @@ impl CertContext {
     ) -> Result<(), String> {
         if ["accountDoesNotExist", "malformed", "unauthorized"]
             .iter()
-            .any(|it| error.is_problem(it))
+            .any(|kind| error.is_problem(kind))
             && let Ok(mut client) = self.client(name).await
             && client.find_account().await.is_ok_and(|url| url != account.url)
         {

@@ -59,7 +59,8 @@ impl CertContext {
 
     async fn share_key_with_recipients(&self, case: &CertCase<'_>) -> Result<(), String> {
         let (before, pair) = self.current_certificate(case).await?;
-        let (before, mut issued) = (before.clone(), Box::new(before.clone()));
+        let mut issued = Box::new(before.clone());
+        let before = before.clone();
         let (key, material) = self.vault.store_key_and_chain(case, pair).await?;
         // Keep listing the nodes that received the key earlier. A listed node that should no longer
         // have it causes the key to be replaced.

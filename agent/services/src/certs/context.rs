@@ -70,7 +70,8 @@ impl CertContext {
         let wall_ms =
             |at| now.wall_ms.saturating_sub(now.mono.saturating_sub(at).as_millis() as u64);
         let Views { roster, certs: catalog, .. } = self.membership.replica.views().borrow().clone();
-        let away = statuses.iter().filter(|(_, it)| matches!(it.state, State::Down | State::Left));
+        let away =
+            statuses.iter().filter(|(_, status)| matches!(status.state, State::Down | State::Left));
         Fleet {
             catalog,
             roster,

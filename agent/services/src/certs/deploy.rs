@@ -39,12 +39,17 @@ impl CertContext {
         // differ each time, which must not cause a commit each time.
         if case
             .deployment_status(case.fleet.me)
-            .is_some_and(|it| it.fault.is_some() == fault.is_some())
+            .is_some_and(|status| status.fault.is_some() == fault.is_some())
         {
             return outcome;
         }
-        let last =
-            case.fleet.catalog.record(&own).deployed.as_ref().and_then(|it| it.serial.clone());
+        let last = case
+            .fleet
+            .catalog
+            .record(&own)
+            .deployed
+            .as_ref()
+            .and_then(|deployed| deployed.serial.clone());
         let (serial, what) = match &fault {
             None => (Some(serial.clone()), format!("is deployed: serial {serial}")),
             Some(why) => (last, format!("is issued, not deployed: {why}")),
@@ -67,7 +72,7 @@ impl CertContext {
         let records = vec![slot.path()];
         let is_current = move |now: &Catalog| {
             now.spec(&slot.name) == Ok(&spec)
-                && now.record(&slot).issued.as_ref().is_some_and(|it| it.key.id == key_id)
+                && now.record(&slot).issued.as_ref().is_some_and(|issued| issued.key.id == key_id)
         };
         approval::check_secret_destination(&self.membership, path, records, is_current).await
     }
@@ -81,7 +86,8 @@ impl CertContext {
                  `peerage cert renew`"
                 .to_owned());
         }
-        let mut is_new = case.deployment_status(case.fleet.me).is_none_or(|it| it.fault.is_some());
+        let mut is_new =
+            case.deployment_status(case.fleet.me).is_none_or(|status| status.fault.is_some());
         if let Some(folder) = folder {
             if issued.source == Source::Imported {
                 self.check_deployment_approved(case, &issued.key.id).await?;

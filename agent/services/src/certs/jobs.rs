@@ -98,11 +98,12 @@ impl CertJobPool {
     /// Ends the scheduling pass that started at `pass_start`. Forgets the finished jobs that the
     /// pass did not request, and returns when the first cooldown ends.
     pub(super) fn end_scheduling_pass(&mut self, pass_start: Instant) -> Option<Instant> {
-        self.states
-            .retain(|_, it| std::mem::take(&mut it.is_offered) || it.cooldown_until.is_none());
+        self.states.retain(|_, state| {
+            std::mem::take(&mut state.is_offered) || state.cooldown_until.is_none()
+        });
         self.states
             .values()
-            .filter_map(|it| it.cooldown_until)
+            .filter_map(|state| state.cooldown_until)
             .filter(|until| *until > pass_start)
             .min()
     }

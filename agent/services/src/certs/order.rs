@@ -216,7 +216,9 @@ impl OrderAttempt<'_> {
         let kind = self.plugin.challenge_type();
         let mut open = Vec::new();
         let all = client.authorizations(order).await?;
-        for authorization in all.iter().filter(|it| it.status == Status::Pending) {
+        for authorization in
+            all.iter().filter(|authorization| authorization.status == Status::Pending)
+        {
             let name = authorization.name();
             if !names.iter().any(|name| name.trim_start_matches("*.") == authorization.host()) {
                 return Err(format!(
@@ -251,13 +253,13 @@ impl OrderAttempt<'_> {
             SelfCheck::Off => Vec::new(),
             _ => proof.check(challenges, Duration::from_secs(self.plugin.self_check_timeout)).await,
         };
-        let fault = findings.iter().find_map(|it| {
+        let fault = findings.iter().find_map(|finding| {
             Some(format!(
                 "{} checked {} at {}: {}",
-                it.from,
-                it.name,
-                it.target,
-                it.fault.as_ref()?
+                finding.from,
+                finding.name,
+                finding.target,
+                finding.fault.as_ref()?
             ))
         });
         let findings = Some(Entry::Findings(findings));
@@ -320,8 +322,10 @@ impl OrderAttempt<'_> {
     async fn clean_up_challenges(&mut self) {
         let fleet = self.context.fleet();
         let recorded = fleet.catalog.record(&self.case.slot).order.as_ref();
-        let is_needed = |it: &Challenge| {
-            recorded.is_some_and(|order| order.holder != fleet.me && order.challenges.contains(it))
+        let is_needed = |challenge: &Challenge| {
+            recorded.is_some_and(|order| {
+                order.holder != fleet.me && order.challenges.contains(challenge)
+            })
         };
         self.order.challenges.retain(|challenge| !is_needed(challenge));
         self.withdraw_challenges().await;

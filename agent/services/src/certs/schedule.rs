@@ -327,7 +327,8 @@ async fn grant_permits(
 async fn remove_unused_keys_and_records(context: Arc<CertContext>) -> CertJobResult {
     let fleet = context.fleet();
     let own = fleet.catalog.records.iter().filter(|(slot, _)| slot.node == Some(fleet.me));
-    let keys = own.flat_map(|(_, it)| it.issued.iter().map(|issued| &issued.key).chain(&it.next));
+    let keys = own
+        .flat_map(|(_, record)| record.issued.iter().map(|issued| &issued.key).chain(&record.next));
     let ids = keys.map(|key| key.id.clone()).collect();
     context.vault.remove_keys_except(ids, fleet.now_ms).await?;
     let removed = context.commit_edits(|_, fleet| {

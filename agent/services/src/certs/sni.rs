@@ -15,7 +15,7 @@ impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let fits = |name: &String| match (hello.server_name(), name.strip_prefix("*.")) {
             (Some(requested), Some(domain)) => {
-                requested.split_once('.').is_some_and(|it| it.1 == domain)
+                requested.split_once('.').is_some_and(|parts| parts.1 == domain)
             }
             (Some(requested), None) => requested == name,
             // A client that connects to an IP address sends no SNI name, so choose a certificate

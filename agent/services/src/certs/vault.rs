@@ -66,7 +66,10 @@ impl Vault {
             self.run_blocking(move |folder| write_key_file(folder, &id, &pair)).await?;
             return Ok((key, Material::default()));
         }
-        let own = self.replica.read(|it| (it.datacenter(), it.keyring().own().public())).await;
+        let own = self
+            .replica
+            .read(|replica| (replica.datacenter(), replica.keyring().own().public()))
+            .await;
         let (datacenter, own) = own.map_err(|error| error.to_string())?;
         let nodes = key.nodes.iter().filter_map(|node| match *node == case.fleet.me {
             true => Some((*node, own)),
@@ -118,9 +121,9 @@ impl Vault {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let age = entry.metadata()?.modified()?.elapsed().unwrap_or_default();
                 let id = entry.file_name().to_string_lossy().into_owned();
-                let is_valid = |it: KeyAndChain| {
-                    x509::Chain::checked(&it.chain, &it.key)
-                        .is_ok_and(|it| it.leaf.until_ms > now_ms)
+                let is_valid = |pair: KeyAndChain| {
+                    x509::Chain::checked(&pair.chain, &pair.key)
+                        .is_ok_and(|chain| chain.leaf.until_ms > now_ms)
                 };
                 if age > ORPHAN_MIN_AGE
                     && !ids.contains(&id)

@@ -370,7 +370,7 @@ fn read_pem_files(certificate: &Path, key: &Path) -> Result<DerChainAndKey, Cert
 
 /// Builds the TLS configuration for these certificates. The first is the default.
 fn build_tls_config(pairs: Vec<DerChainAndKey>) -> Result<ActiveCertificate, CertificateError> {
-    let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|it| it.to_vec());
+    let first = pairs.first().and_then(|(chain, _)| chain.first()).map(|leaf| leaf.to_vec());
     let first = first.unwrap_or_default();
     let mut all = Vec::new();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -114,7 +114,9 @@ pub fn leaf(der: &[u8]) -> Result<Leaf, String> {
             }
             ParsedExtension::AuthorityKeyIdentifier(authority) => {
                 renewal_id = authority.key_identifier.as_ref().map(|id| {
-                    [id.0, certificate.raw_serial()].map(|it| BASE64URL_NOPAD.encode(it)).join(".")
+                    [id.0, certificate.raw_serial()]
+                        .map(|bytes| BASE64URL_NOPAD.encode(bytes))
+                        .join(".")
                 });
             }
             _ => {}

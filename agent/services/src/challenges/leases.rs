@@ -142,8 +142,8 @@ impl Leases {
     /// the agent.
     pub(super) async fn withdraw_tokens(&self, plugin: &Plugin, tokens: Vec<String>) {
         let Method::Webroot { path } = &plugin.method else { return };
-        let (mut table, endpoint) =
-            (self.table.lock().await, ChallengeEndpoint::Webroot(path.clone()));
+        let mut table = self.table.lock().await;
+        let endpoint = ChallengeEndpoint::Webroot(path.clone());
         if self.remove_files(path, &tokens).await {
             for lease in table.leases.iter_mut().filter(|lease| lease.endpoint == endpoint) {
                 lease.files.retain(|token| !tokens.contains(token));

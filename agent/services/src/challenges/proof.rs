@@ -253,7 +253,8 @@ impl Proof {
     }
 
     async fn refusal_summary(&self) -> Option<String> {
-        let (replies, roster) = (self.replies.lock().await, self.prover.membership.roster());
+        let replies = self.replies.lock().await;
+        let roster = self.prover.membership.roster();
         let mut refusals = Vec::from_iter(replies.iter().filter_map(|(node, reply)| match reply {
             Reply::Refused(why) => Some(format!("{}: {why}", roster.name_of(node))),
             Reply::Done | Reply::Seen(_) => None,

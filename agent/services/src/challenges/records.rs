@@ -77,7 +77,7 @@ impl TxtRecords {
             let method = plugin.method.clone();
             let path = format!("{PLUGINS}{name}");
             let is_current =
-                move |now: &Catalog| now.plugin(&name).is_ok_and(|it| it.method == method);
+                move |now: &Catalog| now.plugin(&name).is_ok_and(|plugin| plugin.method == method);
             approval::check_secret_destination(membership, path, Vec::new(), is_current).await?;
         }
         let (writer, dns) = match &plugin.method {
@@ -182,7 +182,10 @@ impl TxtRecords {
         else {
             return false;
         };
-        self.dns.resolve_records(&probe, RecordType::CNAME).await.is_ok_and(|(it, _)| it == *target)
+        self.dns
+            .resolve_records(&probe, RecordType::CNAME)
+            .await
+            .is_ok_and(|(resolved, _)| resolved == *target)
     }
 
     async fn change_record(

@@ -77,7 +77,7 @@ impl Download {
     /// Returns the next data, or `None` once the file is complete. The caller applies the timeout.
     pub(crate) async fn read(&mut self) -> Result<Option<Bytes>, DownloadError> {
         let frame = self.body.frame().await.transpose().map_err(|_| DownloadError::Truncated)?;
-        Ok(frame.map(|it| it.into_data().unwrap_or_default()))
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 }
 
@@ -97,8 +97,8 @@ impl Egress {
                 (200, _) => {
                     let download = Download { body, _connection: connection };
                     let encoding = head.headers.get(TRANSFER_ENCODING);
-                    let is_chunked =
-                        encoding.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked"));
+                    let is_chunked = encoding
+                        .is_some_and(|header| header.as_bytes().eq_ignore_ascii_case(b"chunked"));
                     let is_verifiable =
                         is_chunked || download.size().is_some() || rules.has_checksum;
                     return is_verifiable.then_some(download).ok_or(DownloadError::UnknownEnd);
@@ -149,7 +149,7 @@ impl Egress {
                 found.ok().and_then(Result::ok).unwrap_or_default()
             }
         };
-        match is_localhost(host) || addresses.iter().any(|it| is_local(it.ip())) {
+        match is_localhost(host) || addresses.iter().any(|address| is_local(address.ip())) {
             true => Err(DownloadError::LocalAddress(host.clone())),
             false => Ok(route),
         }

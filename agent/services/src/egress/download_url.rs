@@ -68,7 +68,7 @@ impl DownloadUrl {
     pub(super) fn to_request(&self) -> WebRequest {
         let headers = [("accept", "*/*".to_owned()), ("accept-encoding", "identity".to_owned())];
         let headers =
-            headers.into_iter().chain(self.authorization().map(|it| ("authorization", it)));
+            headers.into_iter().chain(self.authorization().map(|value| ("authorization", value)));
         WebRequest {
             method: "GET".to_owned(),
             url: self.origin() + &self.0[Position::BeforePath..Position::AfterQuery],

@@ -51,7 +51,7 @@ impl Connection {
     ) -> Result<Response<Incoming>, String> {
         if let Some(proxy) = &self.forwarder {
             *request.uri_mut() = url.clone();
-            let credentials = proxy.basic_auth().map(|it| (PROXY_AUTHORIZATION, it.clone()));
+            let credentials = proxy.basic_auth().map(|value| (PROXY_AUTHORIZATION, value.clone()));
             request.headers_mut().extend(credentials);
         }
         let response = self.http.send(request).await.map_err(no_response_error)?;

@@ -9,12 +9,12 @@ const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 /// Returns whether an address is loopback, unspecified or link-local, or embeds such an address.
 pub(super) fn is_local(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(it) => it.is_loopback() || it.is_link_local() || it.octets()[0] == 0,
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0,
         // `::` and `::1` have the form of IPv4-compatible addresses in 0.0.0.0/8.
-        IpAddr::V6(it) if it.to_ipv4().is_some() || it.segments().starts_with(&NAT64_PREFIX) => {
-            is_local(Ipv4Addr::from_bits(it.to_bits() as u32).into())
+        IpAddr::V6(ip) if ip.to_ipv4().is_some() || ip.segments().starts_with(&NAT64_PREFIX) => {
+            is_local(Ipv4Addr::from_bits(ip.to_bits() as u32).into())
         }
-        IpAddr::V6(it) => it.is_unicast_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
     }
 }
 

@@ -35,8 +35,9 @@ fn find_fqdn(name: &str, hosts: &str, resolv_conf: &str) -> Option<String> {
     fn words(line: &str) -> std::str::SplitWhitespace<'_> {
         line.split('#').next().unwrap_or_default().split_whitespace()
     }
-    let is_own =
-        |other: &&str| other.split('.').next().is_some_and(|it| it.eq_ignore_ascii_case(name));
+    let is_own = |other: &&str| {
+        other.split('.').next().is_some_and(|label| label.eq_ignore_ascii_case(name))
+    };
     let listed = hosts.lines().flat_map(|line| words(line).skip(1)).filter(is_own);
     let searched = resolv_conf.lines().filter_map(|line| {
         let mut words = words(line);

@@ -41,7 +41,7 @@ impl ProxySettings {
         let field = "http_proxy_password".parse().ok()?;
         let password = options
             .value("http_proxy_password")
-            .and_then(|it| replica.open(&path, &field, it).ok());
+            .and_then(|sealed| replica.open(&path, &field, sealed).ok());
         let url = match (url.rsplit_once('@'), password.as_ref().and_then(Value::as_str)) {
             (Some((user, host)), Some(password)) if split_proxy_password(url).is_none() => {
                 format!("{user}:{}@{host}", url_encoded(password, false))
@@ -155,7 +155,7 @@ pub(super) fn refusal(proxy: &Intercept, status: StatusCode) -> String {
 
 /// Names the proxy. Its URL no longer has the credentials.
 fn describe(proxy: &Intercept) -> String {
-    format!("the proxy {}", proxy.uri().authority().map_or("", |it| it.as_str()))
+    format!("the proxy {}", proxy.uri().authority().map_or("", |authority| authority.as_str()))
 }
 
 #[cfg(test)]

@@ -56,7 +56,8 @@ impl Session {
     /// received the request.
     pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
         let url = parse_url(request)?;
-        let origin = Origin::of(&url).ok().filter(|it| it.is_https || self.allows_plain_http);
+        let origin =
+            Origin::of(&url).ok().filter(|origin| origin.is_https || self.allows_plain_http);
         let origin = origin.ok_or("the address does not begin with https://")?;
         let mut connection = match self.idle.take() {
             Some(idle) if idle.origin == origin && !idle.is_closed() => idle,

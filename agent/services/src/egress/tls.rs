@@ -144,7 +144,7 @@ fn verify_trusted_certificate(
     let is_wanted = |text: &str| text.eq_ignore_ascii_case(&name.to_str());
     let mut common_names = certificate.subject().iter_common_name();
     if matches!(certificate.subject_alternative_name(), Ok(None))
-        && common_names.any(|it| it.as_str().is_ok_and(is_wanted))
+        && common_names.any(|name| name.as_str().is_ok_and(is_wanted))
     {
         return Ok(());
     }
@@ -167,7 +167,7 @@ impl ServerCertVerifier for Verifier {
             }
             Some(roots) => {
                 let is_self_signed = x509_parser::parse_x509_certificate(leaf)
-                    .is_ok_and(|(_, it)| it.subject() == it.issuer());
+                    .is_ok_and(|(_, certificate)| certificate.subject() == certificate.issuer());
                 let parsed = ParsedCertificate::try_from(leaf)?;
                 let all = self.algorithms.all;
                 verify_server_cert_signed_by_trust_anchor(

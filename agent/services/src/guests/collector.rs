@@ -252,7 +252,7 @@ impl CollectorTask {
             CollectorRequest::RemoveUnit(key) => self.collector.remove_unit(&key),
             CollectorRequest::Relist(engine) => {
                 for (site, task) in
-                    self.sources.values_mut().filter(|it| it.0.source.engine == engine)
+                    self.sources.values_mut().filter(|entry| entry.0.source.engine == engine)
                 {
                     let watch = source::watch_engine(
                         site.clone(),
@@ -304,10 +304,9 @@ impl CollectorTask {
         let inventory = self.local_guests.borrow().inventory.clone();
         // Check only rootful containers: a rootless container's unit file is in a home directory,
         // which the agent cannot read.
-        let stopped = self
-            .collector
-            .units()
-            .filter(|it| it.user.is_none() && inventory.guest(&it.full_key()) == Some(it));
+        let stopped = self.collector.units().filter(|guest| {
+            guest.user.is_none() && inventory.guest(&guest.full_key()) == Some(guest)
+        });
         let stopped: Vec<Guest> = stopped.cloned().collect();
         self.jobs.spawn_blocking(move || {
             let unasked = inventory.sources.iter().filter(|status| status.health.is_unqueryable());
@@ -322,8 +321,8 @@ impl CollectorTask {
             CollectorJobResult::Found(HostScan {
                 sites: engines::discover_engines(&engine_paths),
                 running: unasked
-                    .filter_map(|it| {
-                        Some((it.source, engines::count_running_by_cgroups(it.source)?))
+                    .filter_map(|site| {
+                        Some((site.source, engines::count_running_by_cgroups(site.source)?))
                     })
                     .collect(),
                 lost_units: lost.map(Guest::full_key).collect(),
@@ -390,7 +389,7 @@ impl CollectorTask {
             machine: host.machine,
             ..self.collector.inventory(&networks)
         };
-        for guest in inventory.guests.iter_mut().filter(|it| it.engine == Engine::Libvirt) {
+        for guest in inventory.guests.iter_mut().filter(|guest| guest.engine == Engine::Libvirt) {
             if let Some(status) = self.migrations.statuses.get(&guest.id) {
                 guest.word = (*status).to_owned();
             }
@@ -454,8 +453,9 @@ impl CollectorTask {
 
 fn engines_notice(inventory: &Inventory) -> Option<NoticeText> {
     let faults = inventory.sources.iter().filter(|status| status.health.is_fault());
-    let faults: Vec<String> =
-        faults.map(|it| format!("{} ({}): {}", it.source, it.health.as_str(), it.why)).collect();
+    let faults: Vec<String> = faults
+        .map(|status| format!("{} ({}): {}", status.source, status.health.as_str(), status.why))
+        .collect();
     let hint =
         "check the engine's own journal; until it answers, its guests are shown as last known";
     (!faults.is_empty()).then(|| NoticeText::new(faults.join("; "), hint))

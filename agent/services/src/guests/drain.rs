@@ -95,8 +95,8 @@ impl Drains {
             LocalGuests::wait_complete(&self.local_guests).await;
         let mut plan = plan(&inventory);
         // While its disks are copied, a VM may be stopped or not listed yet.
-        if self.migrator.get().is_some_and(|it| it.is_migrating())
-            && !plan.unseen.iter().any(|it| it == UNFINISHED_MIGRATION)
+        if self.migrator.get().is_some_and(|migrator| migrator.is_migrating())
+            && !plan.unseen.iter().any(|reason| reason == UNFINISHED_MIGRATION)
         {
             plan.unseen.push(UNFINISHED_MIGRATION.to_owned());
         }
@@ -120,8 +120,13 @@ impl Drains {
     pub fn plan_resume(&self, membership: &Membership) -> DrainReport {
         let marks = membership.marks();
         let stopped = marks.stopped(&membership.me).iter().rev();
-        let steps = stopped.map(|it| {
-            drain_step(&it.guest, &it.name, StepOutcome::Planned, "it is started".to_owned())
+        let steps = stopped.map(|stopped| {
+            drain_step(
+                &stopped.guest,
+                &stopped.name,
+                StepOutcome::Planned,
+                "it is started".to_owned(),
+            )
         });
         self.build_report(membership, steps.collect(), Vec::new())
     }
@@ -131,8 +136,11 @@ impl Drains {
         let marks = membership.marks();
         let inventory = self.local_guests.borrow().inventory.clone();
         let stopped = marks.stopped(&membership.me).iter();
-        let mut sources = stopped.map(|it| Source { engine: it.guest.engine, user: it.user });
-        sources.find(|it| inventory.status(*it).is_none_or(|it| it.health != Health::Ok))
+        let mut sources =
+            stopped.map(|stopped| Source { engine: stopped.guest.engine, user: stopped.user });
+        sources.find(|source| {
+            inventory.status(*source).is_none_or(|status| status.health != Health::Ok)
+        })
     }
 
     /// Puts the node into maintenance, and returns the lock guard for [`drain`](Self::drain).
@@ -216,9 +224,9 @@ impl Drains {
         if let Some(evacuation) = &mut evacuation {
             evacuation.promise(&steps).await;
         }
-        let is_planned = |it: &&mut DrainStep| {
-            it.outcome == StepOutcome::Planned
-                || evacuation.as_ref().is_some_and(|all| all.movable(it).is_some())
+        let is_planned = |step: &&mut DrainStep| {
+            step.outcome == StepOutcome::Planned
+                || evacuation.as_ref().is_some_and(|all| all.movable(step).is_some())
         };
         let planned = Vec::from_iter(steps.iter_mut().filter(is_planned));
         let total = planned.len() as u64;
@@ -231,7 +239,7 @@ impl Drains {
                 .borrow()
                 .inventory
                 .guest(&guest)
-                .filter(|it| !it.state.is_off())
+                .filter(|guest| !guest.state.is_off())
                 .cloned();
             (step.outcome, step.message) = if self.is_resume_waiting()
                 || marks.maintenance(&membership.me).is_none()
@@ -249,8 +257,9 @@ impl Drains {
                 (StepOutcome::Failed, CANCELLED.to_owned())
             } else {
                 let mut obstacle = None;
-                if let Some((vm, evacuation)) =
-                    evacuation.as_mut().and_then(|it| Some((it.movable(step)?, it)))
+                if let Some((vm, evacuation)) = evacuation
+                    .as_mut()
+                    .and_then(|evacuation| Some((evacuation.movable(step)?, evacuation)))
                 {
                     job.report(&format!("migrating guest {number} of {total}"));
                     let is_stopped = || job.is_cancelled() || self.is_resume_waiting();
@@ -286,11 +295,13 @@ impl Drains {
             };
         }
         let DrainReport { steps: left, mut unseen, .. } = self.plan_drain(membership).await;
-        let has_failed = |it: &DrainStep| {
-            steps.iter().any(|step| step.key == it.key && step.outcome == StepOutcome::Failed)
+        let has_failed = |planned: &DrainStep| {
+            steps.iter().any(|step| step.key == planned.key && step.outcome == StepOutcome::Failed)
         };
-        let started =
-            left.iter().filter(|it| it.outcome == StepOutcome::Planned && !has_failed(it)).count();
+        let started = left
+            .iter()
+            .filter(|step| step.outcome == StepOutcome::Planned && !has_failed(step))
+            .count();
         unseen.extend(
             (started > 0).then(|| format!("guests have started during the drain: {started}")),
         );
@@ -323,7 +334,7 @@ impl Drains {
     ) -> Result<DrainReport, ApiError> {
         let job = self.jobs.begin(self.job_spec("node.resume", Verb::ROLLOUT, drain));
         let report =
-            self.start_guests(drain, migrating.map(|it| (it, StepOutcome::Left)), &job).await;
+            self.start_guests(drain, migrating.map(|step| (step, StepOutcome::Left)), &job).await;
         job.complete(report.map(to_completion))
     }
 
@@ -337,7 +348,11 @@ impl Drains {
         let drains = self.clone();
         self.jobs.start(self.job_spec("node.resume", MODIFY_NODE, &drain), |job| async move {
             drains
-                .start_guests(&drain, migrating.as_ref().map(|it| (it, StepOutcome::Failed)), &job)
+                .start_guests(
+                    &drain,
+                    migrating.as_ref().map(|step| (step, StepOutcome::Failed)),
+                    &job,
+                )
                 .await
                 .map(to_completion)
         })
@@ -388,14 +403,15 @@ impl Drains {
             let started =
                 self.perform_power_action(drain, stopped.guest.clone(), Action::Start).await;
             let inventory = self.local_guests.borrow().inventory.clone();
-            let has_started = started.as_ref().is_ok_and(|it| it.changed);
-            let pve = inventory.guest(&stopped.guest).and_then(|it| it.pve).filter(|_| has_started);
+            let has_started = started.as_ref().is_ok_and(|result| result.changed);
+            let pve =
+                inventory.guest(&stopped.guest).and_then(|guest| guest.pve).filter(|_| has_started);
             delay = pve.map_or(Duration::ZERO, |pve| pve.startup_delay());
             let is_listed = inventory
                 .status(Source { engine: stopped.guest.engine, user: stopped.user })
-                .is_some_and(|it| it.health == Health::Ok);
+                .is_some_and(|status| status.health == Health::Ok);
             let is_gone =
-                is_listed && started.as_ref().is_err_and(|it| it.code == ErrorCode::NotFound);
+                is_listed && started.as_ref().is_err_and(|error| error.code == ErrorCode::NotFound);
             let (outcome, message) = match started {
                 _ if is_gone => (StepOutcome::Failed, GONE.to_owned()),
                 Ok(powered) if powered.state.is_off() => {

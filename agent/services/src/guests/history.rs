@@ -78,7 +78,7 @@ impl GuestHistory {
         for guest in &now.guests {
             let was_listed = before
                 .status(guest.source())
-                .is_some_and(|it| it.health == Health::Ok || it.known_ms.is_some());
+                .is_some_and(|status| status.health == Health::Ok || status.known_ms.is_some());
             let text = match before.guest(&guest.full_key()) {
                 Some(was)
                     if was.state != guest.state

@@ -35,12 +35,14 @@ impl Guests {
         is_current: impl Fn(&Inventory) -> bool,
     ) {
         let inventory = LocalGuests::wait_complete(&self.local_guests).await.inventory;
-        let is_active = inventory.guests.iter().any(|it| it.engine == engine && !it.state.is_off());
+        let is_active =
+            inventory.guests.iter().any(|guest| guest.engine == engine && !guest.state.is_off());
         let limit = if is_active { EVENT_WAIT } else { IDLE_EVENT_WAIT };
         let mut local = self.local_guests.clone();
-        if timeout(limit, local.wait_for(|it| is_current(&it.inventory))).await.is_err() {
+        if timeout(limit, local.wait_for(|local| is_current(&local.inventory))).await.is_err() {
             let _ = self.collector.send(CollectorRequest::Relist(engine)).await;
-            let _ = timeout(LISTING_TIMEOUT, local.wait_for(|it| is_current(&it.inventory))).await;
+            let _ = timeout(LISTING_TIMEOUT, local.wait_for(|local| is_current(&local.inventory)))
+                .await;
         }
     }
 
@@ -53,7 +55,7 @@ impl Guests {
         let is_listed = || {
             self.cached_guests(&[node])
                 .get(&node)
-                .is_some_and(|it| it.age.is_none() && is_current(&it.inventory))
+                .is_some_and(|cached| cached.age.is_none() && is_current(&cached.inventory))
         };
         let wait = async {
             while !is_listed() {

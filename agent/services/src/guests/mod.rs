@@ -223,7 +223,10 @@ impl Guests {
     /// Replaces a guest's events with those from its former node.
     pub(crate) fn import_history(&self, guest: &GuestKey, events: Vec<Moment>) {
         self.history.remove_guest(guest);
-        events.into_iter().take(HISTORY_MAX).for_each(|it| self.history.push(guest.clone(), it));
+        events
+            .into_iter()
+            .take(HISTORY_MAX)
+            .for_each(|event| self.history.push(guest.clone(), event));
     }
 
     pub(crate) fn add_history(&self, guest: &GuestKey, message: String) {

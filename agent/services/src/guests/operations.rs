@@ -116,7 +116,8 @@ impl Guests {
         operation: &GuestOperation,
     ) -> Result<GuestOutcome, GuestError> {
         let source = operation.source();
-        let site = self.local_guests.borrow().sites.iter().find(|it| it.source == source).cloned();
+        let site =
+            self.local_guests.borrow().sites.iter().find(|site| site.source == source).cloned();
         let site =
             site.ok_or_else(|| GuestError::failed(format!("{source} was not found on this host")))?;
         perform(self.helper(), &site, operation).await
@@ -130,7 +131,7 @@ impl Guests {
         let found = local.inventory.guest(key).and_then(|guest| {
             Some((
                 guest.clone(),
-                local.sites.iter().find(|it| it.source == guest.source())?.clone(),
+                local.sites.iter().find(|site| site.source == guest.source())?.clone(),
             ))
         });
         found.ok_or_else(|| {

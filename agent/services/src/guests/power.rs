@@ -176,7 +176,9 @@ impl Power {
         let at_ms = self.history.node.now().wall_ms;
         let mut operations = self.operations.lock().unwrap_or_else(PoisonError::into_inner);
         let has_ended = |operation: &PowerOperation| operation.job.has_ended();
-        operations.retain(|_, it| !has_ended(it) || at_ms.saturating_sub(it.at_ms) < REMEMBERED_MS);
+        operations.retain(|_, operation| {
+            !has_ended(operation) || at_ms.saturating_sub(operation.at_ms) < REMEMBERED_MS
+        });
         match operations.get(&key) {
             Some(earlier) if earlier.action == request.action => {
                 return Ok(earlier.job.clone());
@@ -200,8 +202,10 @@ impl Power {
             )
             .hint("try again in a moment")
         })?;
-        let oldest =
-            operations.iter().filter(|(_, it)| has_ended(it)).min_by_key(|(_, it)| it.at_ms);
+        let oldest = operations
+            .iter()
+            .filter(|(_, operation)| has_ended(operation))
+            .min_by_key(|(_, operation)| operation.at_ms);
         if let Some(oldest) =
             oldest.map(|(key, _)| key.clone()).filter(|_| operations.len() >= REMEMBERED_MAX)
         {
@@ -477,7 +481,8 @@ impl Power {
     /// Persists an operation's id before it begins, so that it is not repeated after an agent
     /// crash.
     async fn persist_operation(&self, request: &PowerRequest) -> Result<(), ApiError> {
-        let (_turn, now_ms) = (self.file_lock.lock().await, self.history.node.now().wall_ms);
+        let _turn = self.file_lock.lock().await;
+        let now_ms = self.history.node.now().wall_ms;
         let mut all: Vec<(GuestKey, String, u64)> = self.cache.read_items(OPERATIONS_FILE).await;
         all.retain(|(.., at_ms)| now_ms.saturating_sub(*at_ms) < REMEMBERED_MS);
         if all
@@ -520,5 +525,5 @@ fn abandoned_error(name: &str, action: Action) -> ApiError {
 
 /// Returns whether the listing of a guest's engine is up to date.
 fn is_current(local_guests: &LocalGuests, guest: &Guest) -> bool {
-    local_guests.inventory.status(guest.source()).is_some_and(|it| it.health == Health::Ok)
+    local_guests.inventory.status(guest.source()).is_some_and(|status| status.health == Health::Ok)
 }

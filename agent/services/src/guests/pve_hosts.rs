@@ -37,7 +37,7 @@ pub(super) async fn record_hosted_guests(
         let is_current = inventory
             .sources
             .iter()
-            .any(|it| it.source.engine == Engine::Pve && it.health == Health::Ok);
+            .any(|status| status.source.engine == Engine::Pve && status.health == Health::Ok);
         if !is_done && is_current {
             if !write_records(inventory.clone(), node, membership).await {
                 sleep(RETRY_DELAY).await;

@@ -149,8 +149,8 @@ impl RemoteInventories {
         nodes: &[NodeId],
     ) -> BTreeMap<NodeId, NodeGuests> {
         self.watch_nodes(nodes);
-        let (vitals, statuses) =
-            (self.membership.vitals.all().borrow().clone(), self.membership.members.statuses());
+        let vitals = self.membership.vitals.all().borrow().clone();
+        let statuses = self.membership.members.statuses();
         let entries = self.lock_entries();
         let now = self.node.now();
         let seen = |node: &NodeId| {
@@ -158,9 +158,9 @@ impl RemoteInventories {
             let copy = entry.copy.clone()?;
             // Gossiped node metadata includes the inventory's digest. If it matches, the cached
             // inventory was still current when the metadata was published.
-            let vital = vitals
-                .get(node)
-                .filter(|it| it.vitals.guests.is_some_and(|it| it.digest == copy.digest));
+            let vital = vitals.get(node).filter(|metadata| {
+                metadata.vitals.guests.is_some_and(|summary| summary.digest == copy.digest)
+            });
             let true_ms = if entry.is_live {
                 self.last_seen_ms(statuses.get(node)).max(copy.current_at_ms)
             } else {
@@ -316,8 +316,8 @@ impl RemoteInventories {
     /// Polls a node once. Returns the size of the response in bytes.
     async fn poll_once(&self, node: NodeId, is_long_poll: bool) -> Option<usize> {
         let before = self.lock_entries().get(&node)?.copy.clone();
-        let digest = before.as_ref().map(|it| it.digest);
-        let sample = before.as_ref().map_or(0, |it| it.sample);
+        let digest = before.as_ref().map(|cached| cached.digest);
+        let sample = before.as_ref().map_or(0, |cached| cached.sample);
         let rpc_request = GuestRpcRequest::Look { digest, sample, waits: is_long_poll };
         let mut pending_response = std::pin::pin!(self.send_request(
             node,
@@ -375,8 +375,8 @@ impl RemoteInventories {
         );
         let requests: FuturesUnordered<_> = others
             .into_iter()
-            .filter(|it| *it != me)
-            .map(|it| self.send_request(it, &rpc_request, REPLICA_TIMEOUT))
+            .filter(|node| *node != me)
+            .map(|node| self.send_request(node, &rpc_request, REPLICA_TIMEOUT))
             .collect();
         let answers =
             requests.collect::<Vec<_>>().await.into_iter().filter_map(|answer| match answer? {
@@ -385,7 +385,7 @@ impl RemoteInventories {
             });
         let mut all: Vec<_> = answers
             .chain(self.replicator.stored_inventory(node))
-            .filter(|(it, _)| it.node == node)
+            .filter(|(copy, _)| copy.node == node)
             .collect();
         all.sort_by_key(|(signed, age_ms)| (std::cmp::Reverse(signed.edition), *age_ms));
         let opened = all.iter().find_map(|(signed, age)| {
@@ -450,9 +450,9 @@ impl RemoteInventories {
         let now = self.node.now();
         // This node rarely receives messages directly from most members. If a member went offline,
         // estimate its last activity from the time at which the failure was detected.
-        let missed = status.filter(|it| it.was_alive && is_offline(Some(it)));
-        let missed = missed.map(|it| it.since.saturating_sub(DETECTION_DELAY));
-        let heard = status.and_then(|it| it.heard).max(missed);
+        let missed = status.filter(|status| status.was_alive && is_offline(Some(status)));
+        let missed = missed.map(|status| status.since.saturating_sub(DETECTION_DELAY));
+        let heard = status.and_then(|status| status.heard).max(missed);
         let silent = heard.map(|heard| now.mono.saturating_sub(heard));
         silent.map_or(0, |silent| now.wall_ms.saturating_sub(silent.as_millis() as u64))
     }

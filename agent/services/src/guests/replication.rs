@@ -301,17 +301,22 @@ impl InventoryReplicator {
     fn online_members(&self) -> BTreeMap<NodeId, u64> {
         let standings = self.membership.members.statuses();
         let roster = self.membership.roster();
-        let alive =
-            standings.iter().filter(|(_, it)| matches!(it.state, State::Alive | State::Suspect));
+        let alive = standings
+            .iter()
+            .filter(|(_, status)| matches!(status.state, State::Alive | State::Suspect));
         alive
             .filter(|(node, _)| roster.is_current(node))
-            .map(|(node, it)| (*node, it.boot.unwrap_or(0)))
+            .map(|(node, status)| (*node, status.boot.unwrap_or(0)))
             .collect()
     }
 
     /// Returns the nodes whose inventories belong in the file.
     fn nodes_with_guests(&self) -> BTreeSet<NodeId> {
-        self.lock_stored().iter().filter(|(_, it)| it.has_guests).map(|(node, _)| *node).collect()
+        self.lock_stored()
+            .iter()
+            .filter(|(_, stored)| stored.has_guests)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn mark_unsaved(&self) {

@@ -34,7 +34,8 @@ pub(super) struct AlertStore {
 impl Resources {
     /// Reads the saved alerts, and saves them there from now on.
     pub async fn load_alerts(&self, file: PathBuf) {
-        let (mut store, path) = (self.0.alerts.lock().await, file.clone());
+        let mut store = self.0.alerts.lock().await;
+        let path = file.clone();
         let read = spawn_blocking(move || Ok(serde_json::from_slice::<Alerts>(&fs::read(path)?)?));
         match read.await.unwrap_or_else(|error| Err(io::Error::from(error))) {
             Ok(alerts) => (store.saved, store.alerts) = (alerts.clone(), alerts),
@@ -93,7 +94,7 @@ impl Resources {
         let mut store = self.0.alerts.lock().await;
         let (devices, disk_check) = self.observed_devices();
         // A live measurement covers too short a time to judge the CPU by.
-        let figures = self.sampled().map_or(measurement.figures, |it| it.figures);
+        let figures = self.sampled().map_or(measurement.figures, |sample| sample.figures);
         let observation = Observation {
             options: &options,
             figures: &figures,
@@ -124,15 +125,15 @@ impl Resources {
         let reported = Vec::from_iter(lower.flat_map(|(_, record)| &record.shared_storage));
         // A record that shows it much emptier is stale or false, and must not silence the alert.
         let is_reported = |own: &StorageUsage| {
-            reported.iter().any(|it| {
-                it.id_hash == SharedUsage::hash(&own.id)
-                    && it.used.abs_diff(own.used) <= own.total / 10
+            reported.iter().any(|shared| {
+                shared.id_hash == SharedUsage::hash(&own.id)
+                    && shared.used.abs_diff(own.used) <= own.total / 10
             })
         };
         storages
             .iter()
-            .filter(|it| it.is_shared && is_reported(it))
-            .map(|it| it.id.clone())
+            .filter(|storage| storage.is_shared && is_reported(storage))
+            .map(|storage| storage.id.clone())
             .collect()
     }
 
@@ -151,8 +152,8 @@ impl Resources {
 }
 
 fn active_messages(alerts: &Alerts) -> Vec<String> {
-    let active = alerts.list().into_iter().filter(|it| it.state == AlertState::Active);
-    active.map(|it| it.message).collect()
+    let active = alerts.list().into_iter().filter(|alert| alert.state == AlertState::Active);
+    active.map(|alert| alert.message).collect()
 }
 
 impl AlertStore {

@@ -67,7 +67,7 @@ impl Resources {
             tokio::select! {
                 biased;
                 Ok(()) = views.changed() => {
-                    let current = BTreeSet::from_iter(membership.roster().current().map(|it| it.id));
+                    let current = BTreeSet::from_iter(membership.roster().current().map(|member| member.id));
                     if current == members {
                         continue;
                     }
@@ -194,7 +194,7 @@ fn choose_partner(membership: &Membership) -> Option<NodeId> {
     peers.retain(|peer| {
         metadata
             .get(peer)
-            .and_then(|it| it.vitals.version.as_ref())
+            .and_then(|meta| meta.vitals.version.as_ref())
             .is_some_and(|version| !is_version_0_1(Some(version)))
     });
     peers.choose(&mut rand::rng()).copied()
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn change_is_not_averaged_with_the_quiet_period_before_it() {
         let periods = [Duration::ZERO, record_interval(32), Duration::from_secs(200)];
-        assert_eq!(periods.map(|it| may_average(it, true, 32)), [false, true, false]);
-        assert_eq!(periods.map(|it| may_average(it, false, 32)), [false, true, true]);
+        assert_eq!(periods.map(|period| may_average(period, true, 32)), [false, true, false]);
+        assert_eq!(periods.map(|period| may_average(period, false, 32)), [false, true, true]);
     }
 }

@@ -120,7 +120,7 @@ fn read_delta(rest: &mut &[u8]) -> Result<BTreeMap<u64, SignedRecord>> {
                 let value = String::deserialize(rest)?;
                 let _version_and_status = <[u8; 9]>::deserialize(rest)?;
                 let record = SignedRecord::parse(&BASE64_NOPAD.decode(value.as_bytes())?);
-                records.extend(record.map(|it| (it.prefix, it)));
+                records.extend(record.map(|record| (record.prefix, record)));
             }
             tag => bail!("a delta has the unexpected operation {tag}"),
         }

@@ -108,12 +108,13 @@ impl Resources {
 impl DiskState {
     /// Replaces the list of disks. One that was there before keeps its findings.
     fn set_listed(&mut self, listed: Vec<(Disk, Identity)>) {
-        let identities =
-            BTreeMap::from_iter(listed.iter().map(|(disk, it)| (disk.device.clone(), it.clone())));
+        let identities = BTreeMap::from_iter(
+            listed.iter().map(|(disk, identity)| (disk.device.clone(), identity.clone())),
+        );
         let is_same = |device: &String| self.identities.get(device) == identities.get(device);
         self.silent.retain(is_same);
         let earlier = |device: &String| {
-            self.report.disks.iter().find(|it| it.device == *device && is_same(device)).cloned()
+            self.report.disks.iter().find(|disk| disk.device == *device && is_same(device)).cloned()
         };
         let disks = listed.into_iter().map(|(disk, _)| earlier(&disk.device).unwrap_or(disk));
         self.report.disks = disks.collect();
@@ -134,7 +135,7 @@ impl DiskState {
             Err(outcome) => (DiskCheck::default(), outcome),
         };
         for disk in &mut self.report.disks {
-            let found = check.report.disks.iter().find(|it| it.device == disk.device);
+            let found = check.report.disks.iter().find(|checked| checked.device == disk.device);
             match found {
                 Some(found) if found.health != Health::Unknown => {
                     let model = if found.model.is_empty() { &disk.model } else { &found.model };
@@ -175,7 +176,7 @@ impl DiskState {
 
     fn to_report(&self) -> DiskReport {
         let mut report = self.report.clone();
-        for disk in report.disks.iter_mut().filter(|it| self.silent.contains(&it.device)) {
+        for disk in report.disks.iter_mut().filter(|disk| self.silent.contains(&disk.device)) {
             (disk.health, disk.temperature) = (disk.health.or_worse(Health::Warning), None);
             disk.problems.push("it no longer answers its health check".to_owned());
         }
@@ -218,7 +219,7 @@ impl DiskState {
             is_asleep: false,
             is_removable: false,
         };
-        let pools = self.report.pools.iter().map(|it| (it.clone(), counters(&it.name)));
+        let pools = self.report.pools.iter().map(|pool| (pool.clone(), counters(&pool.name)));
         (self.report.disks.iter().filter_map(of_disk))
             .chain(self.arrays().map(|array| of_pool(AlertKind::Array, array)))
             .chain(pools.map(|pool| of_pool(AlertKind::Pool, pool)))
@@ -248,7 +249,7 @@ async fn ask_helper(helper: Option<&HelperClient>) -> Result<DiskCheck, CheckOut
 fn is_container() -> bool {
     ["/run/systemd/container", "/run/.containerenv", "/.dockerenv"]
         .iter()
-        .any(|it| Path::new(it).exists())
+        .any(|path| Path::new(path).exists())
 }
 
 /// Lists what the kernel shows to every user. It does not touch the disks.
@@ -267,12 +268,14 @@ fn list_from_kernel() -> Vec<(Disk, Identity)> {
         let model = attribute("device/model");
         // The paths of a multipath disk, and the disks of some USB enclosures, share one WWID.
         let wwids = ["wwid", "device/wwid"].map(attribute).into_iter();
-        let mut wwids = wwids.map(|it| Vec::from_iter(it.split_whitespace()).join("_"));
-        let id =
-            wwids.find(|it| !it.is_empty() && ids.insert(it.clone())).unwrap_or(device.clone());
+        let mut wwids = wwids.map(|wwid| Vec::from_iter(wwid.split_whitespace()).join("_"));
+        let id = wwids
+            .find(|wwid| !wwid.is_empty() && ids.insert(wwid.clone()))
+            .unwrap_or(device.clone());
         let bus = fs::read_link(format!("/sys/block/{name}")).unwrap_or_default();
-        let is_removable =
-            ["/usb", "/session", "/virtual/"].iter().any(|it| bus.to_string_lossy().contains(it));
+        let is_removable = ["/usb", "/session", "/virtual/"]
+            .iter()
+            .any(|part| bus.to_string_lossy().contains(part));
         let disk = Disk { device, model, kind: kind.to_owned(), size, ..Disk::default() };
         (disk, Identity { id, is_removable })
     };

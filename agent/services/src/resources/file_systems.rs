@@ -43,23 +43,28 @@ impl FileSystems {
     /// Adds the file systems that only root can reach, and the size of each ZFS pool. The datasets
     /// alone miss its volumes and snapshots.
     fn add_findings_of_helper(&mut self, disks: &DiskReport) {
-        let pool_of = |it: &FileSystem| pool_name(&it.type_name, &it.device).map(str::to_owned);
+        let pool_of = |file_system: &FileSystem| {
+            pool_name(&file_system.type_name, &file_system.device).map(str::to_owned)
+        };
         let is_same = |a: &FileSystem, b: &FileSystem| {
             (a.device == b.device && a.total == b.total)
                 || pool_of(a).is_some_and(|pool| pool_of(b) == Some(pool))
         };
         for hidden in &disks.hidden_file_systems {
             if !self.unresponsive.contains(&hidden.mount)
-                && !self.measured.iter().any(|it| is_same(it, hidden))
+                && !self.measured.iter().any(|measured| is_same(measured, hidden))
             {
                 self.measured.push(hidden.clone());
             }
         }
-        for it in &mut self.measured {
-            let Some(name) = pool_of(it) else { continue };
-            let usage = disks.pools.iter().find(|pool| pool.name == name).and_then(|it| it.usage);
-            it.total = usage.map_or(0, |usage| usage.1).max(it.used + it.available);
-            (it.used, it.inodes) = (it.total - it.available, None);
+        for file_system in &mut self.measured {
+            let Some(name) = pool_of(file_system) else { continue };
+            let usage =
+                disks.pools.iter().find(|pool| pool.name == name).and_then(|pool| pool.usage);
+            file_system.total =
+                usage.map_or(0, |usage| usage.1).max(file_system.used + file_system.available);
+            (file_system.used, file_system.inodes) =
+                (file_system.total - file_system.available, None);
         }
     }
 }
@@ -71,9 +76,10 @@ fn pool_name<'a>(type_name: &str, device: &'a str) -> Option<&'a str> {
 /// A ZFS dataset reports only its own contents as used, so those of its pool are added up.
 fn read_with_datasets(mount: Mount, datasets: Vec<Mount>) -> io::Result<Option<FileSystem>> {
     let Some(own) = read_usage(mount)? else { return Ok(None) };
-    let datasets = datasets.into_iter().filter(|it| it.remote_parent.is_none()).take(DATASETS_MAX);
+    let datasets =
+        datasets.into_iter().filter(|dataset| dataset.remote_parent.is_none()).take(DATASETS_MAX);
     let (used, available) = datasets
         .filter_map(file_system_usage)
-        .fold((0, own.available), |sum, it| (sum.0 + it.used, sum.1.max(it.available)));
+        .fold((0, own.available), |sum, usage| (sum.0 + usage.used, sum.1.max(usage.available)));
     Ok(Some(FileSystem { used: used.max(own.used), available, ..own }))
 }

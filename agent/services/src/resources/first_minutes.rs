@@ -47,7 +47,8 @@ impl FirstMinutes {
         };
         let steps = 0..=(end_s - start_s).div_ceil(STEP_S).max(1);
         let values = |figure: &Figure| steps.clone().map(|step| sample_at(step)[*figure]).collect();
-        let series = Figure::ALL.iter().map(|it| (it.as_str().to_owned(), values(it))).collect();
+        let series =
+            Figure::ALL.iter().map(|figure| (figure.as_str().to_owned(), values(figure))).collect();
         Some(UsageHistory { start_s: *start_s, step_s: STEP_S, series, partial: false })
     }
 }

@@ -70,12 +70,17 @@ impl Subject<'_> {
 
     fn history(self, series: Option<&Series>, range: Range, now_s: u64) -> UsageHistory {
         let columns = match self {
-            Self::Node | Self::Cluster(_) => Figure::ALL.iter().map(|it| it.as_str()).collect(),
+            Self::Node | Self::Cluster(_) => {
+                Figure::ALL.iter().map(|figure| figure.as_str()).collect()
+            }
             Self::Storage(_) => vec!["used", "total"],
             Self::Guest(_) => GUEST_COLUMNS.to_vec(),
         };
         let averages = |at| {
-            series.map_or_else(|| vec![None; range.points()], |it| it.averages(at, range, now_s))
+            series.map_or_else(
+                || vec![None; range.points()],
+                |series| series.averages(at, range, now_s),
+            )
         };
         let series = columns
             .into_iter()
@@ -201,14 +206,14 @@ impl Resources {
     pub async fn system(&self) -> System {
         let booted = self
             .latest()
-            .and_then(|it| it.boot_s())
+            .and_then(|sample| sample.boot_s())
             .map(|boot_s| peerage_host::clock::rfc3339(boot_s * 1000));
         System { booted, ..spawn_blocking(sampler::system).await.unwrap_or_default() }
     }
 
     /// Returns the gossiped record of each member that has one, including this node.
     pub fn records(&self) -> BTreeMap<NodeId, Arc<Record>> {
-        self.state().members.iter().map(|(node, it)| (*node, it.record.clone())).collect()
+        self.state().members.iter().map(|(node, member)| (*node, member.record.clone())).collect()
     }
 
     /// Returns the history that this node has recorded.
@@ -226,10 +231,10 @@ impl Resources {
     ) -> UsageHistory {
         let history =
             match self.state().members.get(node).filter(|_| matches!(subject, Subject::Node)) {
-                Some(it) => subject.history(
-                    Some(&it.last_hour),
+                Some(member) => subject.history(
+                    Some(&member.last_hour),
                     Range::Hour,
-                    self.now_s().min(it.record.time_s.into()),
+                    self.now_s().min(member.record.time_s.into()),
                 ),
                 None => subject.history(None, range, self.now_s()),
             };

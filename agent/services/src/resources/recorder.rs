@@ -98,7 +98,8 @@ impl Resources {
                 && (member.addresses.is_empty()
                     || !member.addresses.iter().all(Address::is_loopback))
         });
-        let others = Vec::from_iter(elsewhere.filter_map(|it| Some(&records.get(&it.id)?.figures)));
+        let others =
+            Vec::from_iter(elsewhere.filter_map(|member| Some(&records.get(&member.id)?.figures)));
         Figures::total(others.into_iter().chain([&own.figures]))
     }
 
@@ -127,11 +128,9 @@ impl Resources {
     fn add_to_history(&self, measurement: &Measurement) {
         let storages = self.storages();
         let guests = self.0.guests.local_loads();
-        let cluster = self
-            .0
-            .node
-            .membership()
-            .map(|it| (it.datacenter, self.cluster_total(&it, measurement)));
+        let cluster = self.0.node.membership().map(|membership| {
+            (membership.datacenter, self.cluster_total(&membership, measurement))
+        });
         let mut state = self.state();
         let mut add = |subject: Subject<'_>, sample: &[Option<f64>]| {
             state.history.add(&subject.name(), measurement.time_s, sample)
@@ -147,8 +146,10 @@ impl Resources {
             );
         }
         for (guest, load) in &guests {
-            let sample =
-                [load.cpu_percent().map(|it| it / 100.0), load.memory_bytes().map(|it| it as f64)];
+            let sample = [
+                load.cpu_percent().map(|percent| percent / 100.0),
+                load.memory_bytes().map(|bytes| bytes as f64),
+            ];
             if sample != [None; 2] {
                 add(Subject::Guest(guest), &sample);
             }

@@ -107,11 +107,17 @@ mod tests {
             wait_s(schedule)
         };
         schedule.on_members_changed(16);
-        assert_eq!([true; 10].map(|it| run(&mut schedule, it)), [1, 1, 1, 1, 1, 1, 1, 1, 8, 8]);
+        assert_eq!(
+            [true; 10].map(|lacks_record| run(&mut schedule, lacks_record)),
+            [1, 1, 1, 1, 1, 1, 1, 1, 8, 8]
+        );
         assert!(run(&mut schedule, false) >= 16);
 
         schedule.on_figures_changed();
         assert_eq!(wait_s(&schedule), 8);
-        assert_eq!([false; 5].map(|it| run(&mut schedule, it).min(16)), [8, 8, 8, 8, 16]);
+        assert_eq!(
+            [false; 5].map(|lacks_record| run(&mut schedule, lacks_record).min(16)),
+            [8, 8, 8, 8, 16]
+        );
     }
 }

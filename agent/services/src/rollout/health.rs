@@ -116,7 +116,8 @@ impl<H: RolloutHost> HealthCheck<'_, H> {
         let is_new = |id: &String| step.problems.as_ref().is_some_and(|known| !known.contains(id));
         condition.problems.retain(|id, _| is_new(id));
         let engine = self.guests.drains.awaited_engine(membership);
-        let notice = health_notices(membership).into_iter().find(|it| !step.notices.contains(it));
+        let notice =
+            health_notices(membership).into_iter().find(|notice| !step.notices.contains(notice));
         (describe_pending(&condition).or_else(|| condition.problems.into_values().next()))
             .or_else(|| {
                 Some(format!("{} does not answer, so its guests cannot be started", engine?))

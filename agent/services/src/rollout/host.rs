@@ -74,7 +74,8 @@ impl RolloutHost for LocalHost {
 
     async fn condition(&self) -> HostCondition {
         let mut problems = BTreeMap::new();
-        for alert in self.resources.current_alerts().await.iter().filter(|it| it.needs_attention())
+        for alert in
+            self.resources.current_alerts().await.iter().filter(|alert| alert.needs_attention())
         {
             // A failure includes the warning, so that only a change for the worse is a new problem.
             let levels = [AlertLevel::Warning, AlertLevel::Failure].into_iter();

@@ -75,7 +75,7 @@ impl RolloutMaintenance<'_> {
     pub(super) fn powered_on_edit(&self) -> Option<(Path, Edit)> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
-        let mark = marks.maintenance(me).filter(|it| it.reason == Maintenance::SHUT_DOWN)?;
+        let mark = marks.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
         Some(Maintenance { reason: REASON.to_owned(), ..mark.clone() }.edit(me))
     }
 
@@ -83,7 +83,7 @@ impl RolloutMaintenance<'_> {
     pub(super) async fn end(&self) -> Result<(), String> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
-        if marks.maintenance(me).is_none_or(|it| !is_of_rollout(it))
+        if marks.maintenance(me).is_none_or(|mark| !is_of_rollout(mark))
             || !self.plan.drain && !marks.stopped(me).is_empty()
         {
             return Ok(());
@@ -109,12 +109,12 @@ impl RolloutMaintenance<'_> {
 
     fn request(&self) -> Drain {
         let marks = self.membership.marks();
-        let foreign = marks.maintenance(&self.membership.me).filter(|it| !is_of_rollout(it));
+        let foreign = marks.maintenance(&self.membership.me).filter(|mark| !is_of_rollout(mark));
         Drain {
             membership: self.membership.clone(),
             actor: Actor::agent(),
             by: self.plan.by.clone(),
-            reason: foreign.map_or(self.reason(), |it| &it.reason).to_owned(),
+            reason: foreign.map_or(self.reason(), |mark| &mark.reason).to_owned(),
             timeout: None,
         }
     }

@@ -161,8 +161,10 @@ async fn end_shutdown(
     host: &impl RolloutHost,
 ) {
     let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
-    let Some(step) = records.last_step(&membership.me).filter(|it| it.is_shut_down) else { return };
-    let by = membership.marks().maintenance(&membership.me).map(|it| it.by.clone());
+    let Some(step) = records.last_step(&membership.me).filter(|step| step.is_shut_down) else {
+        return;
+    };
+    let by = membership.marks().maintenance(&membership.me).map(|mark| mark.by.clone());
     let plan = Plan {
         command: SHUTDOWN.to_owned(),
         drain: step.drains,
@@ -176,7 +178,9 @@ async fn end_shutdown(
 }
 
 fn is_unfinished(progress: Option<&Progress>) -> bool {
-    progress.is_some_and(|it| matches!(it.state, RolloutState::Running | RolloutState::Failed))
+    progress.is_some_and(|progress| {
+        matches!(progress.state, RolloutState::Running | RolloutState::Failed)
+    })
 }
 
 /// Raises a notice while the latest rollout has failed. The node at which it failed may be gone or
@@ -188,27 +192,29 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
         let roster = membership.roster();
         let progress = current.progress(|node| roster.is_current(node), node.now().wall_ms);
         let polls = is_unfinished(progress.as_ref());
-        let failure = progress.filter(|it| it.state == RolloutState::Failed).and_then(|progress| {
-            let failed = progress.current?;
-            let marks = membership.marks();
-            let metadata = membership.vitals.all();
-            let is_old = |node: &_| {
-                metadata
-                    .borrow()
-                    .get(node)
-                    .is_some_and(|it| is_version_0_1(it.vitals.version.as_deref()))
-            };
-            let candidates = membership.members.alive().into_iter().chain([membership.me]);
-            let reporter = candidates.min_by_key(|node| {
-                (is_old(node), marks.maintenance(node).is_some(), *node == failed, *node)
-            });
-            (reporter == Some(membership.me)).then(|| {
-                NoticeText::new(
-                    format!("the rollout has stopped at {}", roster.name_of(&failed)),
-                    "`peerage rollout status` shows why; then continue or cancel it",
-                )
-            })
-        });
+        let failure = progress.filter(|progress| progress.state == RolloutState::Failed).and_then(
+            |progress| {
+                let failed = progress.current?;
+                let marks = membership.marks();
+                let metadata = membership.vitals.all();
+                let is_old = |node: &_| {
+                    metadata
+                        .borrow()
+                        .get(node)
+                        .is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
+                };
+                let candidates = membership.members.alive().into_iter().chain([membership.me]);
+                let reporter = candidates.min_by_key(|node| {
+                    (is_old(node), marks.maintenance(node).is_some(), *node == failed, *node)
+                });
+                (reporter == Some(membership.me)).then(|| {
+                    NoticeText::new(
+                        format!("the rollout has stopped at {}", roster.name_of(&failed)),
+                        "`peerage rollout status` shows why; then continue or cancel it",
+                    )
+                })
+            },
+        );
         node.notices().set(NoticeKind::Rollout, failure);
         wait_for_change(&mut records, polls).await;
     }

@@ -105,7 +105,7 @@ impl<'a> StepRecorder<'a> {
         let records = membership.replica.read(RolloutRecords::of).await.ok()?;
         let step = records
             .last_step(&membership.me)
-            .filter(|it| it.is_active(node.now().wall_ms))?
+            .filter(|step| step.is_active(node.now().wall_ms))?
             .clone();
         let rollout = records.latest.filter(|rollout| rollout.id == step.rollout);
         Some((Self::of(node, membership, step), rollout))
@@ -173,9 +173,9 @@ impl<'a> StepRecorder<'a> {
     pub(super) async fn report_wait(&self, why: &str) -> Result<(), String> {
         let step = self.step().await;
         // A message can contain a figure that keeps changing, and each write goes to every node.
-        let words = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "");
+        let words = |text: &str| text.replace(|character: char| character.is_ascii_digit(), "");
         if step.phase == StepPhase::Done
-            || step.waiting_for.is_some_and(|it| words(&it) == words(why))
+            || step.waiting_for.is_some_and(|previous| words(&previous) == words(why))
         {
             return Ok(());
         }
@@ -211,7 +211,8 @@ impl<'a> StepRecorder<'a> {
 
     /// Changes the step, renews its lease and records it. Fails if the lease has ended.
     async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, String> {
-        let (mut step, now_ms) = (self.step.lock().await, self.node.now().wall_ms);
+        let mut step = self.step.lock().await;
+        let now_ms = self.node.now().wall_ms;
         if !step.is_active(now_ms) {
             return Err(step.failure());
         }
@@ -252,7 +253,9 @@ impl<'a> StepRecorder<'a> {
 
     /// Gives the members that are alive some time to store a write. Returns whether any has.
     async fn wait_for_members(&self, write: AcknowledgedWrite, timeout: Duration) -> bool {
-        let Some(receipts) = write.receipts.filter(|it| !it.is_empty()) else { return false };
+        let Some(receipts) = write.receipts.filter(|receipts| !receipts.is_empty()) else {
+            return false;
+        };
         let alive = self.membership.members.alive();
         let deadline = Instant::now() + timeout;
         let stored =

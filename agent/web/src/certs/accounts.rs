@@ -120,7 +120,11 @@ pub(super) async fn show_action_confirmation(
     let labels = &view.messages().certs;
     let (title, means) = match account_action {
         AcmeAccountAction::Update | AcmeAccountAction::Rollover => {
-            return match view.visible_items(ListAccounts {}).await.iter().find(|it| it.name == name)
+            return match view
+                .visible_items(ListAccounts {})
+                .await
+                .iter()
+                .find(|account| account.name == name)
             {
                 Some(account) => {
                     render_form_page(&view, &name, None, &render_account_panel(&view, account))
@@ -144,8 +148,8 @@ pub(super) async fn show_action_confirmation(
 async fn render_accounts_page(view: &View, error: Option<&ApiError>) -> Response {
     let mut accounts = view.visible_items(ListAccounts {}).await;
     let labels = &view.messages().certs;
-    view.sort_rows(&mut accounts, |it, column| {
-        Some(SortKey::text(if column == "directory" { &it.directory } else { &it.name }))
+    view.sort_rows(&mut accounts, |account, column| {
+        Some(SortKey::text(if column == "directory" { &account.directory } else { &account.name }))
     });
     let may_not = view.render_denied_notice(modify_privilege(""));
     let columns = [

@@ -93,7 +93,11 @@ impl ProviderForm {
     fn render(&self, view: &View, rejection: Option<&ApiError>) -> Response {
         let labels = &view.messages().certs;
         let keywords = Vec::from_iter(
-            self.provider.variables().iter().map(|it| (it.name, it.name)).chain([("name", "name")]),
+            self.provider
+                .variables()
+                .iter()
+                .map(|variable| (variable.name, variable.name))
+                .chain([("name", "name")]),
         );
         let located = rejection.map(|error| FieldError::locate(error, &keywords));
         let error = located.as_ref();
@@ -103,7 +107,7 @@ impl ProviderForm {
             .variables()
             .iter()
             .enumerate()
-            .partition(|(at, it)| *at == 0 || it.is_required);
+            .partition(|(at, variable)| *at == 0 || variable.is_required);
         let content = html! {
             (FieldError::render_general(view, error))
             form.panel #draft method="post" action={ (FORM) "/" (self.provider.name()) } {
@@ -113,7 +117,7 @@ impl ProviderForm {
                     @for (_, variable) in usual { (self.render_input(view, variable, error)) }
                 }
                 @if !rare.is_empty() {
-                    details open[rare.iter().any(|(_, it)| self.data.contains_key(it.name) || FieldError::is_about(error, it.name))] {
+                    details open[rare.iter().any(|(_, variable)| self.data.contains_key(variable.name) || FieldError::is_about(error, variable.name))] {
                         summary.foot { (labels.more_fields) }
                         div.body.fields.two { @for (_, variable) in rare { (self.render_input(view, variable, error)) } }
                     }

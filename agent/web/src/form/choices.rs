@@ -27,11 +27,14 @@ impl Choices {
                     .visible_items(ListAccounts {})
                     .await
                     .into_iter()
-                    .map(|it| it.name)
+                    .map(|account| account.name)
                     .collect(),
-                "acme/plugins" => {
-                    view.visible_items(ListPlugins {}).await.into_iter().map(|it| it.name).collect()
-                }
+                "acme/plugins" => view
+                    .visible_items(ListPlugins {})
+                    .await
+                    .into_iter()
+                    .map(|plugin| plugin.name)
+                    .collect(),
                 _ => {
                     let prefix = format!("{section}/");
                     let mut documents = view
@@ -40,15 +43,17 @@ impl Choices {
                             ..ListDocuments::default()
                         })
                         .await;
-                    documents.retain(|it| {
+                    documents.retain(|document| {
                         types.is_empty()
-                            || types
-                                .iter()
-                                .any(|name| it.fields.get(TYPE).is_some_and(|its| its == name))
+                            || types.iter().any(|name| {
+                                document.fields.get(TYPE).is_some_and(|its| its == name)
+                            })
                     });
                     documents
                         .iter()
-                        .filter_map(|it| Some(it.path.strip_prefix(&prefix)?.to_owned()))
+                        .filter_map(|document| {
+                            Some(document.path.strip_prefix(&prefix)?.to_owned())
+                        })
                         .collect()
                 }
             };

@@ -27,7 +27,7 @@ pub(crate) fn field_label<'n>(
     name: &'n str,
 ) -> &'n str {
     section
-        .and_then(|it| it.field_label(type_name, name))
+        .and_then(|section| section.field_label(type_name, name))
         .map_or(name, |label| view.language.pick(label))
 }
 
@@ -50,8 +50,12 @@ pub(crate) fn describe_value(
             (labels.pem)(text.matches("-----BEGIN").count())
         }
         Value::String(text) => {
-            let label = section.and_then(|it| {
-                if name == TYPE { it.type_label(text) } else { it.choice_label(name, text) }
+            let label = section.and_then(|section| {
+                if name == TYPE {
+                    section.type_label(text)
+                } else {
+                    section.choice_label(name, text)
+                }
             });
             label.map_or(text.as_str(), |label| view.language.pick(label)).to_owned()
         }
@@ -62,8 +66,9 @@ pub(crate) fn describe_value(
             let is_map = rule.is_some_and(|rule| matches!(rule.kind, Kind::Named(_)));
             let entry = |(key, value): (&String, &Value)| {
                 let nested = format!("{name}.{key}");
-                let label =
-                    section.filter(|_| !is_map).and_then(|it| it.field_label(None, &nested));
+                let label = section
+                    .filter(|_| !is_map)
+                    .and_then(|section| section.field_label(None, &nested));
                 let label = label.map_or(key.as_str(), |label| view.language.pick(label));
                 format!("{label}{}{}", labels.colon, describe_value(view, section, &nested, value))
             };
@@ -100,12 +105,12 @@ pub(crate) fn render_summary(view: &View, path: &str, fields: &Fields, skipped: 
             (*name != TYPE, rules.iter().position(|rule| rule.name == *name).unwrap_or(usize::MAX))
         });
         let is_advanced = |name: &str| {
-            rules.iter().any(|it| {
-                it.name == name && section.field_group(type_name, it) == FieldGroup::Advanced
+            rules.iter().any(|rule| {
+                rule.name == name && section.field_group(type_name, rule) == FieldGroup::Advanced
             })
         };
         names.retain(|name| !is_advanced(name) || ["comment", "disable", "nodes"].contains(name));
-        // Secrets and templates tell the reader of a list nothing.
+        // Secrets and templates are of no use in a list.
         names.retain(|name| {
             section.rule(name).is_none_or(|rule| !rule.secret)
                 && (section.name, *name) != ("templates", "text")

@@ -92,7 +92,7 @@ impl Draft {
         let mut draft = Self::blank(section, fields.get(TYPE).and_then(Value::as_str), &[]);
         (draft.id, draft.is_new) = (id.to_owned(), false);
         for (rule, value) in
-            draft.rules().into_iter().filter_map(|it| Some((it, fields.get(it.name)?)))
+            draft.rules().into_iter().filter_map(|rule| Some((rule, fields.get(rule.name)?)))
         {
             if !is_secret(rule, value) {
                 draft.inputs.encode(rule.name, rule, value);
@@ -113,9 +113,9 @@ impl Draft {
             (value("_id").unwrap_or_default().to_owned(), value("_new").is_some());
         for (name, text) in pairs {
             match name.strip_prefix(STORED) {
-                Some(field) => {
-                    draft.stored.extend(serde_json::from_str(text).map(|it| (field.to_owned(), it)))
-                }
+                Some(field) => draft
+                    .stored
+                    .extend(serde_json::from_str(text).map(|value| (field.to_owned(), value))),
                 None if ["_id", "_type", "_new", "_do", "_row"].contains(&&**name) => {}
                 None => draft.inputs.push(name, text),
             }
@@ -173,7 +173,7 @@ impl Draft {
         let outer = self.rules().into_iter().find(|rule| rule.name == first)?;
         Some(names.fold(outer, |rule, name| match rule.kind {
             Group(rules) | List(&Group(rules)) => {
-                rules.iter().find(|it| it.name == name).unwrap_or(rule)
+                rules.iter().find(|rule| rule.name == name).unwrap_or(rule)
             }
             _ => rule,
         }))
@@ -203,7 +203,7 @@ impl Draft {
                         .stored
                         .get(rule.name)
                         .and_then(Value::as_str)
-                        .is_some_and(|it| it.contains("\r\n")) =>
+                        .is_some_and(|text| text.contains("\r\n")) =>
                 {
                     changes.set.insert(rule.name.to_owned(), text.replace('\n', "\r\n").into());
                 }
@@ -229,7 +229,8 @@ impl Draft {
 
     /// Returns whether someone else has written this field since the form was opened.
     pub(super) fn is_overtaken(&self, rule: &Rule, current: &Fields) -> bool {
-        self.stored.get(rule.name).cloned() != current.get(rule.name).map(|it| comparable(rule, it))
+        self.stored.get(rule.name).cloned()
+            != current.get(rule.name).map(|value| comparable(rule, value))
     }
 
     /// Returns whether someone else has written any of the changed fields.
@@ -246,7 +247,7 @@ impl Draft {
         for rule in self.rules().into_iter().filter(|rule| changes.contains(rule.name)) {
             self.stored.remove(rule.name);
             self.stored.extend(
-                current.get(rule.name).map(|it| (rule.name.to_owned(), comparable(rule, it))),
+                current.get(rule.name).map(|value| (rule.name.to_owned(), comparable(rule, value))),
             );
         }
     }

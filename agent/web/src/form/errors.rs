@@ -64,7 +64,7 @@ impl FormErrors {
             true => settings::section_violations(&draft.path(), &after),
             false => settings::new_violations(&draft.path(), &before, &after),
         };
-        let is_id_wrong = violations.iter().any(|it| it.place.is_empty());
+        let is_id_wrong = violations.iter().any(|violation| violation.place.is_empty());
         for violation in violations {
             // The default mount point contains the ID.
             if !(is_id_wrong
@@ -152,7 +152,7 @@ impl FormErrors {
         let remedy = match item {
             Kind::Choice(_) | Kind::Document(..) | Kind::Switch => labels.choose_one.to_owned(),
             Kind::Text(form)
-                if form.has_lines() || draft.rule_at(name).is_some_and(|it| it.secret) =>
+                if form.has_lines() || draft.rule_at(name).is_some_and(|rule| rule.secret) =>
             {
                 (labels.enter)(&view.translate(form.expected))
             }

@@ -43,14 +43,15 @@ impl Inputs {
     pub(super) fn encode(&mut self, name: &str, rule: &Rule, value: &Value) {
         match (rule.kind, value) {
             (Kind::Group(rules), Value::Object(fields)) => {
-                for (inner, value) in rules.iter().filter_map(|it| Some((it, fields.get(it.name)?)))
+                for (inner, value) in
+                    rules.iter().filter_map(|rule| Some((rule, fields.get(rule.name)?)))
                 {
                     self.encode(&format!("{name}.{}", inner.name), inner, value);
                 }
             }
             (Kind::List(Kind::Group(rules)), Value::Array(items)) => {
                 for (item, inner) in
-                    items.iter().flat_map(|item| rules.iter().map(move |it| (item, it)))
+                    items.iter().flat_map(|item| rules.iter().map(move |rule| (item, rule)))
                 {
                     self.push(&format!("{name}.{}", inner.name), &to_text(&item[inner.name]));
                 }
@@ -104,7 +105,7 @@ impl Inputs {
                     Value::from_iter(
                         rules
                             .iter()
-                            .map(|it| it.name)
+                            .map(|rule| rule.name)
                             .zip(row)
                             .filter(|(_, cell)| !cell.is_empty()),
                     )
@@ -123,7 +124,7 @@ impl Inputs {
     pub(super) fn has_bad_keys(&self, name: &str, rule: &Rule) -> bool {
         match rule.kind {
             Kind::Group(rules) => {
-                rules.iter().any(|it| self.has_bad_keys(&format!("{name}.{}", it.name), it))
+                rules.iter().any(|rule| self.has_bad_keys(&format!("{name}.{}", rule.name), rule))
             }
             Kind::Named(_) => {
                 let mut rows = self.rows(&column_names(name, rule));
@@ -142,7 +143,7 @@ impl Inputs {
 pub(super) fn column_names(name: &str, rule: &Rule) -> Vec<String> {
     match rule.kind {
         Kind::List(Kind::Group(rules)) => {
-            rules.iter().map(|it| format!("{name}.{}", it.name)).collect()
+            rules.iter().map(|rule| format!("{name}.{}", rule.name)).collect()
         }
         Kind::Named(_) => vec![format!("{name}.key"), format!("{name}.value")],
         _ => vec![name.to_owned()],

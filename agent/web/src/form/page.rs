@@ -72,7 +72,7 @@ impl FormPage {
         let is_open = advanced.iter().any(|rule| {
             wrong.contains(&rule.name)
                 || focus == Some(rule.name)
-                || self.conflicts.iter().any(|it| it == rule.name)
+                || self.conflicts.iter().any(|field| field == rule.name)
         });
         let form = html! {
             (self.notices)

@@ -32,7 +32,7 @@ pub(crate) async fn render_refusals(
         path: draft.path(),
         storage_type: draft.type_name.filter(|_| is_storage).map(str::to_owned),
         place: text(if is_storage { "path" } else { "file" }),
-        commands: Some(commands).filter(|it| !it.is_empty()),
+        commands: Some(commands).filter(|commands| !commands.is_empty()),
         secrets: value("secrets").is_some(),
     };
     let has_effect = value("disable") != Some(&Value::Bool(true))
@@ -47,18 +47,23 @@ pub(crate) async fn render_refusals(
     for _ in 0..PARENTS_MAX {
         let Some(id) = parent.take() else { break };
         let request = GetDocument { path: format!("network/{id}"), ..GetDocument::default() };
-        let mut fields = view.call(request).await.map(|it| it.make().fields).unwrap_or_default();
+        let mut fields =
+            view.call(request).await.map(|document| document.make().fields).unwrap_or_default();
         scopes.extend(fields.remove("nodes"));
         parent = fields.get("zone").and_then(Value::as_str).map(str::to_owned);
     }
     let is_in_scope = |member: &&Member| {
         let mut lists = scopes.iter().filter_map(Value::as_array);
-        lists.all(|nodes| nodes.iter().any(|it| *it == member.name || *it == member.id))
+        lists.all(|nodes| nodes.iter().any(|node| *node == member.name || *node == member.id))
     };
     let mut refusing = BTreeMap::<&str, Vec<&str>>::new();
     let mut unchecked = Vec::new();
     for member in view.current_members().filter(is_in_scope) {
-        match verdicts.iter().find(|it| it.id == member.id).map(|it| it.refusal.as_deref()) {
+        match verdicts
+            .iter()
+            .find(|verdict| verdict.id == member.id)
+            .map(|verdict| verdict.refusal.as_deref())
+        {
             Some(Some(why)) => refusing.entry(why).or_default().push(&member.name),
             Some(None) => {}
             None => unchecked.push(&*member.name),

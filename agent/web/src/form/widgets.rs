@@ -198,9 +198,11 @@ impl Widgets<'_> {
         let labels = &self.view.messages().forms;
         let columns = column_names(name, rule);
         let cells: Vec<(Kind, &str)> = match rule.kind {
-            Kind::List(Kind::Group(rules)) => {
-                rules.iter().zip(&columns).map(|(it, name)| (it.kind, self.label(name))).collect()
-            }
+            Kind::List(Kind::Group(rules)) => rules
+                .iter()
+                .zip(&columns)
+                .map(|(rule, name)| (rule.kind, self.label(name)))
+                .collect(),
             Kind::Named(each) => vec![(Kind::Node, labels.key), (*each, labels.value)],
             Kind::List(each) => vec![(*each, self.label(name))],
             _ => Vec::new(),

@@ -33,7 +33,7 @@ impl Template {
         let before = if source.starts_with([' ', ',', ';', ':']) { "{_before}" } else { "" };
         let after = if source.ends_with(' ') { "{_after}" } else { "" };
         let [source, translation] =
-            [source, translation].map(|it| parse(&format!("{before}{it}{after}")));
+            [source, translation].map(|text| parse(&format!("{before}{text}{after}")));
         let words = literals(&source).flat_map(words_of).count();
         Self { source, translation, words }
     }
@@ -69,7 +69,7 @@ fn parse(mut rest: &str) -> Vec<Part> {
     let mut is_code = false;
     while let Some(first) = rest.chars().next() {
         let is_escape = rest.starts_with("{{") || rest.starts_with("}}");
-        let placeholder = rest.strip_prefix('{').and_then(|it| it.split_once('}'));
+        let placeholder = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
         let Some((inside, after)) = placeholder.filter(|_| !is_escape) else {
             literal.push(first);
             is_code ^= first == '`';

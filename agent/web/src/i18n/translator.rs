@@ -101,8 +101,9 @@ impl Translator {
         found.sort_unstable();
         found.dedup();
         let found = found.into_iter().map(|at| &self.templates[*at]);
-        let mut candidates =
-            Vec::from_iter(found.filter(|it| literals(&it.source).all(|part| text.contains(part))));
+        let mut candidates = Vec::from_iter(
+            found.filter(|template| literals(&template.source).all(|part| text.contains(part))),
+        );
         // The most specific templates come first, in case the steps run out.
         candidates.sort_by_key(|template| std::cmp::Reverse(template.words));
         let mut search = Search {
@@ -214,11 +215,12 @@ impl<'s> Search<'s> {
                 }
                 Part::Argument(wanted) => wanted,
             };
-            let Some((argument, text)) = values.iter().find(|(it, _)| it.name == wanted.name)
+            let Some((argument, text)) =
+                values.iter().find(|(argument, _)| argument.name == wanted.name)
             else {
                 continue;
             };
-            unused.retain(|(it, _)| it.name != wanted.name);
+            unused.retain(|(argument, _)| argument.name != wanted.name);
             let value = match argument.is_verbatim {
                 true => Translation::unchanged(text),
                 false => self.translate_value(text, wanted.is_word),
@@ -228,10 +230,10 @@ impl<'s> Search<'s> {
             result.is_unmatched |= value.is_unmatched;
             result.covered += value.covered;
             let is_moved = |edge: for<'p> fn(&'p [Part]) -> Option<&'p Part>| {
-                let is_at = |parts| matches!(edge(parts), Some(Part::Argument(it)) if it.name == wanted.name);
+                let is_at = |parts| matches!(edge(parts), Some(Part::Argument(argument)) if argument.name == wanted.name);
                 is_at(&template.source) && !is_at(&template.translation)
             };
-            let is_phrase = [", ", ": ", "; "].iter().any(|it| text.contains(it))
+            let is_phrase = [", ", ": ", "; "].iter().any(|marker| text.contains(marker))
                 && (is_moved(<[Part]>::first) || is_moved(<[Part]>::last));
             result.moved += value.moved + if is_phrase { text.len() } else { 0 };
         }
@@ -281,7 +283,8 @@ fn value_ends(text: &str, next: Option<&Part>) -> Vec<usize> {
 /// Returns whether `text` has two consecutive words outside of commands and quotations, unless both
 /// are capitalized like a name.
 fn has_prose(text: &str) -> bool {
-    let is_word = |word: &str| word.len() > 1 && word.bytes().all(|it| it.is_ascii_alphabetic());
+    let is_word =
+        |word: &str| word.len() > 1 && word.bytes().all(|byte| byte.is_ascii_alphabetic());
     text.split(['`', '"']).step_by(2).any(|part| {
         let words = Vec::from_iter(part.split(' '));
         words.windows(2).any(|pair| {
@@ -355,8 +358,7 @@ mod tests {
             assert!(!CHINESE.translate(&message).has_english, "{message}");
             for part in &template.translation {
                 let Part::Argument(wanted) = part else { continue };
-                let is_it =
-                    |part: &Part| matches!(part, Part::Argument(it) if it.name == wanted.name);
+                let is_it = |part: &Part| matches!(part, Part::Argument(argument) if argument.name == wanted.name);
                 assert!(template.source.iter().any(is_it), "{message} has no {}", wanted.name);
             }
         }

@@ -75,9 +75,9 @@ async fn show_page(view: View, page: Page) -> Response {
     let loaded = futures_util::future::join_all(sections.iter().map(|section| load(section))).await;
     let own = view.agent.names().0;
     let measured = loaded.iter().flat_map(|(documents, statuses)| {
-        documents
-            .iter()
-            .filter_map(|it| Some((it.path.clone(), statuses.measuring_node(&it.path, &own)?)))
+        documents.iter().filter_map(|document| {
+            Some((document.path.clone(), statuses.measuring_node(&document.path, &own)?))
+        })
     });
     let graphs = render_storage_graphs(&view, measured.collect()).await;
     let is_single = page.sections().len() == 1;
@@ -140,7 +140,8 @@ fn render_reverts(view: &View, page: Page) -> Markup {
             && event.data["path"].as_str().and_then(Page::listing) == Some(page)
     };
     let caller = view.request_context.who.as_ref().ok();
-    let events = caller.and_then(|it| view.agent.latest_events(it, REVERTS_MAX, is_revert).ok());
+    let events =
+        caller.and_then(|caller| view.agent.latest_events(caller, REVERTS_MAX, is_revert).ok());
     html! {
         @for event in events.unwrap_or_default() {
             @if let Some(path) = event.data["path"].as_str() && view.seconds_since(&event.at).is_some_and(|age| age < REVERT_SHOWN_SECONDS) {
@@ -156,7 +157,7 @@ fn render_reverts(view: &View, page: Page) -> Markup {
 /// Renders the confirmation of the user's last write, and the changes that await confirmation.
 pub(super) async fn render_changes_in_progress(view: &View, documents: Vec<&Document>) -> Markup {
     let opened = view.query_value("open");
-    let listed = documents.iter().take(TRIALS_CHECKED_MAX).map(|it| &it.path);
+    let listed = documents.iter().take(TRIALS_CHECKED_MAX).map(|document| &document.path);
     let paths = BTreeSet::from_iter(listed.chain(&opened));
     html! {
         @if let Some(node) = view.query_value("tested").filter(|node| view.find_node(node).is_ok()) {

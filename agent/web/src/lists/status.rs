@@ -43,10 +43,10 @@ impl Statuses {
                 })
                 .await;
             return Self(BTreeMap::from_iter(documents.into_iter().map(|document| {
-                let nodes = document.nodes.into_iter().map(|it| NodeStatus {
-                    node: it.node,
-                    state: it.state,
-                    reason: it.reason,
+                let nodes = document.nodes.into_iter().map(|status| NodeStatus {
+                    node: status.node,
+                    state: status.state,
+                    reason: status.reason,
                     usage: None,
                 });
                 (document.path, nodes.collect())
@@ -54,8 +54,8 @@ impl Statuses {
         }
         Self(BTreeMap::from_iter(view.visible_items(ListStorage {}).await.into_iter().map(
             |storage| {
-                let nodes = storage.nodes.into_iter().map(|it| {
-                    let state = match it.state {
+                let nodes = storage.nodes.into_iter().map(|status| {
+                    let state = match status.state {
                         StorageState::Active => DocumentState::Active,
                         StorageState::Pending => DocumentState::Pending,
                         StorageState::Failed => DocumentState::Failed,
@@ -63,10 +63,10 @@ impl Statuses {
                         _ => DocumentState::Unknown,
                     };
                     NodeStatus {
-                        node: it.node,
+                        node: status.node,
                         state,
-                        reason: it.reason,
-                        usage: it.used.zip(it.total),
+                        reason: status.reason,
+                        usage: status.used.zip(status.total),
                     }
                 });
                 (storage.path, nodes.collect())
@@ -76,8 +76,8 @@ impl Statuses {
 
     /// Returns a node that reports the usage of a storage: `preferred`, or else the first.
     pub(super) fn measuring_node(&self, path: &str, preferred: &str) -> Option<String> {
-        let measuring = self.of(path).iter().filter(|it| it.usage.is_some());
-        measuring.min_by_key(|it| it.node != preferred).map(|it| it.node.clone())
+        let measuring = self.of(path).iter().filter(|status| status.usage.is_some());
+        measuring.min_by_key(|status| status.node != preferred).map(|status| status.node.clone())
     }
 
     pub(super) fn of(&self, path: &str) -> &[NodeStatus] {
@@ -115,7 +115,7 @@ impl NodeStatus {
             && view
                 .permitted_nodes()
                 .iter()
-                .any(|it| it.name == self.node && it.state == MemberState::Down)
+                .any(|member| member.name == self.node && member.state == MemberState::Down)
     }
 }
 

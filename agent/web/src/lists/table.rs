@@ -126,7 +126,7 @@ fn ordered_rows<'r>(
     statuses: &'r Statuses,
 ) -> Vec<Row<'r>> {
     let targets = Vec::from_iter(
-        documents.iter().filter_map(|it| it.fields.get("target")?.as_array()).flatten(),
+        documents.iter().filter_map(|document| document.fields.get("target")?.as_array()).flatten(),
     );
     let mut rows = Vec::from_iter(documents.iter().map(|document| {
         let id = section.id_in(&document.path).unwrap_or_default();
@@ -148,7 +148,11 @@ fn ordered_rows<'r>(
     }));
     let parent_of = |id: &str| {
         let fields = &documents
-            .get(documents.binary_search_by(|it| it.path.cmp(&format!("network/{id}"))).ok()?)?
+            .get(
+                documents
+                    .binary_search_by(|document| document.path.cmp(&format!("network/{id}")))
+                    .ok()?,
+            )?
             .fields;
         fields.get("vnet").or(fields.get("zone"))?.as_str()
     };

@@ -17,24 +17,32 @@ pub(super) fn is_alert_field(name: &str) -> bool {
 
 /// Renders what is in effect, whether it was set or is the default.
 pub(super) async fn render_thresholds(view: &View) -> Markup {
-    let Some(section) = Section::of("options").filter(|it| view.can_read_setting(it.name)) else {
+    let Some(section) =
+        Section::of("options").filter(|section| view.can_read_setting(section.name))
+    else {
         return Markup::default();
     };
     let labels = &view.messages().resources;
     let forms = &view.messages().forms;
-    let fields = load_documents(view, section).await.pop().map(|it| it.fields).unwrap_or_default();
+    let fields = load_documents(view, section)
+        .await
+        .pop()
+        .map(|document| document.fields)
+        .unwrap_or_default();
     let describe = |name: &str, value: Option<&Value>| match Threshold::of_field(name, value)
         .filter(|_| Threshold::FIELDS.contains(&name))
     {
-        Some(it) => {
-            (labels.threshold)(it.above, &view.format_duration(it.duration.as_secs()), it.clear)
-        }
+        Some(threshold) => (labels.threshold)(
+            threshold.above,
+            &view.format_duration(threshold.duration.as_secs()),
+            threshold.clear,
+        ),
         None if Threshold::FIELDS.contains(&name) => labels.no_alert.to_owned(),
         None => {
             let default = section.rule(name).and_then(|rule| rule.default?.parse::<bool>().ok());
             let value = value.cloned().or(default.map(Value::from));
-            value.map_or(forms.not_set.to_owned(), |it| {
-                describe_value(view, Some(section), name, &it)
+            value.map_or(forms.not_set.to_owned(), |value| {
+                describe_value(view, Some(section), name, &value)
             })
         }
     };

@@ -99,8 +99,8 @@ impl Selection {
     fn of(view: &View) -> Self {
         Self {
             filter: view.query_value("q").unwrap_or_default().trim().to_lowercase(),
-            until_ms: view.query_value("until").and_then(|it| it.parse().ok()),
-            page: view.query_value("page").and_then(|it| it.parse().ok()).unwrap_or(0),
+            until_ms: view.query_value("until").and_then(|text| text.parse().ok()),
+            page: view.query_value("page").and_then(|text| text.parse().ok()).unwrap_or(0),
         }
     }
 

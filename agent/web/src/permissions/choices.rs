@@ -52,17 +52,17 @@ pub(super) async fn list_grantees(view: &View) -> Vec<(String, String)> {
         .visible_items(ListUsers {})
         .await
         .into_iter()
-        .map(|it| choice("user", labels.user, it.name));
+        .map(|user| choice("user", labels.user, user.name));
     let groups = view
         .visible_items(ListGroups {})
         .await
         .into_iter()
-        .map(|it| choice("group", labels.group, it.name));
+        .map(|group| choice("group", labels.group, group.name));
     let tokens = view
         .visible_items(ListTokens {})
         .await
         .into_iter()
-        .map(|it| choice("token", labels.token, it.name));
+        .map(|token| choice("token", labels.token, token.name));
     let local = [
         ("local:others", labels.all_others),
         ("local:group", labels.all_groups),
@@ -98,7 +98,7 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
             .visible_items(request)
             .await
             .into_iter()
-            .map(|it| format!("/settings/{}", it.path));
+            .map(|document| format!("/settings/{}", document.path));
         Vec::from_iter([format!("/settings/{section}")].into_iter().chain(paths))
     };
     let below = |root: &str, names: Vec<String>| {
@@ -108,10 +108,14 @@ pub(super) async fn render_path_picker(view: &View, input: &str) -> Markup {
     };
     let tree = view.visible_items(GetTree { target: String::new(), bare: false }).await;
     let guests = tree.iter().flat_map(|branch| &branch.guests);
-    let guests = guests.map(|it| format!("/nodes/{}/guests/{}/{}", it.node, it.engine, it.key));
-    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|it| it.name);
+    let guests =
+        guests.map(|guest| format!("/nodes/{}/guests/{}/{}", guest.node, guest.engine, guest.key));
+    let certs = view.visible_items(ListCerts {}).await.into_iter().map(|cert| cert.name);
     let groups = [
-        (shell.nodes, below("/nodes", view.current_members().map(|it| it.name.clone()).collect())),
+        (
+            shell.nodes,
+            below("/nodes", view.current_members().map(|member| member.name.clone()).collect()),
+        ),
         (view.messages().guests.guests, guests.collect()),
         (shell.storage, documents("storage").await),
         (shell.network, documents("network").await),

@@ -56,7 +56,9 @@ async fn render_grants_table(
     grants: &[Grant],
 ) -> Markup {
     let checked = view.visible_items(Detailed(ListGrants {})).await.into_iter();
-    let warnings = BTreeMap::from_iter(checked.filter_map(|it| Some((it.grant.id, it.warning?))));
+    let warnings = BTreeMap::from_iter(
+        checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
+    );
     let labels = &view.messages().permissions;
     let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
     let mut grants = Vec::from_iter(grants);

@@ -34,7 +34,9 @@ pub(super) fn render_groups_panel(
         (draft.render_text_input("comment", labels.comment, &TextInput::default()))
     };
     let mut groups = Vec::from_iter(groups);
-    view.sort_rows(&mut groups, |it, column| (column == "group").then(|| SortKey::text(&it.name)));
+    view.sort_rows(&mut groups, |group, column| {
+        (column == "group").then(|| SortKey::text(&group.name))
+    });
     html! {
         section.panel #groups {
             header { h2 { (labels.groups) } }

@@ -226,7 +226,8 @@ async fn render_overview(
 ) -> Response {
     let users = view.visible_items(Detailed(ListUsers {})).await;
     let grants = view.visible_items(ListGrants {}).await;
-    let tab = rejected.map_or_else(|| Tab::selected(view), |it| Tab::of_action(&it.form_name));
+    let tab = rejected
+        .map_or_else(|| Tab::selected(view), |rejected| Tab::of_action(&rejected.form_name));
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
@@ -283,9 +284,11 @@ async fn render_guest_permissions(
     rejected: Option<&RejectedForm>,
 ) -> Response {
     let mut parts = guest.splitn(3, '/').map(str::to_owned);
-    let (Some(node), Some(Ok(engine)), Some(key)) =
-        (parts.next(), parts.next().map(|it| serde_json::from_value(it.into())), parts.next())
-    else {
+    let (Some(node), Some(Ok(engine)), Some(key)) = (
+        parts.next(),
+        parts.next().map(|engine| serde_json::from_value(engine.into())),
+        parts.next(),
+    ) else {
         return view.render_error_page(&ApiError::new(
             ErrorCode::NotFound,
             "this object no longer exists",
@@ -296,10 +299,10 @@ async fn render_guest_permissions(
         Err(error) => return view.render_error_page(&error),
     };
     let mut grants = view.visible_items(ListGrants {}).await;
-    grants.retain(|it| {
-        it.path == detail.path
-            || (it.propagate
-                && detail.path.starts_with(&format!("{}/", it.path.trim_end_matches('/'))))
+    grants.retain(|grant| {
+        grant.path == detail.path
+            || (grant.propagate
+                && detail.path.starts_with(&format!("{}/", grant.path.trim_end_matches('/'))))
     });
     let page = PermissionsPage::Guest(guest.to_owned());
     let content = html! {
@@ -307,7 +310,7 @@ async fn render_guest_permissions(
         div.stack { (grants::render_grants_on(view, &page, &grants, rejected, &detail.path).await) (draft::render_unshown_error(view, rejected)) }
     };
     with_error_status(
-        rejected.map(|it| &it.error),
+        rejected.map(|rejected| &rejected.error),
         view.render_guest_layout(&detail.guest, &content),
     )
 }

@@ -34,8 +34,8 @@ pub(super) fn render_roles_panel(
     let labels = &view.messages().permissions;
     let draft = FormRenderer::new(view, "role", &PermissionsPage::All, rejected);
     let mut roles = Vec::from_iter(roles);
-    view.sort_rows(&mut roles, |it, column| {
-        (column == "role-name").then(|| SortKey::text(&it.name))
+    view.sort_rows(&mut roles, |role, column| {
+        (column == "role-name").then(|| SortKey::text(&role.name))
     });
     html! {
         section.panel #roles {

@@ -127,7 +127,7 @@ fn render_token_fields(
 /// password here and are not asked.
 fn needs_password(view: &View, user: Option<&str>) -> bool {
     let own = view.request_context.who.as_ref().ok().and_then(|caller| caller.user());
-    view.own_realm_type().is_none_or(|it| it.is_directory())
+    view.own_realm_type().is_none_or(|kind| kind.is_directory())
         && own.is_some_and(|own| user.is_none_or(|user| user == own.id.to_string()))
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn render_user_page(
 ) -> Response {
     let users = view.visible_items(Detailed(ListUsers {})).await;
     let Some(details @ UserDetails { user, realm }) =
-        users.iter().find(|it| it.user.id == id || it.user.name == id)
+        users.iter().find(|details| details.user.id == id || details.user.name == id)
     else {
         return view
             .render_error_page(&ApiError::new(ErrorCode::NotFound, "there is no such user"));
@@ -121,7 +121,7 @@ fn render_group_memberships(
                                 td.num { @if may { (current_page.render_action_button("quit", id, labels.take_out)) } }
                             }
                         }
-                        @for name in details.realm.iter().flat_map(|it| &it.groups) {
+                        @for name in details.realm.iter().flat_map(|realm| &realm.groups) {
                             tr { td.lead-c { b { (name) } } td.soft colspan="2" { (view.messages().realms.mapped) } }
                         }
                     }

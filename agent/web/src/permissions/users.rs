@@ -21,8 +21,8 @@ pub(super) fn render_users_panel(
     let labels = &view.messages().permissions;
     let may_add = view.denial_reason(Verb::modify(Area::Access).on(Resource::Access)).is_none();
     let mut users = Vec::from_iter(users);
-    view.sort_rows(&mut users, |it, column| {
-        (column == "user-name").then(|| SortKey::text(&it.user.name))
+    view.sort_rows(&mut users, |details, column| {
+        (column == "user-name").then(|| SortKey::text(&details.user.name))
     });
     html! {
         section.panel #users {
@@ -59,7 +59,7 @@ pub(super) fn render_account_status(
     let labels = &view.messages().permissions;
     html! {
         @if !user.enabled { span.s.refuses { (labels.disabled) } }
-        @else if let Some(why) = realm.as_ref().and_then(|it| it.state.refusal()) { span.s.refuses { (view.render_phrase(why)) } }
+        @else if let Some(why) = realm.as_ref().and_then(|realm| realm.state.refusal()) { span.s.refuses { (view.render_phrase(why)) } }
         @else if !user.password && realm.is_none() { span.soft { (labels.no_password) } }
         @else { span.s.pass { (labels.enabled) } }
     }

@@ -61,8 +61,10 @@ impl Scale {
         let factor = factor / base.powi(at as i32);
         let peak = (peak * factor).max(1.0);
         let decade = 10f64.powf(peak.log10().floor());
-        let top =
-            [1.0, 2.0, 4.0, 6.0, 8.0].into_iter().map(|it| it * decade).find(|top| *top >= peak);
+        let top = [1.0, 2.0, 4.0, 6.0, 8.0]
+            .into_iter()
+            .map(|factor| factor * decade)
+            .find(|top| *top >= peak);
         Self { unit: names[at], factor, top: top.unwrap_or(10.0 * decade) }
     }
 
@@ -112,7 +114,7 @@ impl Chart<'_> {
     pub(super) fn render(&self, view: &View, history: &UsageHistory, range: Range) -> Markup {
         // An offline node has only its last hour, whichever range is selected.
         let range =
-            Range::ALL.into_iter().find(|it| it.step_s() == history.step_s).unwrap_or(range);
+            Range::ALL.into_iter().find(|range| range.step_s() == history.step_s).unwrap_or(range);
         let labels = &view.messages().resources;
         let mut points = range.points();
         let mut step_s = range.step_s();
@@ -138,8 +140,10 @@ impl Chart<'_> {
         );
         series.retain(|(_, class, values)| *class == "first" || values.iter().any(Option::is_some));
         let peak = |values: &[Option<f64>]| values.iter().flatten().copied().reduce(f64::max);
-        let scale =
-            Scale::new(self.unit, series.iter().filter_map(|it| peak(&it.2)).fold(0.0, f64::max));
+        let scale = Scale::new(
+            self.unit,
+            series.iter().filter_map(|line| peak(&line.2)).fold(0.0, f64::max),
+        );
         let description = (labels.graph)(
             self.title,
             &format!("{} {}", scale.format(peak(&series[0].2)), scale.unit),
@@ -153,7 +157,7 @@ impl Chart<'_> {
                     @for (label, class, values) in &series {
                         span.series.(class) {
                             (label) " "
-                            b data-values=(Vec::from_iter(values.iter().map(|it| scale.format(*it))).join(" ")) { (scale.format(values[points - 1])) }
+                            b data-values=(Vec::from_iter(values.iter().map(|value| scale.format(*value))).join(" ")) { (scale.format(values[points - 1])) }
                         }
                     }
                 }

@@ -20,10 +20,12 @@ pub(crate) async fn show_disks(view: View, Path(node): Path<String>) -> Response
     let labels = &view.messages().resources;
     let usage = &host.usage;
     let mut storages: Vec<StorageStatus> = view.visible_items(ListStorage {}).await;
-    storages.retain(|it| it.nodes.iter().any(|on| on.node == usage.node && on.total.is_some()));
+    storages.retain(|storage| {
+        storage.nodes.iter().any(|on| on.node == usage.node && on.total.is_some())
+    });
     let graphs = render_storage_graphs(
         &view,
-        storages.into_iter().map(|it| (it.path, usage.node.clone())).collect(),
+        storages.into_iter().map(|storage| (storage.path, usage.node.clone())).collect(),
     )
     .await;
     let alerts = match host.disks {
@@ -108,13 +110,13 @@ fn render_file_systems(view: &View, file_systems: &[FileSystem]) -> Markup {
     let labels = &view.messages().resources;
     let lists = &view.messages().lists;
     let rows = html! {
-        @for it in file_systems {
+        @for file_system in file_systems {
             tr {
-                td.lead-c.break { code { (it.mount) } }
-                td.break { (it.device) }
-                td { (it.type_name) }
-                td { (render_bar(it.share())) span.sub2 { (view.format_share(it.used, it.total)) } }
-                td data-th=(labels.inodes) { @if let Some((used, total)) = it.inodes { (render_bar(share(used, total))) } }
+                td.lead-c.break { code { (file_system.mount) } }
+                td.break { (file_system.device) }
+                td { (file_system.type_name) }
+                td { (render_bar(file_system.share())) span.sub2 { (view.format_share(file_system.used, file_system.total)) } }
+                td data-th=(labels.inodes) { @if let Some((used, total)) = file_system.inodes { (render_bar(share(used, total))) } }
             }
         }
     };

@@ -26,7 +26,7 @@ fn bytes(usage: &NodeUsage, name: &str) -> Option<(u64, u64)> {
 }
 
 fn root_disk(usage: &NodeUsage) -> Option<&FileSystem> {
-    usage.disks.iter().find(|it| it.mount == "/")
+    usage.disks.iter().find(|disk| disk.mount == "/")
 }
 
 /// The usage of the online nodes that the user may see, by node ID.
@@ -35,21 +35,24 @@ pub(crate) struct ClusterUsage(BTreeMap<String, NodeUsage>);
 impl ClusterUsage {
     pub(crate) async fn load(view: &View) -> Self {
         let nodes = view.visible_items(ListUsage { live: true }).await.into_iter();
-        let online =
-            nodes.filter(|it: &NodeUsage| it.state == MemberState::Alive && it.age_s.is_some());
-        Self(online.map(|it| (it.id.clone(), it)).collect())
+        let online = nodes
+            .filter(|usage: &NodeUsage| usage.state == MemberState::Alive && usage.age_s.is_some());
+        Self(online.map(|usage| (usage.id.clone(), usage)).collect())
     }
 
     /// Counts this host once. A member that is reached on loopback is on it, as in a demo.
     fn of_distinct_hosts(&self, view: &View) -> Vec<&NodeUsage> {
-        let is_loopback =
-            |text: &String| text.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+        let is_loopback = |text: &String| {
+            text.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+        };
         let (here, elsewhere): (Vec<_>, Vec<_>) = view.current_members().partition(|member| {
             member.is_self
                 || !member.addresses.is_empty() && member.addresses.iter().all(is_loopback)
         });
-        let here =
-            here.into_iter().filter(|it| self.0.contains_key(&it.id)).max_by_key(|it| it.is_self);
+        let here = here
+            .into_iter()
+            .filter(|member| self.0.contains_key(&member.id))
+            .max_by_key(|member| member.is_self);
         here.into_iter().chain(elsewhere).filter_map(|member| self.0.get(&member.id)).collect()
     }
 
@@ -60,23 +63,24 @@ impl ClusterUsage {
         let sum = |read: fn(&NodeUsage) -> Option<(u64, u64)>| {
             hosts
                 .iter()
-                .filter_map(|it| read(it))
+                .filter_map(|host| read(host))
                 .fold((0u64, 0u64), |a, b| (a.0.saturating_add(b.0), a.1.saturating_add(b.1)))
         };
-        let cpus = hosts.iter().filter_map(|it| figure(it, "cpu").zip(figure(it, "cpus")));
+        let cpus = hosts.iter().filter_map(|host| figure(host, "cpu").zip(figure(host, "cpus")));
         let (busy, cpus) =
             cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
         let may_see_storage = view
             .denial_reason(Verb::audit(Area::Settings).on(Resource::Setting("storage")))
             .is_none();
         let storage = match Some(view.agent.total_storage())
-            .filter(|it| may_see_storage && it.1 > 0)
+            .filter(|storage| may_see_storage && storage.1 > 0)
         {
             Some(total) => (view.messages().shell.storage, total),
             None => (
                 labels.root_disks,
-                sum(|it| {
-                    root_disk(it).map(|disk| (disk.used, disk.used.saturating_add(disk.available)))
+                sum(|host| {
+                    root_disk(host)
+                        .map(|disk| (disk.used, disk.used.saturating_add(disk.available)))
                 }),
             ),
         };
@@ -87,7 +91,7 @@ impl ClusterUsage {
         };
         html! {
             @if cpus > 0.0 { (tile(labels.cpu, busy / cpus, &format!("{busy:.1}"), &(view.messages().nodes.processors)(cpus as u32))) }
-            @for (title, (used, total)) in [(labels.memory, sum(|it| bytes(it, "memory"))), storage].into_iter().filter(|it| it.1.1 > 0) {
+            @for (title, (used, total)) in [(labels.memory, sum(|host| bytes(host, "memory"))), storage].into_iter().filter(|row| row.1.1 > 0) {
                 (tile(title, share(used, total), &ByteSize(used).to_binary_units(), &(view.messages().nodes.of_memory)(&ByteSize(total).to_binary_units())))
             }
         }
@@ -140,7 +144,7 @@ pub(crate) async fn load_host(view: &View, id: &str) -> Option<Host> {
                 .visible_items(ListUsage::default())
                 .await
                 .into_iter()
-                .find(|it: &NodeUsage| it.id == id)?;
+                .find(|usage: &NodeUsage| usage.id == id)?;
             Host { usage, system: None, disks: None }
         }
     };
@@ -170,14 +174,18 @@ pub(crate) fn render_host_panel(view: &View, Host { usage, system, .. }: &Host) 
         (labels.io_wait, figure(usage, "iowait").map(|share| (share, stalled.unwrap_or_default()))),
         (labels.memory, bytes(usage, "memory").map(of_total)),
         (labels.arc, arc),
-        (labels.swap, bytes(usage, "swap").filter(|it| it.1 > 0).map(of_total)),
+        (labels.swap, bytes(usage, "swap").filter(|swap| swap.1 > 0).map(of_total)),
         (
             labels.root_disk,
-            root_disk(usage).map(|it| (it.share(), view.format_share(it.used, it.total))),
+            root_disk(usage).map(|disk| (disk.share(), view.format_share(disk.used, disk.total))),
         ),
     ];
-    let system = system.iter().flat_map(|it| {
-        [(labels.os, &it.os), (labels.kernel, &it.kernel), (labels.processor, &it.processor)]
+    let system = system.iter().flat_map(|system| {
+        [
+            (labels.os, &system.os),
+            (labels.kernel, &system.kernel),
+            (labels.processor, &system.processor),
+        ]
     });
     let is_online = usage.state == MemberState::Alive;
     html! {
@@ -188,7 +196,7 @@ pub(crate) fn render_host_panel(view: &View, Host { usage, system, .. }: &Host) 
                 }
             }
             dl.kv {
-                @for (label, value) in system.filter(|it| !it.1.is_empty()) { dt { (label) } dd { (value) } }
+                @for (label, value) in system.filter(|row| !row.1.is_empty()) { dt { (label) } dd { (value) } }
                 @if let Some(seconds) = usage.uptime_s.filter(|_| is_online) { dt { (view.messages().nodes.uptime) } dd { (view.format_duration(seconds)) } }
                 @if let Some(age_s) = usage.age_s.filter(|age_s| !is_online || *age_s > 5) {
                     dt { (labels.measured) } dd { span.s.stale { span { (view.render_age(age_s as f64)) (view.messages().shell.ago) } } }

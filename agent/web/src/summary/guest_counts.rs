@@ -48,7 +48,7 @@ impl ClusterGuests {
         }));
         let lacking = view
             .current_members()
-            .filter(|it| it.state == MemberState::Down && it.vitals_age_s.is_none());
+            .filter(|member| member.state == MemberState::Down && member.vitals_age_s.is_none());
         let fetch = |member: &Member| {
             timeout(
                 FETCH_TIMEOUT,
@@ -73,17 +73,17 @@ impl ClusterGuests {
     pub(super) fn uncounted_nodes(&self, view: &View) -> usize {
         let offline = view
             .current_members()
-            .filter(|it| it.state == MemberState::Down && it.vitals_age_s.is_none());
+            .filter(|member| member.state == MemberState::Down && member.vitals_age_s.is_none());
         offline.filter(|member| !self.0.contains_key(&member.id)).count()
     }
 
     pub(super) fn total(&self) -> GuestCounts {
         let sum = |of: fn(&GuestCounts) -> usize| self.0.values().map(of).sum();
         GuestCounts {
-            all: sum(|it| it.all),
-            running: sum(|it| it.running),
-            crashed: sum(|it| it.crashed),
-            unknown: sum(|it| it.unknown),
+            all: sum(|counts| counts.all),
+            running: sum(|counts| counts.running),
+            crashed: sum(|counts| counts.crashed),
+            unknown: sum(|counts| counts.unknown),
         }
     }
 }

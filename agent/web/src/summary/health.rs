@@ -93,7 +93,7 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
 fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
     let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeKind::Certificates.as_str();
     let item = |(message, hint, members): (&str, Option<&str>, Vec<&Member>)| {
-        let names = Vec::from_iter(members.iter().map(|it| it.name.as_str()));
+        let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
         let text = html! {
             p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
             // The link shows what this command would.
@@ -121,13 +121,15 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
         // Only this node's own status has the hints.
         let mut notices = match view.status().filter(|_| member.is_self) {
             Some(status) => {
-                let notices =
-                    status.notices.iter().filter(|it| it.kind.as_deref().is_none_or(is_listed));
-                Vec::from_iter(notices.map(|it| (&*it.message, it.hint.as_deref())))
+                let notices = status
+                    .notices
+                    .iter()
+                    .filter(|notice| notice.kind.as_deref().is_none_or(is_listed));
+                Vec::from_iter(notices.map(|notice| (&*notice.message, notice.hint.as_deref())))
             }
             None => {
-                let notices = member.notices.iter().filter(|it| is_listed(&it.kind));
-                Vec::from_iter(notices.map(|it| (&*it.message, None)))
+                let notices = member.notices.iter().filter(|notice| is_listed(&notice.kind));
+                Vec::from_iter(notices.map(|notice| (&*notice.message, None)))
             }
         };
         notices.extend(

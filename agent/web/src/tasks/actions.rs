@@ -110,8 +110,8 @@ pub(crate) fn action_label(view: &View, action: &str) -> String {
     let label = |labels: &[Label], name: &str| {
         labels
             .iter()
-            .find(|it| it.0 == name)
-            .map_or(name.to_owned(), |it| if is_english { it.1 } else { it.2 }.to_owned())
+            .find(|label| label.0 == name)
+            .map_or(name.to_owned(), |label| if is_english { label.1 } else { label.2 }.to_owned())
     };
     match action.split_once('.') {
         Some((object, verb)) => {

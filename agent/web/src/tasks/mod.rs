@@ -94,8 +94,9 @@ fn render_heading(view: &View, name: &str) -> Markup {
 
 async fn render_task_list(view: &View, node: Option<&str>, subject: Option<String>) -> Markup {
     let labels = &view.messages().tasks;
-    let value =
-        |name| view.query_value(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+    let value = |name| {
+        view.query_value(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+    };
     let request = ListTasks {
         node: node.map(str::to_owned).or_else(|| value("node")),
         user: value("user"),
@@ -103,7 +104,7 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         subject,
         status: TaskStatus::ALL
             .into_iter()
-            .find(|it| value("status").as_deref() == Some(it.as_str())),
+            .find(|status| value("status").as_deref() == Some(status.as_str())),
         since: value("since").and_then(|since| since.parse().ok()),
         before: value("before"),
         ..ListTasks::default()
@@ -116,14 +117,15 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
         Some(id) => Some(view.call(Detailed(GetTask { id })).await),
         None => None,
     };
-    let (opened, error) = opened.map_or((None, None), |it| (it.as_ref().ok().cloned(), it.err()));
-    let is_running = |it: &TaskDetails| it.task.record.status == TaskStatus::Running;
+    let (opened, error) =
+        opened.map_or((None, None), |result| (result.as_ref().ok().cloned(), result.err()));
+    let is_running = |details: &TaskDetails| details.task.record.status == TaskStatus::Running;
     let is_cheap = node.is_some() || view.current_members().count() <= BAR_NODES_MAX;
     let is_live = opened.iter().any(is_running) || is_cheap && page.tasks.iter().any(is_running);
     // A task that a link opens is shown even if newer ones have pushed it off the page.
-    let beyond = opened
-        .iter()
-        .filter(|opened| page.tasks.iter().all(|it| it.task.record.id != opened.task.record.id));
+    let beyond = opened.iter().filter(|opened| {
+        page.tasks.iter().all(|details| details.task.record.id != opened.task.record.id)
+    });
     html! {
         div.stack {
             @if let Some(error) = error { (view.render_error(&error)) }
@@ -133,7 +135,7 @@ async fn render_task_list(view: &View, node: Option<&str>, subject: Option<Strin
                 @if page.tasks.is_empty() && opened.is_none() { div.nil { p { (labels.none) } } } @else {
                     table.list.cards {
                         thead { tr { @for heading in [labels.time, view.messages().nodes.node, labels.user, labels.action, labels.target, labels.duration, view.messages().lists.status] { th { (heading) } } } }
-                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|it| it.task.record.id == task.task.record.id))) } }
+                        tbody { @for task in beyond.chain(&page.tasks) { (render_row(view, task, opened.as_ref().filter(|details| details.task.record.id == task.task.record.id))) } }
                     }
                 }
                 @if page.next.is_some() || value("before").is_some() {
@@ -164,7 +166,7 @@ fn render_filters(view: &View, with_node: bool) -> Markup {
         let chosen = view.query_value(name);
         html! {
             select name=(name) aria-label=(label) {
-                option value="" selected[options.iter().all(|it| chosen.as_deref() != Some(it.0))] { (any) }
+                option value="" selected[options.iter().all(|option| chosen.as_deref() != Some(option.0))] { (any) }
                 @for (value, label) in options { option value=(value) selected[chosen.as_deref() == Some(value)] { (label) } }
             }
         }
@@ -172,10 +174,10 @@ fn render_filters(view: &View, with_node: bool) -> Markup {
     let spans = [("1h", labels.last_hour), ("24h", labels.last_day), ("168h", labels.last_week)];
     html! {
         form.tools.task-filters role="search" {
-            @if with_node { (select("node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|it| (it.name.as_str(), it.name.clone())).collect())) }
+            @if with_node { (select("node", view.messages().nodes.node, labels.all_nodes, view.permitted_nodes().iter().map(|member| (member.name.as_str(), member.name.clone())).collect())) }
             input type="search" name="user" value=[view.query_value("user")] placeholder=(labels.user) aria-label=(labels.user) spellcheck="false";
-            (select("action", labels.action, labels.any_action, OBJECTS.iter().map(|it| (it.0, action_label(view, it.0))).collect()))
-            (select("status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|it| (it.as_str(), status_badge(view, it).1.to_owned())).into()))
+            (select("action", labels.action, labels.any_action, OBJECTS.iter().map(|object| (object.0, action_label(view, object.0))).collect()))
+            (select("status", view.messages().lists.status, labels.any_status, TaskStatus::ALL.map(|status| (status.as_str(), status_badge(view, status).1.to_owned())).into()))
             (select("since", labels.time, labels.any_time, spans.map(|(span, label)| (span, label.to_owned())).into()))
             button.btn { (view.messages().nodes.apply) }
         }
@@ -240,10 +242,11 @@ async fn show_bar_contents(view: View) -> Response {
         Err(error) => return view.render_error_page(&error),
     };
     let mut older = running.unwrap_or_default();
-    older.retain(|it| page.next.as_ref().is_some_and(|last| it.task.record.id < *last));
+    older.retain(|details| page.next.as_ref().is_some_and(|last| details.task.record.id < *last));
     let count = |status| {
         let (class, label) = status_badge(&view, status);
-        let count = page.tasks.iter().filter(|it| it.task.record.status == status).count();
+        let count =
+            page.tasks.iter().filter(|details| details.task.record.status == status).count();
         let text =
             (view.messages().tasks.of_recent)(count, page.tasks.len(), &label.to_lowercase());
         html! { @if count > 0 { span.s.(class) { (text) } " " } }

@@ -112,9 +112,9 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
     ];
     // What holds for all nodes, such as a missing helper, is said once.
     let first =
-        nodes.first().and_then(|it| it.updates.message.as_ref()).filter(|_| nodes.len() > 1);
-    let common =
-        first.filter(|first| nodes.iter().all(|it| it.updates.message.as_ref() == Some(*first)));
+        nodes.first().and_then(|node| node.updates.message.as_ref()).filter(|_| nodes.len() > 1);
+    let common = first
+        .filter(|first| nodes.iter().all(|node| node.updates.message.as_ref() == Some(*first)));
     html! {
         @if let Some(message) = common {
             div.notice #all-nodes { i.g.info aria-hidden="true" {} p { b { (labels.on_each_node) } (view.messages().forms.space) (view.render_message(message)) } }
@@ -133,7 +133,7 @@ fn render_nodes(view: &View, nodes: &[UpdateDetails]) -> Markup {
                                     Some(count) => b { (count) },
                                     None => span.s.stale { (view.messages().tasks.unknown) },
                                 }
-                                @if let Some(removals) = removals.as_ref().filter(|it| !it.is_empty()) { span.sub2 { ((labels.would_remove)(&list_removals(removals))) } }
+                                @if let Some(removals) = removals.as_ref().filter(|removals| !removals.is_empty()) { span.sub2 { ((labels.would_remove)(&list_removals(removals))) } }
                                 @if let Some(message) = node.message.as_ref().filter(|_| common.is_none()) { span.sub2 { (view.render_message(message)) } }
                             }
                             td data-th=(labels.lists) { @if let Some(age) = node.lists_age_s { (view.render_age(age as f64)) } }

@@ -66,7 +66,7 @@ async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) 
     }
     let labels = &view.messages().updates;
     let nodes = view.visible_items(ListUpdates { skip_packages: true }).await;
-    let commands = BTreeSet::from_iter(nodes.into_iter().flat_map(|it| it.commands).flatten());
+    let commands = BTreeSet::from_iter(nodes.into_iter().flat_map(|node| node.commands).flatten());
     let select = html! {
         select #command name="command" {
             @for name in &commands { option value=(name) selected[*name == form.command] { (command_label(view, name)) } }
@@ -105,7 +105,7 @@ fn render_review(view: &View, form: &RolloutForm, plan: &RolloutStatus) -> Respo
         form.panel #plan method="post" action=(PATH) {
             header.ruled {
                 h2 { (command_label(view, &plan.command)) }
-                @for (name, _, label) in options.iter().filter(|it| it.1) { span.tag { (label) } input type="hidden" name=(name) value="true"; }
+                @for (name, _, label) in options.iter().filter(|option| option.1) { span.tag { (label) } input type="hidden" name=(name) value="true"; }
             }
             input type="hidden" name="command" value=(form.command);
             input type="hidden" name="on" value=(form.on);

@@ -97,7 +97,7 @@ async fn render_page(
         div.stack {
             @if let Some(error) = error.or(plan.as_ref().err()).or(obstacle.as_ref()) { (view.render_error(error)) }
             @if let Ok(plan) = &plan {
-                @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|it| !it.is_empty()));
+                @let notes = Vec::from_iter(plan.steps.iter().map(|step| &step.message).filter(|message| !message.is_empty()));
                 form.panel #plan method="post" action=(view.current_url) {
                     div.body {
                         p { (means) }

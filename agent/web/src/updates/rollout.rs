@@ -44,11 +44,13 @@ pub(super) async fn control_rollout(
 ) -> Response {
     let go_on = |skip| view.call(ContinueRollout { skip, force });
     let result = match action {
-        ControlAction::Pause => view.call(Detailed(PauseRollout {})).await.map(|it| it.unconfirmed),
+        ControlAction::Pause => {
+            view.call(Detailed(PauseRollout {})).await.map(|details| details.unconfirmed)
+        }
         ControlAction::Continue => go_on(false).await.map(|_| Vec::new()),
         ControlAction::Skip => go_on(true).await.map(|_| Vec::new()),
         ControlAction::Cancel => {
-            view.call(Detailed(CancelRollout {})).await.map(|it| it.unconfirmed)
+            view.call(Detailed(CancelRollout {})).await.map(|details| details.unconfirmed)
         }
     };
     match result {
@@ -98,8 +100,8 @@ async fn render_page(
 /// Renders the latest rollout, unless it has ended or the user may not see it.
 pub(crate) async fn render_unfinished_rollout(view: &View) -> Markup {
     let latest = view.call(GetRollout {}).await.ok().flatten();
-    let unfinished =
-        latest.filter(|it| !matches!(it.state, RolloutState::Done | RolloutState::Cancelled));
+    let unfinished = latest
+        .filter(|rollout| !matches!(rollout.state, RolloutState::Done | RolloutState::Cancelled));
     html! { @if let Some(status) = unfinished { (render_panel(view, &status, false)) } }
 }
 

@@ -64,7 +64,9 @@ impl CertInstance {
             case.nodes.iter().map(|id| deployment_on_node(case, *id)).collect();
         deployments.sort_by(|a, b| (a.done, &a.node).cmp(&(b.done, &b.node)));
         let is_deployed = deployments.iter().all(|deployment| deployment.done);
-        let fault = deployments.iter().find_map(|it| Some((&it.node, it.fault.as_ref()?)));
+        let fault = deployments
+            .iter()
+            .find_map(|deployment| Some((&deployment.node, deployment.fault.as_ref()?)));
         let (state, why) = CertState::of_order(case, blocker).unwrap_or_else(|| match fault {
             Some((node, fault)) => {
                 (CertState::Undeployed, Some(format!("issued, not deployed on {node}: {fault}")))

@@ -76,10 +76,11 @@ impl DocumentFileFormat {
                 let is_json_list = self == Self::Json && content.trim_start().starts_with('[');
                 let located =
                     is_json_list.then(|| serde_json::from_str::<Vec<Document>>(&content).err());
-                parse_error(name, &located.flatten().map_or(error, |it| it.to_string())).hint(
-                    "the file must map each document's path to its fields, or be the output of \
+                parse_error(name, &located.flatten().map_or(error, |located| located.to_string()))
+                    .hint(
+                        "the file must map each document's path to its fields, or be the output of \
                      `peerage settings export`",
-                )
+                    )
             })?);
         }
         Ok(documents)

@@ -184,7 +184,9 @@ fn resolve_plain(text: &str) -> Node {
         _ => {
             let number = text.parse().ok().map(Value::Number);
             Node::Value(
-                number.filter(|it| is_json_spelling(text, it)).unwrap_or_else(|| text.into()),
+                number
+                    .filter(|number| is_json_spelling(text, number))
+                    .unwrap_or_else(|| text.into()),
             )
         }
     }

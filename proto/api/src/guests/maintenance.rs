@@ -235,7 +235,7 @@ pub struct DrainReport {
 impl DrainReport {
     /// Returns whether no step failed and the node's guest list was complete.
     pub fn is_complete(&self) -> bool {
-        self.unseen.is_empty() && self.steps.iter().all(|it| it.outcome != StepOutcome::Failed)
+        self.unseen.is_empty() && self.steps.iter().all(|step| step.outcome != StepOutcome::Failed)
     }
 }
 

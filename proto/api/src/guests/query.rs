@@ -128,7 +128,9 @@ impl Subject for Guest {
             Some(Key::NodeTag) => any(&self.node_tags),
             Some(Key::Address) => any(&self.addresses) || any(&self.macs),
             Some(Key::Image) => self.image.as_deref().is_some_and(predicate),
-            Some(Key::Manager) => self.managed_by.as_ref().is_some_and(|it| predicate(&it.name)),
+            Some(Key::Manager) => {
+                self.managed_by.as_ref().is_some_and(|manager| predicate(&manager.name))
+            }
             Some(Key::Version) => false,
             None => {
                 let keys = [Key::Name, Key::Address, Key::Image, Key::Tag];
@@ -159,7 +161,7 @@ impl FromStr for GuestName {
             format!("\"{text:.80}\" is not a guest: use NODE/NAME or NODE/ENGINE:NAME")
         })?;
         let with_engine =
-            name.split_once(':').and_then(|(it, name)| Some((it.parse().ok()?, name)));
+            name.split_once(':').and_then(|(engine, name)| Some((engine.parse().ok()?, name)));
         let (engine, name) =
             with_engine.map_or((None, name), |(engine, name)| (Some(engine), name));
         Ok(Self { node: node.to_owned(), engine, name: name.to_owned() })
@@ -170,9 +172,10 @@ impl GuestName {
     /// Returns the entries of `guests` that this reference matches. `guests` must be the guests of
     /// the referenced node. Id prefixes are tried only if no name or full id matches.
     pub fn find_matches<'g>(&self, guests: &'g [Guest]) -> Vec<&'g Guest> {
-        let all = guests.iter().filter(|it| self.engine.is_none_or(|engine| engine == it.engine));
+        let all =
+            guests.iter().filter(|guest| self.engine.is_none_or(|engine| engine == guest.engine));
         let named: Vec<_> =
-            all.clone().filter(|it| it.name == self.name || it.id == self.name).collect();
+            all.clone().filter(|guest| guest.name == self.name || guest.id == self.name).collect();
         if !named.is_empty() || self.name.len() < ID_MIN {
             return named;
         }

@@ -43,7 +43,7 @@ const PREFIX: &str = "peerage1-";
 pub fn without_command(text: &str) -> &str {
     let is_command = |before: &str| {
         let mut words = before.split_whitespace().rev();
-        words.next() == Some("join") && words.next().is_some_and(|it| it.ends_with("peerage"))
+        words.next() == Some("join") && words.next().is_some_and(|word| word.ends_with("peerage"))
     };
     let mut starts = text.match_indices(PREFIX).take(COMMAND_STARTS_MAX);
     starts.find(|(at, _)| is_command(&text[..*at])).map_or(text, |(at, _)| &text[at..])

@@ -158,7 +158,7 @@ impl DialSimulation {
             Event::Greeted(link) => self.install_connection(node, link),
             Event::Closed(name) => {
                 self.closed.insert(name);
-                self.losses += u32::from(end.link.take_if(|(it, _)| it.id == name).is_some());
+                self.losses += u32::from(end.link.take_if(|(link, _)| link.id == name).is_some());
             }
         }
     }

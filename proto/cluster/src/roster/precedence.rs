@@ -175,7 +175,8 @@ impl Roster {
 
     /// Gives every name to the member with the earliest claim.
     pub(super) fn resolve_name_conflicts(&mut self) {
-        let claims = self.current().map(|it| (fold_case(&it.given_name), it.claim, it.id));
+        let claims =
+            self.current().map(|member| (fold_case(&member.given_name), member.claim, member.id));
         let mut claims = Vec::from_iter(claims);
         claims.sort_unstable();
         let later = claims.windows(2).filter(|pair| pair[0].0 == pair[1].0);

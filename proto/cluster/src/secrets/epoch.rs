@@ -144,8 +144,8 @@ impl<'r> Sealer<'r> {
         let Self { replica, roster, .. } = *self;
         let is_exposed = |id| {
             let epoch = epochs(replica).find(|epoch| epoch.id == id);
-            epoch.is_some_and(|it| {
-                it.key_holders(roster).iter().any(|node| !roster.is_current(node))
+            epoch.is_some_and(|epoch| {
+                epoch.key_holders(roster).iter().any(|node| !roster.is_current(node))
             })
         };
         let stored =
@@ -155,8 +155,8 @@ impl<'r> Sealer<'r> {
     }
 
     fn current_key(&self) -> Option<EpochKey> {
-        let current =
-            epochs(self.replica).filter(|it| it.is_safe_for_new_secrets(self.replica, self.roster));
+        let current = epochs(self.replica)
+            .filter(|epoch| epoch.is_safe_for_new_secrets(self.replica, self.roster));
         let mut keys = current.filter_map(|epoch| epoch.key(self.replica));
         keys.next()
     }
@@ -338,7 +338,7 @@ pub fn exposed_secrets(replica: &Replica, roster: &Roster) -> Vec<SecretExposure
     // Secrets are stored in the settings, user records (TOTP keys), realms and the backup schedule.
     for (path, document) in ["", "@access/user/", "@access/realm/", "@backup/"]
         .into_iter()
-        .flat_map(|it| replica.documents(it))
+        .flat_map(|prefix| replica.documents(prefix))
     {
         for (field, value, _) in document.fields() {
             let Some(id) = epoch_of(value) else { continue };

@@ -116,7 +116,10 @@ impl Document {
         let tried = self.history.values().filter(lasts).map(|tracked| &tracked.change);
         let tried = tried.map(|change| {
             let decides = |field: &&Field| {
-                let winner = self.fields.get(*field).and_then(|it| self.winning_change(field, it));
+                let winner = self
+                    .fields
+                    .get(*field)
+                    .and_then(|register| self.winning_change(field, register));
                 winner.is_some_and(|winner| winner.dot == change.dot)
             };
             ActiveTrial { change, fields: change.touched_fields().filter(decides).collect() }

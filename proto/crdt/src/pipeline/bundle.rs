@@ -138,7 +138,7 @@ impl PushBatcher {
     /// Queues the outgoing changes of one commit. `me` is the local node.
     pub fn add(&mut self, me: NodeId, changes: Vec<SignedChange>, now: Duration) {
         let (own, forwarded): (Vec<_>, _) =
-            changes.into_iter().partition(|it| it.dot.writer.node == me);
+            changes.into_iter().partition(|change| change.dot.writer.node == me);
         if !own.is_empty() {
             self.last_write = now;
         }
@@ -249,7 +249,9 @@ mod tests {
         let me = test_key().node_id();
         batcher.note_commit(SMOOTHING * MS);
         batcher.note_peer_push(NodeId([255; 32]));
-        changes[..commits].iter().for_each(|it| batcher.add(me, vec![it.clone()], Duration::ZERO));
+        changes[..commits]
+            .iter()
+            .for_each(|change| batcher.add(me, vec![change.clone()], Duration::ZERO));
         batcher.take_batch(&test_key(), Duration::ZERO);
         (0..2 * active_peers).for_each(|n| batcher.note_peer_push(NodeId([n / 2; 32])));
         batcher.add(me, changes[2..].to_vec(), at);
@@ -305,8 +307,9 @@ mod tests {
                 batcher.add(test_key().node_id(), commit.to_vec(), MS);
             }
         }
-        let signed_with =
-            Vec::from_iter(batcher.take_batch(&test_key(), MS).iter().map(|it| it.bytes()[1]));
+        let signed_with = Vec::from_iter(
+            batcher.take_batch(&test_key(), MS).iter().map(|change| change.bytes()[1]),
+        );
         assert_eq!(signed_with, [63; 63]);
     }
 
@@ -334,7 +337,11 @@ mod tests {
         batcher.disable_batching();
         assert_eq!(batcher.due(), Some(Duration::ZERO));
         let sent = batcher.take_batch(&me, MS);
-        assert!(sent.iter().map(SignedChange::bytes).eq(changes[1..].iter().map(|it| it.bytes())));
+        assert!(
+            sent.iter()
+                .map(SignedChange::bytes)
+                .eq(changes[1..].iter().map(|change| change.bytes()))
+        );
     }
 
     #[test]

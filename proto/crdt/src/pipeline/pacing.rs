@@ -119,7 +119,10 @@ mod tests {
     #[test]
     fn remote_changes_are_delayed_unless_urgent() {
         let mut pacing = Pacing::default();
-        assert_eq!([true, false].map(|it| pacing.start_time(MS, it)), [MS + MERGES_WAIT, MS]);
+        assert_eq!(
+            [true, false].map(|is_silent| pacing.start_time(MS, is_silent)),
+            [MS + MERGES_WAIT, MS]
+        );
         pacing.hurry();
         assert_eq!(pacing.start_time(MS, true), MS);
     }

@@ -90,12 +90,15 @@ fn check_confinement(config: &Value) -> Result<(), HostAccess> {
     let is_confined = |name: &str| {
         CONFINED_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"))
     };
-    if let Some(name) = items(&config["CapAdd"]).iter().map(text).find(|it| !is_confined(it)) {
+    if let Some(name) =
+        items(&config["CapAdd"]).iter().map(text).find(|capability| !is_confined(capability))
+    {
         return Err(HostAccess::Setting(format!("--cap-add={name}")));
     }
     let is_stricter =
         |option: &str| option.starts_with("no-new-privileges") || option.starts_with("mask=");
-    if let Some(option) = items(&config["SecurityOpt"]).iter().map(text).find(|it| !is_stricter(it))
+    if let Some(option) =
+        items(&config["SecurityOpt"]).iter().map(text).find(|option| !is_stricter(option))
     {
         // The value can be a whole seccomp profile.
         let name = option.split(['=', ':']).next().unwrap_or_default();

@@ -23,7 +23,7 @@ pub fn check_instance(instance: &Value) -> Result<(), HostAccess> {
         {
             return Err(HostAccess::Privileged);
         }
-        if is_set && UNCONFINED_OPTIONS.iter().any(|it| key.starts_with(it)) {
+        if is_set && UNCONFINED_OPTIONS.iter().any(|prefix| key.starts_with(prefix)) {
             return Err(HostAccess::Setting(key.clone()));
         }
     }

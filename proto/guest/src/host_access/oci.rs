@@ -13,7 +13,7 @@ use super::{HostAccess, items, text};
 pub fn check_config(config: &Value) -> Result<(), HostAccess> {
     let linux = config.get("linux").ok_or(HostAccess::Unknown)?;
     for name in ["pid", "network", "ipc", "uts", "mount"] {
-        if !items(&linux["namespaces"]).iter().any(|it| it["type"] == name) {
+        if !items(&linux["namespaces"]).iter().any(|namespace| namespace["type"] == name) {
             return Err(HostAccess::Namespace(name.to_owned()));
         }
     }
@@ -25,11 +25,12 @@ pub fn check_config(config: &Value) -> Result<(), HostAccess> {
     // Rootless Podman binds devices, since it cannot create them.
     let mut sources = items(&config["mounts"]).iter().map(|mount| text(&mount["source"]));
     if !devices.all(is_standard_device)
-        || sources.any(|it| it.starts_with("/dev/") && it != "/dev/null")
+        || sources.any(|source| source.starts_with("/dev/") && source != "/dev/null")
     {
         return Err(HostAccess::Device);
     }
-    let is_read_only = |path: &&str| items(&linux["readonlyPaths"]).iter().any(|it| it == path);
+    let is_read_only =
+        |path: &&str| items(&linux["readonlyPaths"]).iter().any(|listed| listed == path);
     if !["/proc/sys", "/proc/sysrq-trigger"].iter().all(is_read_only) {
         return Err(HostAccess::Setting("--security-opt=unmask".to_owned()));
     }

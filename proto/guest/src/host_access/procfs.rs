@@ -63,7 +63,7 @@ struct Mount<'t> {
 impl Mount<'_> {
     /// Returns whether LXC or systemd-nspawn mounts this by default.
     fn is_standard(&self) -> bool {
-        let is_at = |paths: &[&str]| paths.iter().any(|it| self.point == Path::new(it));
+        let is_at = |paths: &[&str]| paths.iter().any(|path| self.point == Path::new(path));
         let is_device = |name: &&str| {
             self.point == Path::new("/dev").join(name) && self.root == Path::new("/").join(name)
         };
@@ -86,7 +86,7 @@ fn parse_mounts(table: &str) -> Result<Vec<Mount<'_>>, HostAccess> {
             root: fields.next()?.as_ref(),
             point: fields.next()?.as_ref(),
             is_read_only: fields.next()?.starts_with("ro"),
-            file_system: fields.skip_while(|it| *it != "-").nth(1)?,
+            file_system: fields.skip_while(|field| *field != "-").nth(1)?,
         })
     }
     table.lines().map(|line| parse(line).ok_or(HostAccess::Unknown)).collect()
@@ -112,7 +112,7 @@ pub fn check_mounts(container: &str, host: &str) -> Result<(), HostAccess> {
         if is_in_root(mount) || mount.is_standard() {
             continue;
         }
-        if host.iter().any(|it| it.device == mount.device) {
+        if host.iter().any(|host_mount| host_mount.device == mount.device) {
             return Err(HostAccess::Mount(mount.point.display().to_string()));
         }
         // Proxmox VE binds device nodes from a tmpfs that the host does not see.

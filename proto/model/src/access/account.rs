@@ -134,7 +134,7 @@ impl Account {
             generation: record.joined_text(GENERATION),
             groups: Groups::from_record(record),
             all_groups: Groups::default(),
-            removed: record.concurrent_values(REMOVED).any(|it| it != REALM_MARK),
+            removed: record.concurrent_values(REMOVED).any(|value| value != REALM_MARK),
         }
     }
 

@@ -557,7 +557,9 @@ impl Refusal<'_> {
                     .to_owned()
             }
             (DenyReason::Disabled, caller)
-                if caller.user().is_some_and(|it| access.realms().refusal(&it.id).is_some()) =>
+                if caller
+                    .user()
+                    .is_some_and(|user| access.realms().refusal(&user.id).is_some()) =>
             {
                 "the user's realm gives no access: `peerage user list` shows why".to_owned()
             }

@@ -33,7 +33,7 @@ impl Access {
         let fields = || change.set.keys().chain(&change.unset).map(|field| field.as_str());
         let sets = |name: &str| change.set.contains_key(name);
         let realm = change.path.as_str().strip_prefix(REALM_RECORDS);
-        let what = if change.set.get("removed").is_some_and(|it| it != REALM_MARK)
+        let what = if change.set.get("removed").is_some_and(|value| value != REALM_MARK)
             || realm.is_some() && change.set.is_empty()
         {
             "removed".to_owned()

@@ -104,7 +104,7 @@ impl Record {
         // A write-once field has no conflicts, and its first value would hide the later ones.
         if let Some(entry) = fields.get_mut(REMOVED) {
             entry.values =
-                document.siblings(REMOVED).map(|it| it.set.get(REMOVED).cloned()).collect();
+                document.siblings(REMOVED).map(|change| change.set.get(REMOVED).cloned()).collect();
         }
         (!fields.is_empty()).then_some(Self { fields })
     }

@@ -173,7 +173,7 @@ impl ResourcePath {
         let named = self.text.split_once("/guests/").and_then(|(_, rest)| rest.split_once('/'));
         let Some((node, (name, key))) = self.node().zip(named) else { return Vec::new() };
         let Some(engine) =
-            [Engine::Pve, Engine::Libvirt].into_iter().find(|it| it.as_str() == name)
+            [Engine::Pve, Engine::Libvirt].into_iter().find(|engine| engine.as_str() == name)
         else {
             return Vec::new();
         };

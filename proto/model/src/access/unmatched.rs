@@ -29,8 +29,8 @@ pub fn unmatched_path_warning(
     propagates: bool,
     known: &impl KnownObjects,
 ) -> Option<String> {
-    let is_engine = |name: &str| Engine::ALL.iter().any(|it| it.as_str() == name);
-    let closest_engine = |name| closest(name, Engine::ALL.iter().map(|it| it.as_str()));
+    let is_engine = |name: &str| Engine::ALL.iter().any(|engine| engine.as_str() == name);
+    let closest_engine = |name| closest(name, Engine::ALL.iter().map(|engine| engine.as_str()));
     let only_itself = || {
         format!(
             "{path} matches nothing, because the permission is not propagated to the paths \
@@ -74,14 +74,16 @@ pub fn unmatched_path_warning(
             let prefix = if root == "certs" { "/" } else { "/settings/" };
             let document = &path[prefix.len()..];
             let is_section =
-                SECTIONS.iter().any(|it| up_to_depth_of(it.name, document) == document);
+                SECTIONS.iter().any(|section| up_to_depth_of(section.name, document) == document);
             if is_section || known.has_document(document) == Some(true) {
-                let is_document = known.documents().any(|it| it == document)
-                    || SECTIONS.iter().any(|it| it.name == document && it.id.is_none());
+                let is_document = known.documents().any(|path| path == document)
+                    || SECTIONS
+                        .iter()
+                        .any(|section| section.name == document && section.id.is_none());
                 return (!propagates && !is_document).then(only_itself);
             }
-            let existing = SECTIONS.iter().map(|it| it.name).chain(known.documents());
-            match closest(document, existing.map(|it| up_to_depth_of(it, document))) {
+            let existing = SECTIONS.iter().map(|section| section.name).chain(known.documents());
+            match closest(document, existing.map(|path| up_to_depth_of(path, document))) {
                 Some(likely) => instead(format!("{prefix}{likely}")),
                 None => {
                     known.has_document(document).map(|_| format!("{path} matches nothing yet"))?
@@ -98,9 +100,11 @@ fn up_to_depth_of<'p>(path: &'p str, other: &str) -> &'p str {
 }
 
 fn closest<'c>(name: &str, candidates: impl Iterator<Item = &'c str>) -> Option<&'c str> {
-    let similar = candidates.filter(|it| it.len().abs_diff(name.len()) <= TYPOS_MAX);
+    let similar = candidates.filter(|candidate| candidate.len().abs_diff(name.len()) <= TYPOS_MAX);
     let (distance, closest) = similar
-        .map(|it| (damerau_levenshtein(&name.to_lowercase(), &it.to_lowercase()), it))
+        .map(|candidate| {
+            (damerau_levenshtein(&name.to_lowercase(), &candidate.to_lowercase()), candidate)
+        })
         .min()?;
     (distance <= TYPOS_MAX && 2 * distance < name.len()).then_some(closest)
 }
@@ -113,7 +117,8 @@ mod tests {
 
     impl KnownObjects for Known {
         fn has_document(&self, path: &str) -> Option<bool> {
-            (path != "vault").then(|| self.documents().any(|it| up_to_depth_of(it, path) == path))
+            (path != "vault")
+                .then(|| self.documents().any(|document| up_to_depth_of(document, path) == path))
         }
 
         fn documents(&self) -> impl Iterator<Item = &str> {
@@ -152,7 +157,7 @@ mod tests {
         ] {
             let warning = unmatched_path_warning(path, true, &Known);
             assert!(
-                warning.as_ref().is_some_and(|it| it.ends_with(expected)),
+                warning.as_ref().is_some_and(|warning| warning.ends_with(expected)),
                 "{path}: {warning:?}"
             );
         }
@@ -164,7 +169,7 @@ mod tests {
             "/certs/shop",
         ];
         assert_eq!(
-            paths.map(|it| unmatched_path_warning(it, false, &Known).is_some()),
+            paths.map(|path| unmatched_path_warning(path, false, &Known).is_some()),
             [true, true, true, false, false]
         );
         for path in [

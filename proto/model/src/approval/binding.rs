@@ -123,7 +123,8 @@ impl<'r> GuardedDocument<'r> {
     pub(super) fn binding_changes(&self) -> impl Iterator<Item = &'r SignedChange> {
         let history = self.document.into_iter().flat_map(Document::history);
         history.map(|(change, _)| change).filter(|change| {
-            change.remove || change.touched_fields().any(|it| self.affects_bindings(it.as_str()))
+            change.remove
+                || change.touched_fields().any(|field| self.affects_bindings(field.as_str()))
         })
     }
 
@@ -132,7 +133,7 @@ impl<'r> GuardedDocument<'r> {
     pub(super) fn is_last_written_by_v0_1(&self) -> bool {
         // Ignore key changes by newer versions. An agent re-encrypts an imported key for new nodes,
         // and that must not make a version 0.1 document need approval.
-        let imports = self.imports.iter().copied().filter(|it| it.dot.writer.is_legacy());
+        let imports = self.imports.iter().copied().filter(|change| change.dot.writer.is_legacy());
         let latest = self.binding_changes().chain(imports).max_by_key(|change| change.stamp());
         self.trusts_v0_1() && latest.is_some_and(|change| change.dot.writer.is_legacy())
     }
@@ -162,7 +163,7 @@ impl<'r> GuardedDocument<'r> {
     pub(super) fn untouched_destination_is_by(&self, edit: &Edit, author: &str) -> bool {
         let is_kept = |name: &&&str| !edit.set.contains_key(**name) && !edit.unset.contains(**name);
         let kept = self.destination.iter().filter(is_kept);
-        kept.flat_map(|name| self.document.into_iter().flat_map(|it| it.siblings(name)))
+        kept.flat_map(|name| self.document.into_iter().flat_map(|document| document.siblings(name)))
             .all(|change| change.actor.who == author || change.dot.writer.is_legacy())
     }
 
@@ -220,8 +221,8 @@ impl<'r> GuardedDocument<'r> {
         for fields in timeline.states() {
             let all = self.prefix_bindings(&fields).into_iter();
             prefixes.extend(
-                all.filter(|(it, _)| approved.contains(it))
-                    .map(|(it, source)| (it, source.to_owned())),
+                all.filter(|(binding, _)| approved.contains(binding))
+                    .map(|(binding, source)| (binding, source.to_owned())),
             );
         }
         prefixes

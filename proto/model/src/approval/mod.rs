@@ -127,10 +127,13 @@ pub fn approved_secret_prefixes(replica: &Replica, template: &Path) -> Vec<Strin
 
 fn approved_prefix_bindings(replica: &Replica, path: &Path) -> BTreeMap<Binding, String> {
     let Some(guarded) = GuardedDocument::load(replica, path) else { return BTreeMap::new() };
-    let fields = guarded.document.map(|it| effective_fields(path, it)).unwrap_or_default();
+    let fields =
+        guarded.document.map(|document| effective_fields(path, document)).unwrap_or_default();
     let approved = approved_bindings(replica, path);
-    let prefixes =
-        guarded.prefix_bindings(&fields).into_iter().filter(|(it, _)| approved.contains(it));
+    let prefixes = guarded
+        .prefix_bindings(&fields)
+        .into_iter()
+        .filter(|(binding, _)| approved.contains(binding));
     prefixes.map(|(binding, source)| (binding, source.to_owned())).collect()
 }
 

@@ -84,7 +84,7 @@ impl Pair {
         let stored =
             self.replicas[node].document(&target_path()).into_iter().flat_map(Document::history);
         let is_replay =
-            stored.into_iter().any(|(it, _)| it.set.get("token") == edit.set.get("token"));
+            stored.into_iter().any(|(change, _)| change.set.get("token") == edit.set.get("token"));
         let supplies = token.contains(own) && (user != User::Admin || !is_replay);
         let supplied =
             supplies.then(|| (target_path(), parse_field("token"))).into_iter().collect();
@@ -378,7 +378,7 @@ proptest! {
             }
             for node in (0..2).filter(|node| pair.is_approved(*node)) {
                 let document = pair.replicas[node].document(&target_path());
-                let used = json!(document.map(|it| effective_fields(&target_path(), it)));
+                let used = json!(document.map(|document| effective_fields(&target_path(), document)));
                 if used["token"].to_string().contains("admin") {
                     prop_assert!(used["port"] == 1 && used["bucket"].is_null(), "{used}");
                 }

@@ -86,7 +86,9 @@ fn approval_record_edit(
 ) -> Result<Option<(Path, Edit)>, DeniedError> {
     let Some(mut guarded) = GuardedDocument::load(replica, path) else { return Ok(None) };
     let mut touched = edit.set.keys().chain(&edit.unset);
-    if !(edit.remove || import.is_some() || touched.any(|it| guarded.affects_bindings(it.as_str())))
+    if !(edit.remove
+        || import.is_some()
+        || touched.any(|field| guarded.affects_bindings(field.as_str())))
     {
         return Ok(None);
     }
@@ -102,14 +104,14 @@ fn approval_record_edit(
         && (approval_record(replica, path).is_some()
             || guarded
                 .binding_changes()
-                .any(|change| change.touched_fields().any(|it| it.as_str() == "secrets")));
+                .any(|change| change.touched_fields().any(|field| field.as_str() == "secrets")));
     timeline.apply_edit(edit, author.name);
     guarded.imported_key_ids.extend(import.cloned());
 
     // The author approves the visible values, not those hidden by another user's trial.
     let is_hidden = timeline
         .fields_on_trial_by_others(author.name)
-        .any(|it| guarded.affects_bindings(it.as_str()));
+        .any(|field| guarded.affects_bindings(field.as_str()));
     let mut after = BTreeSet::new();
     for (nth, fields) in timeline.states().enumerate() {
         for (binding, secret) in guarded.bindings(&fields) {
@@ -137,7 +139,8 @@ fn approval_record_edit(
             }
             let restores_secret = match &secret {
                 Secret::Field(field) => edit.set.get(field).is_some_and(|sealed| {
-                    guarded.document.and_then(|it| it.value(field.as_str())) != Some(sealed)
+                    guarded.document.and_then(|document| document.value(field.as_str()))
+                        != Some(sealed)
                 }),
                 Secret::Document(_) => was_detached,
                 Secret::ImportedKey(_) => false,
@@ -169,7 +172,7 @@ fn approval_record_edit(
                 true => was_approved(replica, path, &binding),
                 false => {
                     edit.set.contains_key("secrets")
-                        || prefixes_before.values().any(|it| it == source)
+                        || prefixes_before.values().any(|previous| previous == source)
                 }
             };
             let approves = is_meant
@@ -190,7 +193,7 @@ fn approval_record_edit(
 fn was_approved(replica: &Replica, path: &Path, binding: &Binding) -> bool {
     let mut history =
         approval_record(replica, path).into_iter().flat_map(|record| record.history());
-    history.any(|(change, _)| listed_bindings(change).any(|it| it == *binding))
+    history.any(|(change, _)| listed_bindings(change).any(|listed| listed == *binding))
 }
 
 /// Returns the edit that unsets all fields of a record, so that garbage collection can drop it.

@@ -96,7 +96,7 @@ impl Authority {
         };
         [&self.permitted, &self.next_permitted]
             .iter()
-            .all(|it| it.is_empty() || it.iter().any(covers))
+            .all(|permitted| permitted.is_empty() || permitted.iter().any(covers))
     }
 }
 

@@ -111,7 +111,7 @@ impl Fleet {
         }
         for name in names.iter().filter(|name| !name.starts_with("*.")) {
             let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-            if let Some(wildcard) = wildcard.filter(|it| names.contains(it)) {
+            if let Some(wildcard) = wildcard.filter(|wildcard| names.contains(wildcard)) {
                 return Err(format!(
                     "Let's Encrypt refuses {name} beside {wildcard}, which covers it: remove {name}"
                 ));
@@ -135,7 +135,9 @@ impl Fleet {
         let worst = |limit: Limit| {
             let needs = needs.iter().filter(|(bucket, _)| bucket.0 == limit);
             let (free_ms, bucket, &needed) = needs
-                .map(|(it, needed)| (budget.available_at_ms(it, *needed, self.now_ms), it, needed))
+                .map(|(bucket, needed)| {
+                    (budget.available_at_ms(bucket, *needed, self.now_ms), bucket, needed)
+                })
                 .max()?;
             let left = budget.tokens_left(bucket, self.now_ms);
             let subject = bucket.1.clone();

@@ -27,7 +27,9 @@ impl<'f> CertCase<'f> {
             at_ms: self.fleet.now_ms,
             subject,
             replaces: self.record.serial().map(str::to_owned),
-            url: before.filter(|order| order.subject == subject).and_then(|it| it.url.clone()),
+            url: before
+                .filter(|order| order.subject == subject)
+                .and_then(|order| order.url.clone()),
             challenges: before.map(|order| order.challenges.clone()).unwrap_or_default(),
         }
     }
@@ -37,8 +39,8 @@ impl<'f> CertCase<'f> {
         let window = self.record.window.as_ref();
         let before = self.record.issued.as_ref();
         let hurried = before
-            .filter(|it| it.source == source)
-            .map_or(0, |it| it.next_early_renewal_count(window));
+            .filter(|issued| issued.source == source)
+            .map_or(0, |issued| issued.next_early_renewal_count(window));
         let ordered = digest(&self.names);
         let fulfils = self.renewal_requested_ms();
         Issued { leaf, ordered, key, source, at_ms, fulfils, hurried }
@@ -50,7 +52,8 @@ impl<'f> CertCase<'f> {
         let count = self.last_failure().map_or(1, |before| before.count.saturating_add(1));
         // The retry delay shrinks as the certificate's expiry gets closer, so pass the distance to
         // the expiry.
-        let left_ms = self.record.issued.as_ref().map(|it| it.leaf.until_ms.abs_diff(at_ms));
+        let left_ms =
+            self.record.issued.as_ref().map(|issued| issued.leaf.until_ms.abs_diff(at_ms));
         FailedAttempt {
             words: message.chars().take(MESSAGE_CHARS_MAX).collect(),
             count,
@@ -85,7 +88,7 @@ impl<'f> CertCase<'f> {
         };
         let Ok(acme_account) = self.fleet.catalog.account(account) else { return Vec::new() };
         let is_in_window =
-            |it: &super::Window| (it.from_ms..it.until_ms).contains(&self.fleet.now_ms);
+            |window: &super::Window| (window.from_ms..window.until_ms).contains(&self.fleet.now_ms);
         let is_free = self.record.window.as_ref().is_some_and(is_in_window)
             && self.replaced_renewal_id().is_some();
         if is_free || acme_account.limits() == Limits::None {

@@ -119,7 +119,7 @@ impl Fleet {
             return Vec::new();
         }
         waiting.sort_by_key(|case| {
-            let ends = case.record.issued.as_ref().map_or(u64::MAX, |it| it.leaf.until_ms);
+            let ends = case.record.issued.as_ref().map_or(u64::MAX, |issued| issued.leaf.until_ms);
             (ends, case.record.order.as_ref().map(|order| order.at_ms))
         });
         let (pause, open_max) = self.pause_and_open_order_limit(account);
@@ -172,10 +172,10 @@ impl Fleet {
         record: &'r Record,
         account: &str,
     ) -> Option<&'r FailedAttempt> {
-        record.trouble.as_ref().filter(|it| {
-            it.pause_ms > 0
-                && it.account.as_deref() == Some(account)
-                && self.is_plausible_timestamp(it.at_ms)
+        record.trouble.as_ref().filter(|failure| {
+            failure.pause_ms > 0
+                && failure.account.as_deref() == Some(account)
+                && self.is_plausible_timestamp(failure.at_ms)
         })
     }
 
@@ -230,9 +230,14 @@ impl Fleet {
     /// Returns the end of the latest pause that an order of this account received, and the CA's
     /// message.
     fn latest_order_pause(&self, account: &str) -> Option<(u64, &str)> {
-        let failures =
-            self.records_of_account(account).filter_map(|it| self.failure_with_pause(it, account));
-        failures.map(|it| (it.pause_ms.min(it.at_ms + PAUSE_MAX_MS), it.words.as_str())).max()
+        let failures = self
+            .records_of_account(account)
+            .filter_map(|record| self.failure_with_pause(record, account));
+        failures
+            .map(|failure| {
+                (failure.pause_ms.min(failure.at_ms + PAUSE_MAX_MS), failure.words.as_str())
+            })
+            .max()
     }
 
     fn records_of_account(&self, account: &str) -> impl Iterator<Item = &Record> {

@@ -279,8 +279,9 @@ impl<'f> CertCase<'f> {
     /// Returns the latest failure, unless the settings have changed or a user requested a retry
     /// since.
     pub fn last_failure(&self) -> Option<&'f FailedAttempt> {
-        let counts = |it: &&FailedAttempt| {
-            it.basis == self.retry_trigger_hash() && self.fleet.is_plausible_timestamp(it.at_ms)
+        let counts = |failure: &&FailedAttempt| {
+            failure.basis == self.retry_trigger_hash()
+                && self.fleet.is_plausible_timestamp(failure.at_ms)
         };
         self.record.trouble.as_ref().filter(counts)
     }
@@ -377,12 +378,12 @@ impl<'f> CertCase<'f> {
         let catalog = &self.fleet.catalog;
         let (plugin, issuer) = match &self.spec.issuer {
             Issuer::Acme { account, plugin, .. } => (
-                catalog.plugins.get(plugin.as_str()).map(|it| it.changed_ms),
-                catalog.accounts.get(account.as_str()).map(|it| it.changed_ms),
+                catalog.plugins.get(plugin.as_str()).map(|plugin| plugin.changed_ms),
+                catalog.accounts.get(account.as_str()).map(|account| account.changed_ms),
             ),
-            _ => (None, catalog.ca.as_ref().map(|it| it.changed_ms)),
+            _ => (None, catalog.ca.as_ref().map(|ca| ca.changed_ms)),
         };
-        let own = catalog.specs.get(self.slot.name.as_str()).map(|it| it.changed_ms);
+        let own = catalog.specs.get(self.slot.name.as_str()).map(|spec| spec.changed_ms);
         [own, plugin, issuer].map(Option::unwrap_or_default)
     }
 

@@ -122,19 +122,19 @@ impl Record {
         let serial = issued.as_ref().map(|issued| issued.leaf.serial.clone());
         let is_current = |other: &String| serial.as_ref() == Some(other);
         let order =
-            read_field::<Option<Order>>(document, "order").filter(|it| it.replaces == serial);
+            read_field::<Option<Order>>(document, "order").filter(|order| order.replaces == serial);
         let attempt = order.as_ref().and_then(|order| order.attempt);
         let next = document.value("next").and_then(|pair| Key::deserialize(&pair[0]).ok());
         let next_by = document.fields().find(|(field, ..)| field.as_str() == "next");
         Self {
             next_by: next_by.map(|(.., change)| change.dot.writer.node),
-            next: next.filter(|next| issued.as_ref().is_none_or(|it| it.key.id != next.id)),
+            next: next.filter(|next| issued.as_ref().is_none_or(|issued| issued.key.id != next.id)),
             permit: read_field::<Option<Permit>>(document, "permit")
                 .filter(|permit| Some(permit.attempt) == attempt),
             trouble: read_field::<Option<FailedAttempt>>(document, "trouble")
                 .filter(|failure| failure.after == serial),
             window: read_field::<Option<Window>>(document, "window")
-                .filter(|it| is_current(&it.serial)),
+                .filter(|window| is_current(&window.serial)),
             revocation: read_field(document, "revocation"),
             findings: read_field(document, "findings"),
             spent: read_field(document, "spent"),
@@ -154,7 +154,10 @@ impl Record {
 
     /// Returns the outcome of the request to revoke the current certificate.
     pub(super) fn revocation_outcome(&self) -> Option<&Outcome> {
-        let own = self.revocation.as_ref().filter(|it| Some(it.serial.as_str()) == self.serial());
+        let own = self
+            .revocation
+            .as_ref()
+            .filter(|revocation| Some(revocation.serial.as_str()) == self.serial());
         own.map(|revocation| &revocation.outcome)
     }
 }
@@ -188,7 +191,8 @@ impl Material {
     /// Returns the material that a record holds for this key ID.
     pub fn of(document: &Document, key: &str) -> Option<Self> {
         let issued = newest_issued_certificate(document).filter(|(issued, _)| issued.key.id == key);
-        let next = || document.value("next").filter(|pair| pair[0]["id"] == key).map(|it| &it[1]);
+        let next =
+            || document.value("next").filter(|pair| pair[0]["id"] == key).map(|pair| &pair[1]);
         Self::deserialize(issued.map(|(_, material)| material).or_else(next)?).ok()
     }
 }

@@ -120,7 +120,9 @@ impl GuestCollector {
                 let before = self.sources.remove(&source);
 
                 let (guests, true_ms) = before
-                    .map_or((earlier, times.first().copied()), |it| (it.guests, it.confirmed_ms));
+                    .map_or((earlier, times.first().copied()), |previous| {
+                        (previous.guests, previous.confirmed_ms)
+                    });
                 let status = SourceStatus { known_ms: true_ms, ..status(health, why) };
                 self.sources.insert(source, SourceState { status, guests, confirmed_ms: true_ms });
             }
@@ -157,11 +159,15 @@ impl GuestCollector {
         let (bare, others): (Vec<&Guest>, Vec<&Guest>) =
             listed.partition(|guest| guest.engine == Engine::Qemu);
         let claimed: BTreeSet<u64> = others.iter().filter_map(|guest| guest.machine).collect();
-        let bare = bare.into_iter().filter(|it| it.machine.is_none_or(|it| !claimed.contains(&it)));
+        let bare = bare
+            .into_iter()
+            .filter(|guest| guest.machine.is_none_or(|machine| !claimed.contains(&machine)));
         let keys: BTreeSet<_> = others.iter().map(|guest| (guest.engine, guest.key())).collect();
         let is_missing = |guest: &&Guest| {
-            let has_listed =
-                self.sources.get(&guest.source()).is_some_and(|it| it.confirmed_ms.is_some());
+            let has_listed = self
+                .sources
+                .get(&guest.source())
+                .is_some_and(|source| source.confirmed_ms.is_some());
             has_listed && !keys.contains(&(guest.engine, guest.key()))
         };
         let with_network = |guest: &Guest| {
@@ -208,11 +214,11 @@ impl GuestCollector {
         let keys: BTreeSet<&str> = guests.iter().map(Guest::key).collect();
         self.units.retain(|_, old| {
             let is_listed =
-                keys.contains(old.key()) || old.unit().is_some_and(|it| units.contains(it));
+                keys.contains(old.key()) || old.unit().is_some_and(|unit| units.contains(unit));
             old.source() != source || !is_listed
         });
         let capacity =
-            UNITS_MAX.saturating_sub(self.units().filter(|it| it.source() == source).count());
+            UNITS_MAX.saturating_sub(self.units().filter(|guest| guest.source() == source).count());
         for guest in guests.iter().filter(|guest| guest.unit().is_some()).take(capacity) {
             let Guest { engine, name, kind, .. } = guest;
             let stopped = Guest {

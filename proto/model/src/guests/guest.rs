@@ -322,7 +322,8 @@ impl Guest {
 
     /// Returns the systemd unit that starts and stops this container.
     pub fn unit(&self) -> Option<&str> {
-        let manager = self.manager.as_ref().filter(|it| it.kind == ManagerKind::Systemd)?;
+        let manager =
+            self.manager.as_ref().filter(|manager| manager.kind == ManagerKind::Systemd)?;
         matches!(self.engine, Engine::Docker | Engine::Podman).then_some(&manager.name)
     }
 

@@ -85,7 +85,7 @@ impl Inventory {
     /// next start.
     pub fn last_known(&self, now_ms: u64) -> Vec<(Guest, u64)> {
         let true_ms = |guest: &Guest| {
-            self.status(guest.source()).and_then(|it| it.known_ms).unwrap_or(now_ms)
+            self.status(guest.source()).and_then(|status| status.known_ms).unwrap_or(now_ms)
         };
         self.guests.iter().map(|guest| (guest.clone(), true_ms(guest))).collect()
     }
@@ -98,7 +98,8 @@ impl Inventory {
 
     /// Returns the guest counts.
     pub fn summary(&self) -> Summary {
-        let count = |is: fn(&Guest) -> bool| self.guests.iter().filter(|it| is(it)).count() as u32;
+        let count =
+            |is: fn(&Guest) -> bool| self.guests.iter().filter(|guest| is(guest)).count() as u32;
         let unwell = self.sources.iter().filter(|status| status.health != Health::Ok);
         Summary {
             digest: self.digest(),
@@ -130,7 +131,11 @@ impl Inventory {
         let mut stays = vec![true; self.guests.len()];
         let changed_at =
             changed.iter().filter_map(|guest| self.position(guest.engine, guest.key()));
-        for at in gone.iter().filter_map(|it| self.position(it.engine, &it.key)).chain(changed_at) {
+        for at in gone
+            .iter()
+            .filter_map(|guest| self.position(guest.engine, &guest.key))
+            .chain(changed_at)
+        {
             stays[at] = false;
         }
         let kept = self.guests.iter().zip(stays).filter(|(_, stays)| *stays);

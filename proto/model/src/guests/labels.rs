@@ -202,12 +202,14 @@ impl Labels {
         }
         let rest = path.as_str().strip_prefix(TAGS)?;
         let (node, guest) =
-            rest.split_once('/').map_or((rest, None), |(node, it)| (node, Some(it)));
+            rest.split_once('/').map_or((rest, None), |(node, guest)| (node, Some(guest)));
         let node = node.parse().ok().filter(|id: &NodeId| id.to_string() == node)?;
         let guest = match guest {
-            Some(text) => {
-                Some(u64::from_str_radix(text, 16).ok().filter(|it| format!("{it:016x}") == text)?)
-            }
+            Some(text) => Some(
+                u64::from_str_radix(text, 16)
+                    .ok()
+                    .filter(|number| format!("{number:016x}") == text)?,
+            ),
             None => None,
         };
         let fields = document.into_iter().flat_map(Document::fields);
@@ -318,7 +320,8 @@ impl TagRules {
     /// Reads the rules from the current settings.
     pub fn of(replica: &Replica, labels: &Labels) -> Self {
         let options = replica.document(&parse_record_path("options"));
-        let field = |name| options.and_then(|it| it.value(name)).cloned().unwrap_or_default();
+        let field =
+            |name| options.and_then(|options| options.value(name)).cloned().unwrap_or_default();
         let list = |value: &Value| BTreeSet::<String>::deserialize(value).unwrap_or_default();
         let access = field("user-tag-access");
         let mut listed = list(&access["user-allow-list"]);

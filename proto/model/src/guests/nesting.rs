@@ -31,7 +31,8 @@ pub fn hosts(inventories: &[(NodeId, &Inventory)]) -> BTreeMap<NodeId, (NodeId, 
             // every host.
             let found = hardware_ids(guest.machine, &guest.macs)
                 .filter_map(|hardware_id| members.get(&hardware_id));
-            let member = found.filter(|all| all.len() == 1).map(|all| all[0]).find(|it| it != host);
+            let member =
+                found.filter(|all| all.len() == 1).map(|all| all[0]).find(|node| node != host);
             if let Some(member) = member {
                 candidates.entry(member).or_default().push((*host, guest.full_key()));
             }

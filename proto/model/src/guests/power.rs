@@ -208,7 +208,7 @@ impl Action {
             Some(now) => format!("it is {}", now.describe_state()),
         };
         if engine_outcome == PowerOutcome::Killed
-            || (self == Self::Stop && now.is_some_and(|it| it.word.ends_with(SIGKILL_SUFFIX)))
+            || (self == Self::Stop && now.is_some_and(|guest| guest.word.ends_with(SIGKILL_SUFFIX)))
         {
             message += &format!("; it did not stop in time, so {} killed it", before.engine);
         } else if self == Self::Stop && before.is_ha_vm() {
@@ -232,7 +232,7 @@ impl Action {
                 Some("Proxmox HA keeps it stopped until it is started".to_owned())
             }
             Self::Stop | Self::Kill if comes_back => {
-                manager.map(|it| format!("{it} may start it again"))
+                manager.map(|manager| format!("{manager} may start it again"))
             }
             Self::Stop | Self::Kill if guest.is_transient && guest.unit().is_none() => {
                 Some(format!("{} removes it when it stops", guest.engine))

@@ -94,7 +94,7 @@ impl PveHosts {
                 |other: &&NodeId| *other != node && self.is_same_guest(node, other, key);
             hosts.extend(self.0.keys().filter(is_other_host));
         } else if engine == Engine::Libvirt {
-            hosts.extend(self.1.with(node, key).into_iter().flatten().filter(|it| *it != node));
+            hosts.extend(self.1.with(node, key).into_iter().flatten().filter(|host| *host != node));
         }
         hosts
     }
@@ -107,7 +107,7 @@ impl PveHosts {
     ) -> impl Iterator<Item = &'a NodeId> {
         self.0
             .iter()
-            .filter(move |(_, it)| it.cluster == cluster && it.vmids.contains(&vmid))
+            .filter(move |(_, host)| host.cluster == cluster && host.vmids.contains(&vmid))
             .map(|(node, _)| node)
     }
 

@@ -29,8 +29,9 @@ impl PveDetails {
     /// any text that is the same on all hosts of a Proxmox VE cluster, and different elsewhere.
     pub fn new(cluster: Option<&str>, startup: &str) -> Self {
         let number = |key: &str| {
-            let mut options =
-                startup.split(',').map(|it| it.split_once('=').unwrap_or(("order", it)));
+            let mut options = startup
+                .split(',')
+                .map(|option| option.split_once('=').unwrap_or(("order", option)));
             options.rfind(|(name, _)| name.trim() == key)?.1.trim().parse().ok()
         };
         Self {

@@ -49,7 +49,7 @@ fn container_removed_by_unit_stays_listed_across_restart() {
             .inventory(&BTreeMap::new())
             .guests
             .into_iter()
-            .map(|it| (it.name, it.state))
+            .map(|guest| (guest.name, guest.state))
             .collect()
     };
     let mut collector = GuestCollector::default();
@@ -125,9 +125,9 @@ fn inventory_signature_binds_node_and_cluster() {
     );
     assert_eq!(signed.open(DataCenterId([2; 16])), None);
     let forgeries: [fn(&mut SignedInventory); 3] = [
-        |it| it.edition.1 += 1,
-        |it| it.at_ms += 1,
-        |it| it.node = Keypair::from_seed([2; 32]).node_id(),
+        |copy| copy.edition.1 += 1,
+        |copy| copy.at_ms += 1,
+        |copy| copy.node = Keypair::from_seed([2; 32]).node_id(),
     ];
     for forge in forgeries {
         let mut forged = signed.clone();
@@ -215,8 +215,12 @@ fn nested_member_matches_one_guest_without_cycles() {
         },
         host("d", vec![]),
     ];
-    let placed =
-        hosts(&all.iter().enumerate().map(|(at, it)| (node(at as u8), it)).collect::<Vec<_>>());
+    let placed = hosts(
+        &all.iter()
+            .enumerate()
+            .map(|(at, inventory)| (node(at as u8), inventory))
+            .collect::<Vec<_>>(),
+    );
 
     assert_eq!(placed[&node(2)], (node(0), container("vm").full_key()));
     assert!(placed.contains_key(&node(0)) != placed.contains_key(&node(1)), "{placed:?}");

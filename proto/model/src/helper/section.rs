@@ -117,7 +117,7 @@ impl Text {
     /// under `trust/` have the name `ID.crt`.
     pub fn document_name(&self) -> String {
         let is_hash =
-            |text: &str| text.len() == 16 && text.bytes().all(|it| it.is_ascii_hexdigit());
+            |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         match self.name.strip_suffix(".crt").and_then(|stem| stem.rsplit_once('.')) {
             Some((id, hash)) if is_hash(hash) => format!("{id}.crt"),
             _ => self.name.clone(),

@@ -158,8 +158,10 @@ impl Storage {
             Source::Cifs { server, .. } => (server, 445),
             _ => return None,
         };
-        let port =
-            self.options.split(',').find_map(|it| it.trim().strip_prefix("port=")?.parse().ok());
+        let port = self
+            .options
+            .split(',')
+            .find_map(|option| option.trim().strip_prefix("port=")?.parse().ok());
         Some((server, port.unwrap_or(usual_port)))
     }
 
@@ -172,7 +174,8 @@ impl Storage {
     /// Returns whether it holds content that must be written.
     #[doc(hidden)]
     pub fn needs_writes(&self) -> bool {
-        !self.is_read_only() && self.content.iter().any(|it| WRITTEN_CONTENT.contains(&it.as_str()))
+        !self.is_read_only()
+            && self.content.iter().any(|content| WRITTEN_CONTENT.contains(&content.as_str()))
     }
 
     /// Returns the subdirectory for backups.

@@ -27,8 +27,8 @@ impl Usage {
     /// Parses `lvs --noheadings --units b --nosuffix -o lv_size,data_percent` for an active thin pool.
     pub fn from_lvs(output: &str) -> Option<Self> {
         let mut words = output.split_whitespace();
-        let (size, percent): (u64, f64) =
-            (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let size: u64 = words.next()?.parse().ok()?;
+        let percent: f64 = words.next()?.parse().ok()?;
         Some(Self::new(size, (size as f64 * percent / 100.0) as u64))
     }
 
@@ -41,7 +41,8 @@ impl Usage {
     /// Parses `ceph df --format json`. Sizes are those of the data, before replication.
     pub fn from_ceph_df(output: &str, pool: &str) -> Option<Self> {
         let report: Value = serde_json::from_str(output).ok()?;
-        let stats = &report["pools"].as_array()?.iter().find(|it| it["name"] == pool)?["stats"];
+        let stats =
+            &report["pools"].as_array()?.iter().find(|entry| entry["name"] == pool)?["stats"];
         let used = stats["stored"].as_u64().or(stats["bytes_used"].as_u64())?;
         Some(Self::new(used.saturating_add(stats["max_avail"].as_u64()?), used))
     }
@@ -57,7 +58,8 @@ impl Usage {
 }
 
 fn numbers(output: &str) -> Option<[u64; 2]> {
-    let numbers: Option<Vec<u64>> = output.split_whitespace().map(|it| it.parse().ok()).collect();
+    let numbers: Option<Vec<u64>> =
+        output.split_whitespace().map(|word| word.parse().ok()).collect();
     numbers?.try_into().ok()
 }
 

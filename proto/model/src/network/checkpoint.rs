@@ -78,7 +78,8 @@ impl Checkpoint {
         if self.rejected.iter().any(|(id, fields)| documents.get(id) != fields.as_ref()) {
             self.rejected.clear();
         }
-        self.refusals.retain(|it| documents.get(it.element.document()) == it.fields.as_ref());
+        self.refusals
+            .retain(|refusal| documents.get(refusal.element.document()) == refusal.fields.as_ref());
     }
 
     /// Returns the documents, with the confirmed versions in place of those that were rolled back.
@@ -106,7 +107,7 @@ impl Checkpoint {
 
     /// Returns the problem of each document that has one of `elements` withheld.
     pub fn refusal_problems(&self, elements: &BTreeSet<Element>) -> BTreeMap<String, String> {
-        let refusals = self.refusals.iter().filter(|it| elements.contains(&it.element));
+        let refusals = self.refusals.iter().filter(|refusal| elements.contains(&refusal.element));
         let describe = |Refusal { element, reason, .. }: &Refusal| {
             let problem = format!("{reason}; the node retries when this document is edited");
             (element.document().to_owned(), problem)

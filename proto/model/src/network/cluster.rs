@@ -30,7 +30,7 @@ impl Host {
         Self {
             id: member.id.to_string(),
             name: member.name.clone(),
-            addresses: addresses.iter().filter_map(|it| Some(it.ip()?.ip())).collect(),
+            addresses: addresses.iter().filter_map(|address| Some(address.ip()?.ip())).collect(),
             ..Self::default()
         }
     }

@@ -36,7 +36,8 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
     let mut claims: BTreeMap<String, Vec<(&str, &Document)>> = BTreeMap::new();
     let mut subnets = Vec::new();
     for (id, document) in all {
-        let checked = document.as_ref().map_err(String::clone).and_then(|it| check(id, it, all));
+        let checked =
+            document.as_ref().map_err(String::clone).and_then(|document| check(id, document, all));
         found.extend(checked.err().map(|reason| Conflict {
             document: (*id).to_owned(),
             other: None,

@@ -6,7 +6,8 @@ use super::plan::{DhcpRange, Link};
 
 /// Returns the lines of the configuration for a bridge, or `None` if it has no DHCP ranges.
 pub fn dnsmasq_options(link: &Link) -> Option<Vec<String>> {
-    let served = Vec::from_iter(link.subnets.iter().filter(|it| !it.dhcp_ranges.is_empty()));
+    let served =
+        Vec::from_iter(link.subnets.iter().filter(|subnet| !subnet.dhcp_ranges.is_empty()));
     if served.is_empty() {
         return None;
     }

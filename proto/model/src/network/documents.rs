@@ -188,7 +188,8 @@ impl Document {
             _ => None,
         };
         let Some(own) = &self.nodes else { return inherited };
-        let is_inherited = |node: &&String| inherited.as_ref().is_none_or(|it| it.contains(node));
+        let is_inherited =
+            |node: &&String| inherited.as_ref().is_none_or(|nodes| nodes.contains(node));
         Some(own.iter().filter(is_inherited).collect())
     }
 }
@@ -205,8 +206,8 @@ impl Kind {
 pub(super) fn parse(documents: &Documents) -> Parsed<'_> {
     let has_effect = |fields: &BTreeMap<String, Value>| {
         let type_name = fields.get(TYPE).and_then(Value::as_str).unwrap_or_default();
-        fields.get("disable").is_none_or(|it| it != true)
-            && Section::of("network").is_some_and(|it| !it.is_type_stored_only(type_name))
+        fields.get("disable").is_none_or(|value| value != true)
+            && Section::of("network").is_some_and(|section| !section.is_type_stored_only(type_name))
     };
     let read = |id: &str, fields| deserialize_document(&format!("{SECTION}{id}"), fields);
     let enabled = documents.iter().filter(|(_, fields)| has_effect(fields));
@@ -220,11 +221,12 @@ pub fn nodes_by_document(documents: &Documents) -> BTreeMap<&str, Option<Vec<Str
     let entries = documents.iter().filter_map(|(id, fields)| {
         let nodes = match all.get(id.as_str())? {
             Ok(document) if broken_reference(document, &all, documents).is_none() => {
-                let zone = std::iter::successors(Some(document), |it| it.parent(&all)).last()?;
+                let zone =
+                    std::iter::successors(Some(document), |child| child.parent(&all)).last()?;
                 if zone.parent_id().is_some() {
                     return None;
                 }
-                document.effective_nodes(&all).map(|it| it.into_iter().cloned().collect())
+                document.effective_nodes(&all).map(|nodes| nodes.into_iter().cloned().collect())
             }
             // It fails on the nodes that it names itself.
             _ => fields.get("nodes").and_then(|nodes| serde_json::from_value(nodes.clone()).ok()),
@@ -249,8 +251,9 @@ pub fn guest_bridges(documents: &Documents, id: &str) -> BTreeMap<String, Option
 /// Returns the name of the bridge of each enabled vnet and bridge, by ID.
 pub fn bridge_names(documents: &Documents) -> BTreeMap<String, String> {
     let names = parse(documents).into_iter().filter_map(|(id, document)| {
-        let document =
-            document.ok().filter(|it| matches!(it.kind, Kind::Vnet(_) | Kind::Bridge { .. }))?;
+        let document = document
+            .ok()
+            .filter(|document| matches!(document.kind, Kind::Vnet(_) | Kind::Bridge { .. }))?;
         Some((id.to_owned(), document.device_name(id)?.to_owned()))
     });
     names.collect()
@@ -262,7 +265,7 @@ pub(super) fn broken_reference(
     all: &Parsed<'_>,
     documents: &Documents,
 ) -> Option<String> {
-    let last = std::iter::successors(Some(document), |it| it.parent(all)).last()?;
+    let last = std::iter::successors(Some(document), |child| child.parent(all)).last()?;
     let id = last.parent_id()?;
     let is_off = documents.contains_key(id) && !all.contains_key(id);
     (!is_off).then(|| match last.kind {

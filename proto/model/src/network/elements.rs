@@ -38,9 +38,12 @@ impl Link {
         let ports = self.ports.iter().filter(|_| !self.is_of_vnet);
         let ports = ports.map(|port| Element::Port(self.document.clone(), port.clone()));
         let addresses = self.addresses.iter().map(|address| self.element_of(address));
-        let routes = self.routes.iter().map(|it| Element::Network(it.document.clone(), it.network));
-        let defaults =
-            self.gateways.iter().map(|it| Element::DefaultRoute(self.document.clone(), *it));
+        let routes =
+            self.routes.iter().map(|route| Element::Network(route.document.clone(), route.network));
+        let defaults = self
+            .gateways
+            .iter()
+            .map(|gateway| Element::DefaultRoute(self.document.clone(), *gateway));
         ports.chain(addresses).chain(routes).chain(defaults)
     }
 }
@@ -61,9 +64,11 @@ impl Plan {
             link.ports.retain(|port| stays(Element::Port(id.clone(), port.clone())));
             link.addresses.retain(|address| stays(old.element_of(address)));
             link.subnets.retain(|subnet| link.addresses.contains(&subnet.gateway));
-            link.routes.retain(|it| stays(Element::Network(it.document.clone(), it.network)));
+            link.routes
+                .retain(|route| stays(Element::Network(route.document.clone(), route.network)));
             link.gateways.retain(|gateway| {
-                let is_in = |addresses: &[Cidr]| addresses.iter().any(|it| it.contains(*gateway));
+                let is_in =
+                    |addresses: &[Cidr]| addresses.iter().any(|cidr| cidr.contains(*gateway));
                 stays(Element::DefaultRoute(id.clone(), *gateway))
                     && is_in(&link.addresses) == is_in(&old.addresses)
             });

@@ -23,7 +23,8 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
     let mut anycast = vec![];
     let mut isolation = vec![];
     let mut gateways = Vec::new();
-    let vnets = plan.links.iter().filter(|it| it.is_of_vnet && is_bridge(it)).map(|it| &it.name);
+    let vnets =
+        plan.links.iter().filter(|link| link.is_of_vnet && is_bridge(link)).map(|link| &link.name);
     let vnets = name_set(vnets);
     for link in &plan.links {
         let Link { name, document, .. } = link;
@@ -42,7 +43,7 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
         }
         // The other nodes have the same addresses, so what this gateway sends must stay on this node.
         let bridge =
-            plan.links.iter().find(|it| link.is_anycast && it.name == *link.guest_bridge());
+            plan.links.iter().find(|other| link.is_anycast && other.name == *link.guest_bridge());
         for uplink in bridge.iter().flat_map(|bridge| &bridge.ports) {
             let sender = link.mac_text().filter(|_| !is_bridge(link));
             let sender = sender.map(|mac| format!("ether saddr {mac} ")).unwrap_or_default();
@@ -54,7 +55,7 @@ pub fn nft_tables(plan: &Plan) -> [NftTable<'_>; 5] {
             gateways.push((document.as_str(), format!("ether daddr {mac} meta pkttype set host")));
         }
         if link.isolates_ports {
-            let not_uplink = |it| format!("iifname != \"{it}\" oifname != \"{it}\" ");
+            let not_uplink = |uplink| format!("iifname != \"{uplink}\" oifname != \"{uplink}\" ");
             let between_guests = String::from_iter(link.ports.iter().map(not_uplink));
             isolation
                 .push((document.as_str(), format!("meta ibrname \"{name}\" {between_guests}drop")));
@@ -84,8 +85,9 @@ pub fn guard_table<'p>(
 ) -> NftTable<'p> {
     let set = |indexes: &[u32]| Vec::from_iter(indexes.iter().map(u32::to_string)).join(", ");
     // With `br_netfilter`, the chain also sees what the host's own bridges switch.
-    let mut rules =
-        String::from_iter(bridges.iter().map(|it| format!("iif {it} oif {it} accept\n")));
+    let mut rules = String::from_iter(
+        bridges.iter().map(|bridge| format!("iif {bridge} oif {bridge} accept\n")),
+    );
     rules += &format!("iif {{ {} }} oif {{ {} }} drop", set(enabled), set(all));
     let rules = documents.first().filter(|_| !enabled.is_empty()).map(|id| (*id, rules));
     let documents = if rules.is_some() { documents.to_vec() } else { Vec::new() };
@@ -128,9 +130,10 @@ pub fn forward_rules(plan: &Plan, is_ipv6: bool) -> Vec<String> {
         }
         rules.push(format!("-i {name} -j ACCEPT"));
         rules.push(format!("-o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"));
-        let routed = link.subnets.iter().filter(|it| link.is_guest_only && !it.snat);
-        let routed =
-            routed.map(|it| it.gateway.network()).filter(|it| it.address().is_ipv6() == is_ipv6);
+        let routed = link.subnets.iter().filter(|subnet| link.is_guest_only && !subnet.snat);
+        let routed = routed
+            .map(|subnet| subnet.gateway.network())
+            .filter(|network| network.address().is_ipv6() == is_ipv6);
         rules.extend(routed.map(|network| format!("-d {network} -o {bridge} -j ACCEPT")));
     }
     rules

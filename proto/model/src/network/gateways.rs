@@ -46,7 +46,8 @@ impl<'p> Planner<'p> {
         let has_one_node = document.single_node().is_some();
         // On a physical network the gateway is a router, unless one node is named for that job.
         let is_provided = is_vxlan || has_one_node || matches!(zone, Kind::Simple { .. });
-        let address = subnet.gateway.filter(|it| is_provided && subnet.cidr.contains(*it))?;
+        let address =
+            subnet.gateway.filter(|gateway| is_provided && subnet.cidr.contains(*gateway))?;
         let address = Cidr::new(address, subnet.cidr.prefix_len())?;
         (vnet.is_legacy() || !is_reserved(address)).then(|| Gateway {
             id,
@@ -61,7 +62,10 @@ impl<'p> Planner<'p> {
     }
 
     fn gateways(&self) -> Vec<Gateway<'p>> {
-        self.all.iter().filter_map(|(id, it)| self.gateway(id, it.as_ref().ok()?)).collect()
+        self.all
+            .iter()
+            .filter_map(|(id, document)| self.gateway(id, document.as_ref().ok()?))
+            .collect()
     }
 
     fn bridge(&mut self, vnet: &str) -> Option<&mut Link> {
@@ -141,7 +145,7 @@ impl<'p> Planner<'p> {
     }
 
     fn has_single_node_gateway(&self, vnet: &str) -> bool {
-        self.gateways().iter().any(|it| it.subnet.vnet == vnet && !it.is_anycast)
+        self.gateways().iter().any(|gateway| gateway.subnet.vnet == vnet && !gateway.is_anycast)
     }
 
     fn add_route(&mut self, to: &Gateway<'_>, source: Option<IpAddr>) {
@@ -159,12 +163,13 @@ impl<'p> Planner<'p> {
     /// every node, or from none.
     pub(super) fn route_between_vnets(&mut self) {
         let gateways = self.gateways();
-        for from in gateways.iter().filter(|it| !it.is_legacy) {
-            let has_gateway = |link: &&Link| link.subnets.iter().any(|it| it.document == from.id);
+        for from in gateways.iter().filter(|gateway| !gateway.is_legacy) {
+            let has_gateway =
+                |link: &&Link| link.subnets.iter().any(|subnet| subnet.document == from.id);
             let Some(input) = self.result.plan.links.iter().find(has_gateway) else { continue };
             let input = input.name.clone();
-            let is_of_family = |it: &&Gateway<'_>| {
-                it.address.address().is_ipv6() == from.address.address().is_ipv6()
+            let is_of_family = |other: &&Gateway<'_>| {
+                other.address.address().is_ipv6() == from.address.address().is_ipv6()
             };
             for to in gateways.iter().filter(is_of_family).filter(|to| to.id != from.id) {
                 if from.reaches(to) && to.reaches(from) {
@@ -207,15 +212,15 @@ fn input_problem(
 ) -> Option<String> {
     let wants_dhcp = !subnet.dhcp_range.is_empty();
     let gateway = subnet.gateway.filter(|gateway| subnet.cidr.contains(*gateway));
-    let gateway = gateway.and_then(|it| Cidr::new(it, subnet.cidr.prefix_len()));
-    Some(match gateway.map(|it| (it.address(), is_reserved(it))) {
+    let gateway = gateway.and_then(|address| Cidr::new(address, subnet.cidr.prefix_len()));
+    Some(match gateway.map(|gateway| (gateway.address(), is_reserved(gateway))) {
         Some((address, true)) => format!(
             "the gateway {address} is the subnet's network or broadcast address: choose another"
         ),
         _ if wants_dhcp && matches!(zone.kind, Kind::Simple { dhcp: false }) => {
             format!("its dhcp-range has no effect: set dhcp=true in {SECTION}{zone_id}")
         }
-        None if subnet.gateway.is_some_and(|it| it.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
+        None if subnet.gateway.is_some_and(|gateway| gateway.is_ipv4()) && matches!(zone.kind, Kind::Simple { .. }) => {
  "peerage cannot provide a gateway outside the subnet: route this address yourself, and unset \
   `gateway`".to_owned()
 }

@@ -76,8 +76,9 @@ impl PathState {
     }
 
     fn confirmed_failure(&self) -> Option<ProbeOutcome> {
-        let is_confirmed = |it: &&Failure| {
-            it.count >= FAILURES_MIN && (self.has_worked || it.latest >= it.since + SETUP_GRACE)
+        let is_confirmed = |failure: &&Failure| {
+            failure.count >= FAILURES_MIN
+                && (self.has_worked || failure.latest >= failure.since + SETUP_GRACE)
         };
         self.failure.as_ref().filter(is_confirmed).map(|failure| failure.outcome)
     }
@@ -88,7 +89,8 @@ impl PathState {
 
     /// Returns the address to probe. Every second round tries another one, if there is a reason to.
     fn next_address(&self, peer: &TunnelPeer) -> IpAddr {
-        let others = Vec::from_iter(peer.candidates.iter().filter(|it| **it != self.address));
+        let others =
+            Vec::from_iter(peer.candidates.iter().filter(|address| **address != self.address));
         let other = match &self.failure {
             _ if self.rounds.is_multiple_of(2) || others.is_empty() => None,
             Some(failure) if self.has_worked && failure.count < FAILURES_MIN => None,
@@ -114,11 +116,11 @@ impl TunnelMonitor {
     pub fn update(&mut self, tunnels: &[Tunnel]) {
         let mut old = std::mem::take(&mut self.paths);
         for (tunnel, peer) in
-            tunnels.iter().flat_map(|it| it.peers.iter().map(move |peer| (it, peer)))
+            tunnels.iter().flat_map(|tunnel| tunnel.peers.iter().map(move |peer| (tunnel, peer)))
         {
             let key = (tunnel.vnet.clone(), peer.id.clone());
             let state =
-                old.remove(&key).filter(|it| it.address == peer.address && !peer.is_offline);
+                old.remove(&key).filter(|state| state.address == peer.address && !peer.is_offline);
             self.paths.insert(key, state.unwrap_or_else(|| PathState::new(peer.address)));
         }
     }
@@ -138,15 +140,16 @@ impl TunnelMonitor {
             let is_due = |state: &PathState| {
                 state.is_urgent || state.probed_at.is_none_or(|at| now >= at + CHECK_INTERVAL / 2)
             };
-            let mut due = Vec::from_iter(self.probed_peers(tunnel).filter(|(_, it)| is_due(it)));
+            let mut due =
+                Vec::from_iter(self.probed_peers(tunnel).filter(|(_, state)| is_due(state)));
             due.sort_by_key(|(_, state)| state.probed_at);
             let mut round: Vec<(String, Probe)> = Vec::new();
             for (peer, state) in due {
                 // An answer is recognized by its target, so two peers with the same one take turns.
                 let is_ambiguous = round
                     .iter()
-                    .flat_map(|it| &it.1.targets)
-                    .any(|it| peer.probe_targets.contains(it));
+                    .flat_map(|probe| &probe.1.targets)
+                    .any(|target| peer.probe_targets.contains(target));
                 if round.len() < PROBES_PER_ROUND && !is_ambiguous {
                     let device = tunnel.device.clone();
                     let targets = peer.probe_targets.clone();
@@ -176,8 +179,10 @@ impl TunnelMonitor {
                 ProbeOutcome::Skipped => {}
                 _ if address != state.address => {}
                 outcome => {
-                    let (count, since) =
-                        state.failure.as_ref().map_or((0, now), |it| (it.count, it.since));
+                    let (count, since) = state
+                        .failure
+                        .as_ref()
+                        .map_or((0, now), |failure| (failure.count, failure.since));
                     let count = count.saturating_add(1);
                     state.failure = Some(Failure { outcome, count, since, latest: now });
                 }
@@ -191,7 +196,10 @@ impl TunnelMonitor {
 
     /// Returns whether the next round should follow at once.
     pub fn is_urgent(&self, tunnels: &[Tunnel]) -> bool {
-        tunnels.iter().flat_map(|it| self.probed_peers(it)).any(|(_, state)| state.is_urgent)
+        tunnels
+            .iter()
+            .flat_map(|tunnel| self.probed_peers(tunnel))
+            .any(|(_, state)| state.is_urgent)
     }
 
     /// Returns the address to use for each peer, by vnet and peer ID.
@@ -222,7 +230,8 @@ impl TunnelMonitor {
             }
         }
         if let Some((_, first)) = failed.first() {
-            let peers = failed.iter().filter(|(_, outcome)| outcome == first).map(|it| it.0);
+            let peers =
+                failed.iter().filter(|(_, outcome)| outcome == first).map(|failure| failure.0);
             TunnelState::Failed(describe_failure(tunnel, *first, &list_peers(peers.collect())))
         } else if is_pending {
             TunnelState::Pending
@@ -241,7 +250,8 @@ impl TunnelMonitor {
         &'t self,
         tunnel: &'t Tunnel,
     ) -> impl Iterator<Item = (&'t TunnelPeer, &'t PathState)> {
-        let peers = tunnel.peers.iter().filter(|it| !it.is_offline && !it.probe_targets.is_empty());
+        let peers =
+            tunnel.peers.iter().filter(|peer| !peer.is_offline && !peer.probe_targets.is_empty());
         peers.filter_map(|peer| {
             Some((peer, self.paths.get(&(tunnel.vnet.clone(), peer.id.clone()))?))
         })

@@ -38,7 +38,8 @@ pub fn plan_for_host(documents: &Documents, cluster: &Cluster) -> NodePlan {
     let mut usable = own.clone();
     for id in &own {
         let document = all[id].as_ref().ok();
-        if let Some(why) = document.and_then(|it| documents::broken_reference(it, &all, documents))
+        if let Some(why) =
+            document.and_then(|document| documents::broken_reference(document, &all, documents))
         {
             usable.remove(id);
             planner.report(id, &why);

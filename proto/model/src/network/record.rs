@@ -49,7 +49,9 @@ pub fn read_documents(replica: &Replica, roster: &Roster) -> Documents {
             return None;
         }
         replace_names_with_ids(&mut fields, roster);
-        fields.extend(stored_record(replica, id).map(|it| (PSEUDO_FIELD.to_owned(), json!(it))));
+        fields.extend(
+            stored_record(replica, id).map(|record| (PSEUDO_FIELD.to_owned(), json!(record))),
+        );
         Some((id.to_owned(), fields))
     });
     documents.collect()
@@ -90,8 +92,9 @@ pub fn record_edits(
         let changed = |name| field(&before, name) != field(&after, name);
         let is_adopted = before.contains_key(id)
             && stored_record(replica, id).is_none_or(|record| record.is_adopted);
-        let was_legacy =
-            old.get(id.as_str()).is_none_or(|it| it.as_ref().is_ok_and(Document::is_legacy));
+        let was_legacy = old
+            .get(id.as_str())
+            .is_none_or(|document| document.as_ref().is_ok_and(Document::is_legacy));
         let adopts =
             was_legacy && changed("legacy") && field(&after, "legacy") == Some(false.into());
         let is_due = !before.contains_key(id) || changed("zone") || adopts;
@@ -130,8 +133,12 @@ fn decide(
     let Some(zone) = document.parent(all) else { return record };
     let mtu = match &zone.kind {
         Kind::Vlan { bridge } | Kind::Qinq { bridge, .. } => {
-            let defined = all.iter().filter_map(|(id, it)| {
-                it.as_ref().ok().filter(|it| it.device_name(id) == Some(bridge.as_str()))?.mtu
+            let defined = all.iter().filter_map(|(id, parsed)| {
+                parsed
+                    .as_ref()
+                    .ok()
+                    .filter(|document| document.device_name(id) == Some(bridge.as_str()))?
+                    .mtu
             });
             defined.min().or_else(|| underlay.device_mtu(bridge))
         }
@@ -146,8 +153,10 @@ fn decide(
                 addresses.extend(ends.iter().filter_map(|host| first(host)));
             }
             // The route to one of this host's own addresses has the MTU of the loopback device.
-            let mtus =
-                addresses.into_iter().take(ROUTES_MAX).filter_map(|it| underlay.route_mtu(it));
+            let mtus = addresses
+                .into_iter()
+                .take(ROUTES_MAX)
+                .filter_map(|address| underlay.route_mtu(address));
             let mtu = mtus.filter(|mtu| *mtu < u16::MAX.into()).min();
             // This host's jumbo frames say nothing about the others'. Running guests keep theirs.
             if is_adopted { mtu } else { mtu.min(Some(ETHERNET_MTU)) }

@@ -68,7 +68,8 @@ pub(super) fn named_hosts<'h>(
             return Cow::Borrowed(host);
         }
         let address = text.parse::<IpAddr>().ok();
-        let member = hosts.clone().find(|it| address.is_some_and(|ip| it.addresses.contains(&ip)));
+        let member =
+            hosts.clone().find(|host| address.is_some_and(|ip| host.addresses.contains(&ip)));
         let host = member.cloned().unwrap_or(Host { name: text.clone(), ..Host::default() });
         Cow::Owned(Host { addresses: Vec::from_iter(address), mesh_path: None, ..host })
     };
@@ -87,7 +88,7 @@ pub(super) fn configured_family(zone: &Document) -> Option<bool> {
 /// Returns whether IPv6 reaches more ends than IPv4.
 pub(super) fn prefers_ipv6(ends: &[Cow<'_, Host>]) -> bool {
     let count = |is_ipv6| {
-        ends.iter().filter(|it| it.addresses.iter().any(|ip| ip.is_ipv6() == is_ipv6)).count()
+        ends.iter().filter(|end| end.addresses.iter().any(|ip| ip.is_ipv6() == is_ipv6)).count()
     };
     count(true) > count(false)
 }
@@ -108,7 +109,7 @@ pub(super) fn tunnel_ends(
     let is_own = |host: &Host| {
         host.id == cluster.me.id
             || host.id.is_empty()
-                && host.addresses.iter().any(|it| cluster.own_addresses.contains(it))
+                && host.addresses.iter().any(|address| cluster.own_addresses.contains(address))
     };
     let (own, others): (Vec<_>, Vec<_>) = ends.iter().partition(|host| is_own(host));
     // The members in the list would not send their broadcasts here.
@@ -121,28 +122,32 @@ pub(super) fn tunnel_ends(
     let chosen = cluster.endpoints.get(id);
     let proved = Vec::from_iter(cluster.others.iter().filter_map(|host| host.mesh_path));
     for host in others {
-        let is_unique = |it: &IpAddr| {
-            !cluster.own_addresses.contains(it) && owners.get(it).is_none_or(|count| *count == 1)
+        let is_unique = |address: &IpAddr| {
+            !cluster.own_addresses.contains(address)
+                && owners.get(address).is_none_or(|count| *count == 1)
         };
         let mut candidates = Vec::from_iter(host.addresses.iter().copied().filter(is_usable));
-        let mesh_path = host.mesh_path.filter(|it| is_usable(it) && !is_legacy);
+        let mesh_path = host.mesh_path.filter(|address| is_usable(address) && !is_legacy);
         let peer_id = if host.id.is_empty() { &host.name } else { &host.id };
-        let chosen = chosen.and_then(|it| it.get(peer_id));
+        let chosen = chosen.and_then(|by_peer| by_peer.get(peer_id));
         if is_legacy {
             candidates.truncate(1);
         } else {
             candidates.retain(is_unique);
             // A member whose links are DNS names has no other address.
             let last_known =
-                chosen.copied().filter(|it| is_usable(it) && host.addresses.is_empty());
+                chosen.copied().filter(|address| is_usable(address) && host.addresses.is_empty());
             candidates.extend(mesh_path.or(last_known).filter(|_| candidates.is_empty()));
             // The mesh connects to only some members of a large cluster. The others are probably in
             // the same networks.
-            let affinity = |it: &IpAddr| proved.iter().map(|to| common_bytes(*it, *to)).max();
-            candidates.sort_by_cached_key(|it| (Some(*it) != mesh_path, Reverse(affinity(it))));
+            let affinity =
+                |address: &IpAddr| proved.iter().map(|to| common_bytes(*address, *to)).max();
+            candidates.sort_by_cached_key(|address| {
+                (Some(*address) != mesh_path, Reverse(affinity(address)))
+            });
         }
         let Some(address) =
-            chosen.filter(|it| candidates.contains(it)).or(candidates.first()).copied()
+            chosen.filter(|address| candidates.contains(address)).or(candidates.first()).copied()
         else {
             result.problems.push(
                 unknown_name_problem(host)
@@ -150,15 +155,17 @@ pub(super) fn tunnel_ends(
             );
             continue;
         };
-        let ipv4 = [&address].into_iter().chain(&host.addresses).filter(|it| is_unique(it));
         let ipv4 =
-            ipv4.copied().find_map(|it| if let IpAddr::V4(ip) = it { Some(ip) } else { None });
+            [&address].into_iter().chain(&host.addresses).filter(|address| is_unique(address));
+        let ipv4 = ipv4
+            .copied()
+            .find_map(|address| if let IpAddr::V4(ip) = address { Some(ip) } else { None });
         let link_local = (!host.id.is_empty()).then(|| host.link_local());
         result.peers.push(TunnelPeer {
             id: peer_id.clone(),
             name: host.name.clone(),
             address,
-            mesh_path: mesh_path.filter(|it| candidates.contains(it)),
+            mesh_path: mesh_path.filter(|address| candidates.contains(address)),
             candidates,
             probe_targets: link_local.into_iter().chain(ipv4).collect(),
             may_be_silent: is_legacy && (link_local.is_none() || is_ipv6 && ipv4.is_none()),

@@ -229,7 +229,7 @@ impl Outbox {
             let senders = senders();
             // All witnesses continue with the same sender, or several would send when the pause ends.
             if let Some(index) =
-                self.paused_by.take().and_then(|by| senders.iter().position(|it| *it == by))
+                self.paused_by.take().and_then(|by| senders.iter().position(|sender| *sender == by))
             {
                 let hands_over = self.pause.as_ref().is_some_and(|(pause, _)| pause.hands_over);
                 self.sender_index = index + usize::from(hands_over);

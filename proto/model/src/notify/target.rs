@@ -139,9 +139,11 @@ impl Webhook {
         let media_type =
             self.header.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         let body = match &self.body {
-            Some(body) => filled(body, Syntax::of_body(body, media_type.map(|(_, it)| &**it)))?,
+            Some(body) => {
+                filled(body, Syntax::of_body(body, media_type.map(|(_, value)| &**value)))?
+            }
             None if self.method == "get" => String::new(),
-            None => json!(BTreeMap::from_iter(values.iter().filter(|it| *it.0 != TIMESTAMP)))
+            None => json!(BTreeMap::from_iter(values.iter().filter(|entry| *entry.0 != TIMESTAMP)))
                 .to_string(),
         };
         let is_json = serde_json::from_str::<Value>(&body).is_ok();

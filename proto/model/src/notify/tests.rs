@@ -146,7 +146,7 @@ fn webhook_escapes_values_for_their_place() {
         (Some("application/x-www-form-urlencoded"), "m={{node}}", "m=a%22%5C%26%3C"),
         (Some("text/xml"), "<m>{{node}}</m>", r"<m>a&quot;\&amp;&lt;</m>"),
     ] {
-        let header = BTreeMap::from_iter(media_type.map(|it| ("Content-Type", it)));
+        let header = BTreeMap::from_iter(media_type.map(|value| ("Content-Type", value)));
         let fields = json!({"url": "https://h/", "method": "post", "body": body, "header": header});
         assert_eq!(
             parse_notify_document::<Webhook>(fields).request(&letter).unwrap().body,
@@ -331,7 +331,7 @@ impl NotifySim {
                 {
                     self.nodes
                         .values_mut()
-                        .for_each(|(_, it)| it.on_pause(node, pause.clone(), now));
+                        .for_each(|(_, outbox)| outbox.on_pause(node, pause.clone(), now));
                 }
             }
         }

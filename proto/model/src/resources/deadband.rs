@@ -24,8 +24,8 @@ const BOOT_S: u32 = 10;
 /// Returns whether a record differs from an earlier one by more than the deadbands.
 pub fn has_record_changed(before: &Record, now: &Record) -> bool {
     let spaces = |record: &Record| {
-        let disks = record.disks.iter().map(|it| (it.used, it.total));
-        let shared = record.shared_storage.iter().map(|it| (it.used, it.total));
+        let disks = record.disks.iter().map(|disk| (disk.used, disk.total));
+        let shared = record.shared_storage.iter().map(|storage| (storage.used, storage.total));
         Vec::from_iter(disks.chain(shared).chain([record.local_storage]))
     };
     let old = spaces(before);
@@ -45,8 +45,8 @@ pub fn has_usage_changed(before: &NodeMeta, now: &NodeMeta) -> bool {
         let mut figures = Figures::default();
         figures[Figure::Load] = meta.load1;
         figures[Figure::Cpus] = meta.cpus.map(f64::from);
-        figures[Figure::MemoryUsed] = meta.mem_used_bytes.map(|it| it as f64);
-        figures[Figure::MemoryTotal] = meta.mem_total_bytes.map(|it| it as f64);
+        figures[Figure::MemoryUsed] = meta.mem_used_bytes.map(|bytes| bytes as f64);
+        figures[Figure::MemoryTotal] = meta.mem_total_bytes.map(|bytes| bytes as f64);
         figures
     };
     have_figures_changed(&figures(before), &figures(now))
@@ -89,7 +89,7 @@ mod tests {
                 record
             };
             let changes = [Some(small), Some(large), None]
-                .map(|it| has_record_changed(&record(Some(base)), &record(it)));
+                .map(|value| has_record_changed(&record(Some(base)), &record(value)));
             assert_eq!(changes, [false, true, true], "{figure:?}");
         }
         assert!(has_record_changed(
@@ -98,7 +98,7 @@ mod tests {
         ));
         let storage = |local_storage| Record { local_storage, ..Record::default() };
         let changes = [(51, 100), (53, 100), (50, 200)]
-            .map(|it| has_record_changed(&storage((50, 100)), &storage(it)));
+            .map(|usage| has_record_changed(&storage((50, 100)), &storage(usage)));
         assert_eq!(changes, [false, true, true]);
     }
 }

@@ -102,7 +102,7 @@ impl Health {
     #[must_use]
     pub fn or_worse(self, other: Self) -> Self {
         let order = [Self::Failed, Self::Warning, Self::Unknown];
-        order.into_iter().find(|it| [self, other].contains(it)).unwrap_or(Self::Ok)
+        order.into_iter().find(|health| [self, other].contains(health)).unwrap_or(Self::Ok)
     }
 }
 

@@ -197,7 +197,7 @@ mod tests {
         };
         let total = Figures::total([node(1.0, 2.0), node(0.0, 6.0), Figures::default()].iter());
         assert_eq!(
-            [Figure::Cpu, Figure::Cpus, Figure::Arc].map(|it| total[it]),
+            [Figure::Cpu, Figure::Cpus, Figure::Arc].map(|figure| total[figure]),
             [Some(0.25), Some(8.0), None]
         );
     }

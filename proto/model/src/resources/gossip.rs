@@ -82,7 +82,7 @@ impl Message {
         let kind = reader.u8()?;
         let kind = [MessageKind::Syn, MessageKind::SynAck, MessageKind::Ack]
             .into_iter()
-            .find(|it| *it as u8 == kind)?;
+            .find(|candidate| *candidate as u8 == kind)?;
         let versions =
             (0..reader.u16()?).map(|_| reader.u64().zip(reader.u32())).collect::<Option<_>>()?;
         let mut records = BTreeMap::new();
@@ -201,7 +201,11 @@ impl RecordTable {
                 }
             }
             records.extend(
-                entry.record.clone().filter(|_| entry.node != self.me).map(|it| (prefix, it)),
+                entry
+                    .record
+                    .clone()
+                    .filter(|_| entry.node != self.me)
+                    .map(|record| (prefix, record)),
             );
         }
         let version =
@@ -349,7 +353,7 @@ mod tests {
         ) = (Some(7.0), Some(-1.0), Some(f64::INFINITY));
         let read = SignedRecord::sign(&key(2), DATACENTER, 1, &absurd).to_record().figures;
         assert_eq!(
-            [Figure::Cpu, Figure::Load, Figure::NetIn].map(|it| read[it]),
+            [Figure::Cpu, Figure::Load, Figure::NetIn].map(|figure| read[figure]),
             [Some(1.0), None, Some(1e18)]
         );
     }

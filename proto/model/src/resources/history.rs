@@ -68,7 +68,7 @@ impl Range {
 
     /// Returns the position of a slot's row among the rows of all ranges.
     fn position(self, slot: u32) -> usize {
-        let before: usize = Self::ALL[..self as usize].iter().map(|it| it.points()).sum();
+        let before: usize = Self::ALL[..self as usize].iter().map(|range| range.points()).sum();
         before + slot as usize % self.points()
     }
 }
@@ -102,8 +102,10 @@ impl Series {
                 averages.fill(f32::NAN);
             }
             row.1 = row.1.saturating_add(1);
-            for (average, value) in
-                averages.iter_mut().zip(sample).filter_map(|(it, value)| Some((it, (*value)?)))
+            for (average, value) in averages
+                .iter_mut()
+                .zip(sample)
+                .filter_map(|(average, value)| Some((average, (*value)?)))
             {
                 let before = if average.is_nan() { value } else { f64::from(*average) };
                 *average = (before + (value - before) / f64::from(row.1)) as f32;
@@ -117,7 +119,7 @@ impl Series {
         let average = |slot: u32| {
             let at = range.position(slot);
             self.rows.get(at).filter(|row| row.0 == slot && row.1 > 0 && column < self.width)?;
-            Some(f64::from(self.values[at * self.width + column])).filter(|it| it.is_finite())
+            Some(f64::from(self.values[at * self.width + column])).filter(|value| value.is_finite())
         };
         (0..range.points() as u32).map(|offset| average(first.wrapping_add(offset))).collect()
     }
@@ -138,10 +140,11 @@ pub struct History(BTreeMap<String, Series>);
 pub struct HistoryFileError;
 
 impl History {
-    /// Adds a sample. If there is no room, a new subject replaces the one that has been gone longest.
+    /// Adds a sample. At capacity, a new subject replaces the one that has been gone longest.
     pub fn add(&mut self, subject: &str, time_s: u64, sample: &[Option<f64>]) {
         if !self.0.contains_key(subject) && subject.len() <= u8::MAX.into() {
-            let oldest = || self.0.iter().map(|(name, it)| (it.last_sample_s(), name)).min();
+            let oldest =
+                || self.0.iter().map(|(name, series)| (series.last_sample_s(), name)).min();
             if let Some((last_s, name)) = (self.0.len() >= SUBJECTS_MAX).then(oldest).flatten() {
                 if time_s.abs_diff(last_s) < REPLACEABLE_AFTER_S {
                     return;
@@ -168,9 +171,9 @@ impl History {
     /// Replaces the series of a subject with an exported one, if that is valid and there is room.
     #[doc(hidden)]
     pub fn import(&mut self, subject: &str, bytes: &[u8], width: usize) {
-        let series = Self::decode(bytes).ok().and_then(|mut it| it.0.remove(subject));
+        let series = Self::decode(bytes).ok().and_then(|mut history| history.0.remove(subject));
         let fits = self.0.len() < SUBJECTS_MAX || self.0.contains_key(subject);
-        if let Some(series) = series.filter(|it| fits && it.width == width) {
+        if let Some(series) = series.filter(|series| fits && series.width == width) {
             self.0.insert(subject.to_owned(), series);
         }
     }
@@ -200,7 +203,7 @@ impl History {
                 body.extend(
                     series.values[at * series.width..][..series.width]
                         .iter()
-                        .flat_map(|it| it.to_le_bytes()),
+                        .flat_map(|value| value.to_le_bytes()),
                 );
             }
         }

@@ -7,7 +7,7 @@ pub fn parse_mdstat(text: &str) -> Vec<(Pool, Counters)> {
     let lines = Vec::from_iter(text.lines());
     let array = |(at, line): (usize, &&str)| {
         let (name, rest) = line.split_once(" : ").filter(|(name, _)| name.starts_with("md"))?;
-        let details = lines.get(at + 1).filter(|it| it.starts_with(' ')).unwrap_or(&"");
+        let details = lines.get(at + 1).filter(|line| line.starts_with(' ')).unwrap_or(&"");
         parse_array(name, &Vec::from_iter(rest.split(' ').chain(details.split(' '))))
     };
     lines.iter().enumerate().filter_map(array).collect()
@@ -15,11 +15,11 @@ pub fn parse_mdstat(text: &str) -> Vec<(Pool, Counters)> {
 
 fn parse_array(name: &str, words: &[&str]) -> Option<(Pool, Counters)> {
     let kind =
-        words.iter().find(|it| it.starts_with("raid") || **it == "linear").unwrap_or(&"raid");
+        words.iter().find(|word| word.starts_with("raid") || **word == "linear").unwrap_or(&"raid");
     // The members are shown like `[U_]`.
     let members = words.iter().find_map(|word| {
         let members = word.strip_prefix('[')?.strip_suffix(']')?;
-        members.chars().all(|it| "U_".contains(it)).then_some(members)
+        members.chars().all(|character| "U_".contains(character)).then_some(members)
     });
     let members = members.unwrap_or_default();
     let missing = members.matches('_').count();
@@ -28,7 +28,7 @@ fn parse_array(name: &str, words: &[&str]) -> Option<(Pool, Counters)> {
         "raid6" => 2,
         _ => members.len().saturating_sub(1),
     };
-    let failed = words.iter().filter(|it| it.contains("(F)")).count();
+    let failed = words.iter().filter(|word| word.contains("(F)")).count();
     let mut pool = Pool {
         name: format!("/dev/{name}"),
         kind: (*kind).to_owned(),
@@ -38,7 +38,7 @@ fn parse_array(name: &str, words: &[&str]) -> Option<(Pool, Counters)> {
     let mut add = |health, problem: &str| pool.add_problem(health, problem.to_owned());
     match words[0] {
         // The container of an Intel or DDF array is always inactive.
-        "inactive" if words.iter().any(|it| ["external:imsm", "external:ddf"].contains(it)) => {
+        "inactive" if words.iter().any(|word| ["external:imsm", "external:ddf"].contains(word)) => {
             return None;
         }
         "inactive" => add(Health::Failed, "the array is inactive"),
@@ -59,7 +59,9 @@ mod tests {
 
     fn states(mdstat: &str) -> Vec<String> {
         let arrays = parse_mdstat(mdstat).into_iter();
-        arrays.map(|(it, _)| format!("{} {} {:?}", it.name, it.kind, it.health)).collect()
+        arrays
+            .map(|(array, _)| format!("{} {} {:?}", array.name, array.kind, array.health))
+            .collect()
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Entry<'_> {
     }
 
     fn has_option(&self, name: &str) -> bool {
-        self.options.split(',').any(|it| it == name)
+        self.options.split(',').any(|option| option == name)
     }
 
     fn is_read_only(&self) -> bool {
@@ -99,7 +99,7 @@ fn visible_mounts(mountinfo: &str) -> BTreeMap<String, Entry<'_>> {
 
 fn to_mount(path: &str, entry: &Entry<'_>, all: &BTreeMap<String, Entry<'_>>) -> Mount {
     let parents = Path::new(path).ancestors().skip(1).filter_map(Path::to_str);
-    let remote = parents.filter(|it| all.get(*it).is_some_and(Entry::is_remote));
+    let remote = parents.filter(|parent| all.get(*parent).is_some_and(Entry::is_remote));
     Mount {
         path: path.to_owned(),
         type_name: entry.type_name.to_owned(),
@@ -115,8 +115,9 @@ pub fn local_mounts(mountinfo: &str) -> Vec<Mount> {
     let visible = visible_mounts(mountinfo);
     let mut candidates = Vec::from_iter(visible.iter().filter(|(path, entry)| {
         let Entry { root, type_name, .. } = **entry;
-        let is_ignored = IGNORED_DIRECTORIES.iter().any(|it| format!("{path}/").starts_with(it))
-            && !path.starts_with("/run/media/");
+        let is_ignored =
+            IGNORED_DIRECTORIES.iter().any(|directory| format!("{path}/").starts_with(directory))
+                && !path.starts_with("/run/media/");
         // The sandbox of the agent hides directories with parts of a tmpfs.
         let is_cover = type_name == "tmpfs" && root != "/" && !root.contains("systemd-private");
         let is_image = entry.is_read_only() && IMAGE_TYPES.contains(&type_name);
@@ -154,7 +155,8 @@ pub fn dataset_mounts(mountinfo: &str, pool: &str) -> Vec<Mount> {
 /// mounted writable.
 pub fn is_read_only_after_errors(mountinfo: &str, path: &str) -> bool {
     let visible = visible_mounts(mountinfo);
-    let mut mounts = Path::new(path).ancestors().filter_map(|it| visible.get(it.to_str()?));
+    let mut mounts =
+        Path::new(path).ancestors().filter_map(|ancestor| visible.get(ancestor.to_str()?));
     mounts.next().is_some_and(|entry| entry.has_option(READ_ONLY_AFTER_ERRORS))
 }
 
@@ -174,7 +176,8 @@ mod tests {
     #[test]
     fn writable_file_system_of_any_local_type_is_listed_but_no_image() {
         let paths = |mounts: &[(&str, &str)]| {
-            Vec::from_iter(local_mounts(&mountinfo(mounts)).into_iter().map(|it| it.path)).join(" ")
+            Vec::from_iter(local_mounts(&mountinfo(mounts)).into_iter().map(|mount| mount.path))
+                .join(" ")
         };
         let mounts = [
             ("/", "overlay root rw,upperdir=/u"),
@@ -200,7 +203,7 @@ mod tests {
     #[test]
     fn ext4_is_read_only_after_errors_although_it_shows_rw() {
         let text = mountinfo(&[("/", "ext4 /dev/a rw"), ("/mnt", "ext4 /dev/b rw,emergency_ro")]);
-        assert!(local_mounts(&text).iter().map(|it| it.is_read_only).eq([false, true]));
+        assert!(local_mounts(&text).iter().map(|mount| mount.is_read_only).eq([false, true]));
         assert!(is_read_only_after_errors(&text, "/mnt/vms"));
         assert!(!is_read_only_after_errors(&text, "/mnt2"));
     }
@@ -221,7 +224,7 @@ mod tests {
             11 10 0:43 / /covered rw - cifs //nas/x rw\n\
             12 1 0:44 / /var/lib/docker/overlay2/x/merged rw - overlay overlay rw\n";
         assert_eq!(
-            Vec::from_iter(local_mounts(mountinfo).into_iter().map(|it| it.path)),
+            Vec::from_iter(local_mounts(mountinfo).into_iter().map(|mount| mount.path)),
             ["/", "/srv/my data", "/tank"]
         );
     }
@@ -239,7 +242,9 @@ mod tests {
             .map(|(path, dataset)| format!("1 1 0:1 / {path} rw - zfs {dataset} rw\n"))
             .concat();
         assert_eq!(
-            Vec::from_iter(dataset_mounts(&mountinfo, "tank").into_iter().map(|it| it.device)),
+            Vec::from_iter(
+                dataset_mounts(&mountinfo, "tank").into_iter().map(|mount| mount.device)
+            ),
             ["tank", "tank/a"]
         );
     }

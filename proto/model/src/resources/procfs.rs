@@ -58,20 +58,21 @@ impl Reading {
             .count();
         gauges[Figure::Cpus] = (cpus > 0).then_some(cpus as f64);
         // The time of guests, in the columns after these eight, is already part of `user` and `nice`.
-        let ticks = numbers_after(&files.stat, "cpu ").filter(|it| it.len() >= 8).map(|ticks| {
-            let total = ticks[..8].iter().fold(0u64, |sum, it| sum.saturating_add(*it));
-            [total.saturating_sub(ticks[3]).saturating_sub(ticks[4]), ticks[4], total]
-        });
+        let ticks =
+            numbers_after(&files.stat, "cpu ").filter(|ticks| ticks.len() >= 8).map(|ticks| {
+                let total = ticks[..8].iter().fold(0u64, |sum, ticks| sum.saturating_add(*ticks));
+                [total.saturating_sub(ticks[3]).saturating_sub(ticks[4]), ticks[4], total]
+            });
         let traffic = files.net_dev.lines().filter_map(|line| {
             let (name, counters) = line
                 .split_once(':')
-                .filter(|(name, _)| interfaces.iter().any(|it| it == name.trim()))?;
+                .filter(|(name, _)| interfaces.iter().any(|interface| interface == name.trim()))?;
             let counters = numbers(counters);
             Some((name.trim().to_owned(), [*counters.first()?, *counters.get(8)?]))
         });
         let disk_io = files.diskstats.lines().filter_map(|line| {
             let words = Vec::from_iter(line.split_ascii_whitespace());
-            let name = words.get(2).filter(|name| disks.iter().any(|it| it == *name))?;
+            let name = words.get(2).filter(|name| disks.iter().any(|disk| disk == *name))?;
             let bytes = |at: usize| words.get(at)?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES);
             Some(((*name).to_owned(), [bytes(5)?, bytes(9)?]))
         });
@@ -89,7 +90,8 @@ impl Reading {
             stalls: files.pressure.each_ref().map(stall),
             traffic: traffic.collect(),
             disk_io: disk_io.collect(),
-            boot_s: numbers_after(&files.stat, "btime ").and_then(|it| it.first().copied()),
+            boot_s: numbers_after(&files.stat, "btime ")
+                .and_then(|numbers| numbers.first().copied()),
         }
     }
 
@@ -119,12 +121,14 @@ impl Reading {
             figures[figure] = stalled.map(|micros| (micros as f64 / 1e6 / seconds).min(1.0));
         }
         // A device that is new, or whose counters were reset, adds nothing.
-        let rate =
-            |now: &BTreeMap<String, [u64; 2]>, before: &BTreeMap<String, [u64; 2]>, at: usize| {
-                let bytes =
-                    now.iter().filter_map(|(name, it)| it[at].checked_sub(before.get(name)?[at]));
-                (!now.is_empty()).then(|| bytes.fold(0.0, |sum, it| sum + it as f64) / seconds)
-            };
+        let rate = |now: &BTreeMap<String, [u64; 2]>,
+                    before: &BTreeMap<String, [u64; 2]>,
+                    at: usize| {
+            let bytes = now
+                .iter()
+                .filter_map(|(name, counters)| counters[at].checked_sub(before.get(name)?[at]));
+            (!now.is_empty()).then(|| bytes.fold(0.0, |sum, count| sum + count as f64) / seconds)
+        };
         [figures[Figure::NetIn], figures[Figure::NetOut]] =
             [0, 1].map(|at| rate(&self.traffic, &earlier.traffic, at));
         [figures[Figure::DiskRead], figures[Figure::DiskWrite]] =
@@ -139,9 +143,10 @@ pub fn parse_memory(meminfo: &str, arcstats: &str) -> Figures {
     let bytes = |key: &str| Some(*numbers_after(meminfo, key)?.first()? as f64 * 1024.0);
     let used = |total: &str, free: &str| Some((bytes(total)? - bytes(free)?).max(0.0));
     let mut figures = Figures::default();
-    figures[Figure::Arc] = numbers_after(arcstats, "size ").and_then(|it| Some(*it.get(1)? as f64));
+    figures[Figure::Arc] =
+        numbers_after(arcstats, "size ").and_then(|numbers| Some(*numbers.get(1)? as f64));
     figures[Figure::MemoryUsed] = used("MemTotal:", "MemAvailable:")
-        .map(|it| (it - figures[Figure::Arc].unwrap_or(0.0)).max(0.0));
+        .map(|bytes| (bytes - figures[Figure::Arc].unwrap_or(0.0)).max(0.0));
     figures[Figure::MemoryTotal] = bytes("MemTotal:");
     (figures[Figure::SwapUsed], figures[Figure::SwapTotal]) =
         (used("SwapTotal:", "SwapFree:"), bytes("SwapTotal:"));
@@ -197,8 +202,9 @@ mod tests {
     #[test]
     fn rates_count_physical_devices_and_memory_excludes_the_arc() {
         let figures = reading(3).since(&reading(1), Duration::from_secs(4));
-        let named =
-            Figure::ALL.iter().filter_map(|it| Some(format!("{}={}", it.as_str(), figures[*it]?)));
+        let named = Figure::ALL
+            .iter()
+            .filter_map(|figure| Some(format!("{}={}", figure.as_str(), figures[*figure]?)));
         assert_eq!(
             Vec::from_iter(named).join(" "),
             "cpu=0.25 iowait=0.1 cpus=2 load=0.52 cpu_pressure=0.25 memory_used=2048000 memory_total=8192000 \

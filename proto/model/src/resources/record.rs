@@ -79,26 +79,27 @@ impl Record {
         file_systems: &[FileSystem],
         storages: &[StorageUsage],
     ) -> Self {
-        let mut disks =
-            Vec::from_iter(file_systems.iter().filter(|it| it.mount.len() <= MOUNT_BYTES_MAX));
+        let mut disks = Vec::from_iter(
+            file_systems.iter().filter(|file_system| file_system.mount.len() <= MOUNT_BYTES_MAX),
+        );
         disks.sort_by(|a, b| {
             (a.mount != "/").cmp(&(b.mount != "/")).then(b.share().total_cmp(&a.share()))
         });
         let (mut shared, local): (Vec<&StorageUsage>, Vec<_>) =
-            storages.iter().partition(|it| it.is_shared);
-        shared.sort_by_key(|it| std::cmp::Reverse(it.total));
-        let shared = shared.iter().map(|it| SharedUsage {
-            id_hash: SharedUsage::hash(&it.id),
-            used: it.used,
-            total: it.total,
+            storages.iter().partition(|storage| storage.is_shared);
+        shared.sort_by_key(|storage| std::cmp::Reverse(storage.total));
+        let shared = shared.iter().map(|storage| SharedUsage {
+            id_hash: SharedUsage::hash(&storage.id),
+            used: storage.used,
+            total: storage.total,
         });
         Self {
             time_s: u32::try_from(time_s).unwrap_or(u32::MAX),
-            boot_s: boot_s.and_then(|it| it.try_into().ok()).unwrap_or_default(),
+            boot_s: boot_s.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
             figures,
             disks: disks.into_iter().take(DISKS_MAX).cloned().collect(),
-            local_storage: local.iter().fold((0, 0), |sum, it| {
-                (sum.0.saturating_add(it.used), sum.1.saturating_add(it.total))
+            local_storage: local.iter().fold((0, 0), |sum, storage| {
+                (sum.0.saturating_add(storage.used), sum.1.saturating_add(storage.total))
             }),
             shared_storage: shared.take(SHARED_MAX).collect(),
         }
@@ -108,22 +109,27 @@ impl Record {
     pub fn total_storage<'r>(records: impl Iterator<Item = &'r Self> + Clone) -> (u64, u64) {
         let shared = records
             .clone()
-            .flat_map(|it| &it.shared_storage)
-            .map(|it| (it.id_hash, (it.used, it.total)));
+            .flat_map(|record| &record.shared_storage)
+            .map(|storage| (storage.id_hash, (storage.used, storage.total)));
         let all = std::collections::BTreeMap::from_iter(shared)
             .into_values()
-            .chain(records.map(|it| it.local_storage));
-        all.fold((0, 0), |sum, it| (sum.0.saturating_add(it.0), sum.1.saturating_add(it.1)))
+            .chain(records.map(|record| record.local_storage));
+        all.fold((0, 0), |sum, usage| {
+            (sum.0.saturating_add(usage.0), sum.1.saturating_add(usage.1))
+        })
     }
 
     fn write(&self, bytes: &mut Vec<u8>) {
         let amounts = |bytes: &mut Vec<u8>, amounts: &[u64]| {
-            bytes.extend(amounts.iter().flat_map(|it| (*it as f32).to_le_bytes()))
+            bytes.extend(amounts.iter().flat_map(|amount| (*amount as f32).to_le_bytes()))
         };
-        bytes.extend([self.time_s, self.boot_s].iter().flat_map(|it| it.to_le_bytes()));
+        bytes.extend([self.time_s, self.boot_s].iter().flat_map(|seconds| seconds.to_le_bytes()));
         bytes.push(Figure::ALL.len() as u8);
         bytes.extend(
-            self.figures.0.iter().flat_map(|it| it.map_or(f32::NAN, |it| it as f32).to_le_bytes()),
+            self.figures
+                .0
+                .iter()
+                .flat_map(|figure| figure.map_or(f32::NAN, |value| value as f32).to_le_bytes()),
         );
         amounts(bytes, &[self.local_storage.0, self.local_storage.1]);
         bytes.push(self.shared_storage.len() as u8);

@@ -53,14 +53,15 @@ impl Disk {
 /// Like [`Disk::from_smartctl`], and also returns the disk's counters.
 pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
     let mut messages =
-        items(&output["smartctl"]["messages"]).filter_map(|it| it["string"].as_str());
+        items(&output["smartctl"]["messages"]).filter_map(|message| message["string"].as_str());
     // smartctl also says SLEEP if the disk does not answer the question about its power mode.
-    let asleep = messages.any(|it| it.starts_with("Device is in") && !it.contains(" SLEEP "));
+    let asleep =
+        messages.any(|message| message.starts_with("Device is in") && !message.contains(" SLEEP "));
     let mut counters = bad_sectors(output);
     let wear = wear_percent(output);
     let has_bad_sectors = counters.values().any(|count| *count > 0);
     let uncorrected = ["read", "write", "verify"]
-        .map(|it| &output["scsi_error_counter_log"][it]["total_uncorrected_errors"]);
+        .map(|operation| &output["scsi_error_counter_log"][operation]["total_uncorrected_errors"]);
     let nvme = &output["nvme_smart_health_information_log"]["media_errors"];
     let media_errors = uncorrected.into_iter().chain([nvme]).filter_map(Value::as_u64);
     let media_errors = media_errors.fold(0, u64::saturating_add);
@@ -75,7 +76,9 @@ pub fn parse_smartctl(device: &str, output: &Value) -> (Disk, Counters) {
         (media_errors > 0, "it has media errors"),
         (is_worn_out, "it has reached its rated endurance"),
     ];
-    let problems = Vec::from_iter(problems.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    let problems = Vec::from_iter(
+        problems.into_iter().filter(|problem| problem.0).map(|problem| problem.1.to_owned()),
+    );
     let health = match passed {
         Some(false) => Health::Failed,
         _ if !problems.is_empty() => Health::Warning,
@@ -116,7 +119,8 @@ fn bad_sectors(output: &Value) -> Counters {
 fn wear_percent(output: &Value) -> Option<u64> {
     let used_according_to = |name: &&str| {
         let mut attributes = items(&output["ata_smart_attributes"]["table"]);
-        let attribute = attributes.find(|it| it["name"] == *name && it["id"] != RISING_WEAR_ID)?;
+        let attribute = attributes
+            .find(|attribute| attribute["name"] == *name && attribute["id"] != RISING_WEAR_ID)?;
         100u64.checked_sub(attribute["value"].as_u64()?).filter(|_| output["rotation_rate"] == 0)
     };
     let reported = [

@@ -43,7 +43,8 @@ pub fn parse_zpool_list(text: &str) -> Vec<(String, String)> {
 pub fn parse_pool_usage(text: &str, pool: &str) -> Option<(u64, u64)> {
     let row = text.lines().find_map(|line| line.strip_prefix(pool)?.strip_prefix('\t'))?;
     let (used, available) = row.split_once('\t')?;
-    let (used, available): (u64, u64) = (used.parse().ok()?, available.parse().ok()?);
+    let used: u64 = used.parse().ok()?;
+    let available: u64 = available.parse().ok()?;
     Some((used, used.saturating_add(available)))
 }
 
@@ -63,7 +64,7 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
         device_errors = counts.fold(device_errors, u64::saturating_add);
     }
     let errors = text.lines().find_map(|line| line.strip_prefix("errors: "));
-    let data_errors = errors.and_then(|it| it.split(' ').next()?.parse().ok()).unwrap_or(0);
+    let data_errors = errors.and_then(|text| text.split(' ').next()?.parse().ok()).unwrap_or(0);
 
     if data_errors > 0 {
         pool.add_problem(Health::Failed, "it has permanent data errors".to_owned());
@@ -74,12 +75,12 @@ pub fn add_status(pool: &mut Pool, text: &str) -> Counters {
     }
     if pool.health == Health::Ok {
         let status = text.split_once("\nstatus: ").map(|(_, rest)| rest.replace("\n\t", " "));
-        let status = status.as_deref().and_then(|it| it.lines().next());
+        let status = status.as_deref().and_then(|text| text.lines().next());
         let problem = match status {
             _ if unavailable > 0 => {
                 Some("a device is unavailable, or a spare is in use".to_owned())
             }
-            Some(status) if !HARMLESS_STATUSES.iter().any(|it| status.contains(it)) => {
+            Some(status) if !HARMLESS_STATUSES.iter().any(|harmless| status.contains(harmless)) => {
                 Some(format!("zpool reports: {status:.200}"))
             }
             _ if errors != Some("No known data errors") => {

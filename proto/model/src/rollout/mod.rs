@@ -99,7 +99,7 @@ impl RolloutRecords {
                 records.proposals.insert(id, plan);
                 continue;
             };
-            if records.latest.as_ref().is_none_or(|it| it.plan.number <= plan.number) {
+            if records.latest.as_ref().is_none_or(|latest| latest.plan.number <= plan.number) {
                 let cancelled_by = system_record::read(document, CANCELLED);
                 records.latest = Some(Rollout { id, plan, control, cancelled_by });
             }
@@ -166,8 +166,9 @@ impl RolloutRecords {
         is_member: impl Fn(&NodeId) -> bool,
         now_ms: u64,
     ) -> bool {
-        let progress = self.progress(&is_member, now_ms).filter(|it| it.current == Some(*node));
-        let since_ms = progress.and_then(|it| it.turn_since_ms);
+        let progress =
+            self.progress(&is_member, now_ms).filter(|progress| progress.current == Some(*node));
+        let since_ms = progress.and_then(|progress| progress.turn_since_ms);
         since_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms) <= TURN_MS)
             && !self.has_active_step(is_member, now_ms)
     }
@@ -195,7 +196,7 @@ impl RolloutRecords {
     ) -> BTreeSet<NodeId> {
         let is_leaving = |step: &Step| step.is_powering_off(now_ms);
         members
-            .filter(|it| !alive.contains(it) || self.last_step(it).is_some_and(is_leaving))
+            .filter(|node| !alive.contains(node) || self.last_step(node).is_some_and(is_leaving))
             .collect()
     }
 
@@ -204,7 +205,7 @@ impl RolloutRecords {
     /// A start checks this, writes its proposal, waits until all reachable members have stored it,
     /// and checks again. Of two concurrent starts at least one then sees the other.
     pub fn blocks_start(&self, id: &str, is_member: impl Fn(&NodeId) -> bool, now_ms: u64) -> bool {
-        let state = self.progress(&is_member, now_ms).map(|it| it.state);
+        let state = self.progress(&is_member, now_ms).map(|progress| progress.state);
 
         matches!(state, Some(RolloutState::Running | RolloutState::Paused))
             || self.has_active_step(is_member, now_ms)
@@ -213,7 +214,7 @@ impl RolloutRecords {
 
     /// Returns the number of the next rollout.
     pub fn next_number(&self) -> u64 {
-        self.latest.as_ref().map_or(1, |it| it.plan.number.saturating_add(1))
+        self.latest.as_ref().map_or(1, |latest| latest.plan.number.saturating_add(1))
     }
 
     /// Returns the edits that start a proposed rollout, and remove all other plans.

@@ -266,9 +266,9 @@ fn is_json_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) if a.is_f64() != b.is_f64() => {
             let (float, integer) = if a.is_f64() { (a, b) } else { (b, a) };
-            float
-                .as_f64()
-                .is_some_and(|it| it.fract() == 0.0 && Some(it as i128) == integer.as_i128())
+            float.as_f64().is_some_and(|number| {
+                number.fract() == 0.0 && Some(number as i128) == integer.as_i128()
+            })
         }
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_json_equal(a, b))

@@ -135,8 +135,9 @@ mod tests {
 
     #[test]
     fn every_section_with_a_secret_declares_its_destination_fields() {
-        for section in
-            SECTIONS.iter().filter(|it| all_field_rules(it).iter().any(|rule| rule.secret))
+        for section in SECTIONS
+            .iter()
+            .filter(|section| all_field_rules(section).iter().any(|rule| rule.secret))
         {
             assert!(section.destination_fields().is_some(), "{} declares none", section.name);
         }

@@ -173,8 +173,8 @@ pub(super) const NETWORK: &Form =
     &Form::new("a network as address/prefix", "10.0.0.0/24", |text| {
         is_address_with_prefix(text) && {
             let (ip, prefix) = text.split_once('/').expect("it has a prefix");
-            let (ip, prefix): (IpAddr, u32) =
-                (ip.parse().expect("as above"), prefix.parse().expect("as above"));
+            let ip: IpAddr = ip.parse().expect("as above");
+            let prefix: u32 = prefix.parse().expect("as above");
             match ip {
                 IpAddr::V4(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,
                 IpAddr::V6(ip) => ip.to_bits().checked_shl(prefix).unwrap_or(0) == 0,

@@ -9,14 +9,15 @@ use super::{SECTIONS, Section};
 /// Returns the enabled documents that are limited to some nodes, with those nodes.
 pub fn documents_with_nodes(replica: &Replica) -> impl Iterator<Item = (&Path, Vec<NodeId>)> {
     let documents = SECTIONS.iter().flat_map(|section| {
-        let is_own =
-            |path: &Path| Section::of(path.as_str()).is_some_and(|it| it.name == section.name);
+        let is_own = |path: &Path| {
+            Section::of(path.as_str()).is_some_and(|owner| owner.name == section.name)
+        };
         replica.documents(section.name).filter(move |(path, _)| is_own(path))
     });
-    documents.filter(|(_, it)| it.value("disable") != Some(&true.into())).filter_map(
+    documents.filter(|(_, document)| document.value("disable") != Some(&true.into())).filter_map(
         |(path, document)| {
             let nodes = document.value("nodes")?.as_array()?.iter();
-            Some((path, nodes.filter_map(|it| it.as_str()?.parse().ok()).collect()))
+            Some((path, nodes.filter_map(|node| node.as_str()?.parse().ok()).collect()))
         },
     )
 }
@@ -28,7 +29,7 @@ pub fn former_nodes(nodes: &[NodeId], roster: &Roster) -> Vec<NodeId> {
     let is_for_nobody = former.clone().count() == nodes.len();
     let has_unlisted_successor = |node: &NodeId| match roster.member(node) {
         Some(member) => {
-            roster.holder_of(&member.given_name).is_some_and(|it| !nodes.contains(&it.id))
+            roster.holder_of(&member.given_name).is_some_and(|holder| !nodes.contains(&holder.id))
         }
         None => true,
     };

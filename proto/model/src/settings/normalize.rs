@@ -43,12 +43,12 @@ pub fn normalize_fields(path: &str, stored: &Fields, set: &mut BTreeMap<String, 
     if section.name == "acme/plugins" {
         plugin_spelling::normalize_plugin(stored, set);
     }
-    let is_mounted = |name: &Value| ["cephfs", "cifs", "nfs"].iter().any(|it| name == it);
+    let is_mounted = |name: &Value| ["cephfs", "cifs", "nfs"].iter().any(|kind| name == kind);
     if let Some(id) =
         path.strip_prefix("storage/").filter(|_| set.get(TYPE).is_some_and(is_mounted))
     {
         let default =
-            stored.get("path").map_or_else(|| format!("/mnt/{id}").into(), |it| (*it).clone());
+            stored.get("path").map_or_else(|| format!("/mnt/{id}").into(), |path| (*path).clone());
         set.entry("path".to_owned()).or_insert(default);
     }
     let type_name = set.get(TYPE).or(stored.get(TYPE).copied()).and_then(Value::as_str);

@@ -53,7 +53,8 @@ fn parse_data(text: &str, provider: Option<DnsProvider>) -> Option<Map<String, V
     let text = text.trim_start_matches('\u{feff}').trim();
     let decoded = || String::from_utf8(BASE64.decode(text.as_bytes()).ok()?).ok();
     let bare_token = || {
-        let (provider, is_word) = provider.map(|it| (it, !text.contains(['=', '{', ' ', '\n'])))?;
+        let (provider, is_word) =
+            provider.map(|provider| (provider, !text.contains(['=', '{', ' ', '\n'])))?;
         let data =
             BTreeMap::from([(provider.variables().first()?.name.to_owned(), text.to_owned())]);
         (is_word && provider.check_data(&data).is_ok())
@@ -74,8 +75,9 @@ fn parse_assignments(text: &str) -> Option<Map<String, Value>> {
         let (name, value) = line.strip_prefix("export ").unwrap_or(line).split_once('=')?;
         let name = name.trim();
         let value = value.trim();
-        let unquoted =
-            ['"', '\''].into_iter().find_map(|it| value.strip_prefix(it)?.strip_suffix(it));
+        let unquoted = ['"', '\'']
+            .into_iter()
+            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
         if !is_variable_name(name) || variables.contains_key(name) {
             return None;
         }

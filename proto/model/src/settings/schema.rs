@@ -28,8 +28,10 @@ fn document_schema(section: &Section, of_type: Option<&'static Type>) -> Value {
     let type_name = of_type.map(|one| one.name);
     for rule in section.rules(of_type) {
         let property = &mut schema["properties"][rule.name];
-        property["title"] =
-            section.field_label(type_name, rule.name).map_or(rule.name, |it| it.english).into();
+        property["title"] = section
+            .field_label(type_name, rule.name)
+            .map_or(rule.name, |label| label.english)
+            .into();
         property["x-group"] = section.field_group(type_name, rule).as_str().into();
         property["x-widget"] = rule.widget().as_str().into();
     }

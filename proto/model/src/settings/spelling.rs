@@ -86,7 +86,7 @@ pub(super) fn mode(text: &str) -> String {
     let text = trim(text);
     match text
         .strip_prefix("0o")
-        .map(|digits| digits.strip_prefix('0').filter(|it| it.len() == 3).unwrap_or(digits))
+        .map(|digits| digits.strip_prefix('0').filter(|rest| rest.len() == 3).unwrap_or(digits))
     {
         Some(digits) => format!("0{digits:0>3}"),
         None => text,
@@ -115,7 +115,7 @@ pub(super) fn unit(text: &str) -> String {
 /// Returns whether a unit name ends with a type of systemd.unit(5).
 fn has_unit_type(name: &str) -> bool {
     let types = "service socket device mount automount swap target path timer slice scope";
-    name.rsplit_once('.').is_some_and(|(_, suffix)| types.split(' ').any(|it| it == suffix))
+    name.rsplit_once('.').is_some_and(|(_, suffix)| types.split(' ').any(|known| known == suffix))
 }
 
 pub(super) fn parse_switch(text: &str) -> Option<bool> {
@@ -176,8 +176,9 @@ pub(super) fn split_mailboxes(text: &str) -> Vec<&str> {
 
 /// Splits conditions, whose own values may contain commas.
 pub(super) fn split_conditions(text: &str) -> Vec<&str> {
-    let begins_condition =
-        |rest: &str| ["exact:", "regex:"].iter().any(|it| rest.trim_start().starts_with(it));
+    let begins_condition = |rest: &str| {
+        ["exact:", "regex:"].iter().any(|prefix| rest.trim_start().starts_with(prefix))
+    };
     let mut conditions = Vec::new();
     let mut start = 0;
     for (at, _) in

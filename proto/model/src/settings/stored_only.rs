@@ -29,7 +29,7 @@ impl Section {
     /// Returns whether a field has no effect in documents of this type. Without a type, returns
     /// whether it has none in any type.
     pub fn is_field_stored_only(&self, type_name: Option<&str>, field: &str) -> bool {
-        let has = |words: &str, word: &str| words.split(' ').any(|it| it == word);
+        let has = |words: &str, word: &str| words.split(' ').any(|candidate| candidate == word);
         type_name.is_some_and(|name| self.is_type_stored_only(name))
             || FIELDS.iter().any(|(section, types, fields)| {
                 *section == self.name

@@ -140,13 +140,13 @@ struct FlatEntry {
 }
 
 impl From<FlatEntry> for TaskEntry {
-    fn from(it: FlatEntry) -> Self {
+    fn from(flat: FlatEntry) -> Self {
         let FlatEntry {
             id, user, via, action, target, status, duration_ms, output, subject, ..
-        } = it;
+        } = flat;
         let record =
             TaskRecord { id, user, via, action, target, status, duration_ms, output, subject };
-        Self { record, job: it.job, checkpoint: it.checkpoint }
+        Self { record, job: flat.job, checkpoint: flat.checkpoint }
     }
 }
 
@@ -168,6 +168,9 @@ mod tests {
     #[test]
     fn percent_is_bounded_for_any_amounts() {
         let amounts = [(0, 0), (1, 3), (9, 3), (u64::MAX, u64::MAX)];
-        assert_eq!(amounts.map(|it| Progress::new(it.0, it.1).percent()), [0, 33, 100, 100]);
+        assert_eq!(
+            amounts.map(|amount| Progress::new(amount.0, amount.1).percent()),
+            [0, 33, 100, 100]
+        );
     }
 }

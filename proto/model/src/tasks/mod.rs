@@ -106,7 +106,7 @@ impl TaskRecord {
         let [time, node, _] = Vec::from_iter(id.split('-'))[..] else { return None };
         let is_valid = time.len() == 11
             && id.len() < 40
-            && id.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         Some((u64::from_str_radix(time, 16).ok().filter(|_| is_valid)?, node))
     }
 
@@ -175,8 +175,8 @@ impl TaskFilter {
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         self.user.as_ref().is_none_or(|user| *user == task.user)
-            && self.action.as_ref().is_none_or(|it| {
-                *it == task.action || task.action.split('.').any(|part| part == it)
+            && self.action.as_ref().is_none_or(|action| {
+                *action == task.action || task.action.split('.').any(|part| part == action)
             })
             && self.subject.as_ref().is_none_or(is_below)
             && self.status.is_none_or(|status| status == task.status)

@@ -221,7 +221,7 @@ impl Liveness {
                 let indexes = [from].into_iter().chain(self.table.ring().around(from, Side::After));
                 let updates = indexes
                     .take(config::UPDATES_PER_ROUND)
-                    .filter_map(|it| self.table.current_update(it));
+                    .filter_map(|index| self.table.current_update(index));
                 updates.filter(active).take(UPDATES_MAX).collect()
             }
         };

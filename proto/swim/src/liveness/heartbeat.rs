@@ -123,10 +123,11 @@ impl Liveness {
     pub(super) fn other_monitor(&self, node: NodeId) -> Option<NodeId> {
         let side = [Side::After, Side::Before]
             .into_iter()
-            .find(|it| self.monitored_neighbour(*it) == Some(node))?;
+            .find(|side| self.monitored_neighbour(*side) == Some(node))?;
         let mut behind = self.table.ring().around(self.table.index_of(&node)?, side);
-        let index = behind
-            .find(|it| *it == self.table.own_index() || self.table.state(*it) == State::Alive)?;
+        let index = behind.find(|index| {
+            *index == self.table.own_index() || self.table.state(*index) == State::Alive
+        })?;
         (index != self.table.own_index()).then(|| self.table.node_id_at(index))
     }
 
@@ -194,8 +195,11 @@ impl Liveness {
             .phase_shift_limiter
             .get_or_insert(TokenBucket::full(config::PHASE_SHIFT_LIMIT, self.now));
         shifts.refill(config::PHASE_SHIFT_LIMIT, self.now);
-        let Some(received_at) =
-            self.monitor.heartbeat_received.take().filter(|it| in_step(it) && shifts.take())
+        let Some(received_at) = self
+            .monitor
+            .heartbeat_received
+            .take()
+            .filter(|received| in_step(received) && shifts.take())
         else {
             return self.now + config::HEARTBEAT_INTERVAL;
         };
@@ -211,9 +215,11 @@ impl Liveness {
         let watched =
             [Side::After, Side::Before].map(|side| self.overlay.monitored_neighbour(side));
         let others =
-            self.overlay.active_view().alive.iter().filter(|it| !watched.contains(&Some(**it)));
+            self.overlay.active_view().alive.iter().filter(|node| !watched.contains(&Some(**node)));
         let spoken = |node: &&NodeId| {
-            self.details.get(node).and_then(|it| it.last_heard.max(it.last_extra_heartbeat))
+            self.details
+                .get(node)
+                .and_then(|details| details.last_heard.max(details.last_extra_heartbeat))
         };
         if let Some(node) = others.min_by_key(spoken).copied() {
             self.details_mut(node).last_extra_heartbeat = Some(self.now);
@@ -271,8 +277,8 @@ impl Liveness {
         let indexes = self.table.ring().around(self.table.own_index(), side);
         let alive = indexes.filter(|index| self.table.state(*index) == State::Alive);
         let free = alive
-            .map(|it| self.table.node_id_at(it))
-            .filter(|it| !self.monitor.awaited.contains_key(it));
+            .map(|index| self.table.node_id_at(index))
+            .filter(|node| !self.monitor.awaited.contains_key(node));
         for node in free.take(capacity.min(2)).collect::<Vec<_>>() {
             self.await_response(node, side);
             self.probe_monitored_neighbour(node);

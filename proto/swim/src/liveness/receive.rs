@@ -105,7 +105,7 @@ impl Liveness {
         // restarted peer also sends `Announce`, but is recognized by its new generation.
         let missed_us = matches!(message, Some(Message::Announce(_) | Message::TurnUndead));
         let missed_us =
-            missed_us && self.known_update(&node).is_some_and(|it| !it.state.is_active());
+            missed_us && self.known_update(&node).is_some_and(|update| !update.state.is_active());
         let details = self.details_mut(node);
         (details.last_heard, details.relayed_by, details.attempts) = (Some(now), None, None);
         details.considered_us_down |= missed_us;

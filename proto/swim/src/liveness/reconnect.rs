@@ -56,7 +56,7 @@ impl Liveness {
     pub(super) fn start_discovery(&mut self) {
         if self.table.count_in_state(State::Unknown) > 0 {
             let are_new =
-                self.unknown_members().all(|it| self.table.state_since(it) > self.started);
+                self.unknown_members().all(|index| self.table.state_since(index) > self.started);
             self.reconnect.are_all_unseen_new = are_new;
             self.reconnect.table_requests.0 = 0;
             self.reconnect.away_due = self.reconnect.away_due.max(self.now + config::SEEK_AWAY);
@@ -125,7 +125,7 @@ impl Liveness {
         let last = self.reconnect.last_contacted_unseen;
         let start = view.partition_point(|node| *node <= last.unwrap_or(self.generation.node));
         let unseen =
-            view[start..].iter().chain(&view[..start]).filter(|it| self.should_contact(it));
+            view[start..].iter().chain(&view[..start]).filter(|node| self.should_contact(node));
         for node in unseen.take(count).copied().collect::<Vec<_>>() {
             self.reconnect.last_contacted_unseen = Some(node);
             self.announce_to(node);

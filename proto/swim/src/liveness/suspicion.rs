@@ -106,7 +106,8 @@ impl Liveness {
             .refusal_reported
             .is_some_and(|reported_at| self.now < reported_at + config::REFUSAL_REPORT_TTL);
         let helpers = details.attempts.iter().flat_map(|(_, tried)| &tried.through);
-        let are_near = helpers.filter_map(|it| self.rtt(it)).all(|rtt| rtt <= config::HELPER_NEAR);
+        let are_near =
+            helpers.filter_map(|helper| self.rtt(helper)).all(|rtt| rtt <= config::HELPER_NEAR);
         if is_confirmed && are_near { config::REFUSED_TWO } else { config::REFUSED_ONE }
     }
 
@@ -157,10 +158,10 @@ impl Liveness {
         let candidates =
             self.overlay.active_view().alive.sample(&mut self.rng, config::HELPERS + 1).copied();
         let mut helpers: Vec<NodeId> =
-            candidates.filter(|it| *it != node).take(config::HELPERS).collect();
+            candidates.filter(|candidate| *candidate != node).take(config::HELPERS).collect();
         let is_refused = self.details_mut(node).evidence == Some(Evidence::Refused);
         if is_refused && self.overlay.active_view().is_partial {
-            helpers.extend(self.other_monitor(node).filter(|it| !helpers.contains(it)));
+            helpers.extend(self.other_monitor(node).filter(|monitor| !helpers.contains(monitor)));
         }
         let number = if is_refused { REFUSED_PROBE } else { ANY_PROBE };
         for helper in helpers {

@@ -210,7 +210,7 @@ impl Table {
     fn view_hash_contribution(&self, index: RingIndex) -> u32 {
         self.current_update(index)
             .filter(|update| update.state.is_active())
-            .map_or(0, |it| generation_hash(&it.generation))
+            .map_or(0, |update| generation_hash(&update.generation))
     }
 }
 

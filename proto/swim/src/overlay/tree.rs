@@ -83,7 +83,8 @@ impl BroadcastTree<'_> {
     pub fn children(&self, node: &NodeId) -> Vec<NodeId> {
         let members = &self.graph.members;
         let Some(index) = members.index_of(node) else { return Vec::new() };
-        let children = self.graph.links_of(index).filter(|it| self.parents[*it] == Some(index));
+        let children =
+            self.graph.links_of(index).filter(|neighbour| self.parents[*neighbour] == Some(index));
         children.map(|child| members.ids()[child]).collect()
     }
 }
@@ -122,7 +123,9 @@ mod tests {
                 });
                 let view = overlay.active_view();
                 let children = tree.children(node);
-                assert!(children.iter().all(|it| view.contains(it) && view.next != Some(*it)));
+                assert!(
+                    children.iter().all(|child| view.contains(child) && view.next != Some(*child))
+                );
                 reached.extend(children);
             }
             reached.sort();
@@ -136,7 +139,7 @@ mod tests {
         let graph = OverlayGraph::new(members.clone(), ACTIVE_VIEW_MAX, |_| true);
         let tree = graph.tree(&members.ids()[0]).unwrap();
         let levels = std::iter::successors(Some(vec![members.ids()[0]]), |level| {
-            Some(Vec::from_iter(level.iter().flat_map(|it| tree.children(it))))
+            Some(Vec::from_iter(level.iter().flat_map(|node| tree.children(node))))
         });
         assert_eq!(levels.skip(1).take_while(|level| !level.is_empty()).count(), 4);
     }

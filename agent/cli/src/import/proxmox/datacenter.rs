@@ -68,9 +68,9 @@ fn map_group(
             }
             "network" => without_host_bits(value).as_deref().unwrap_or(value).into(),
             "user-allow-list" => Value::from_iter(split_list(value)),
-            "color-map" => {
-                Value::from_iter(split_list(value).map(|it| it.split_once(':').unwrap_or((it, ""))))
-            }
+            "color-map" => Value::from_iter(
+                split_list(value).map(|entry| entry.split_once(':').unwrap_or((entry, ""))),
+            ),
             _ => value.into(),
         };
         group.insert(key.to_owned(), value);

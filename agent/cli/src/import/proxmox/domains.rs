@@ -53,7 +53,7 @@ pub(super) async fn import_realms(
 ) -> Result<(), ApiError> {
     let mut sections = dir.sections("domains.cfg", report);
     // The users of these two become local users.
-    sections.retain(|it| !["pam", "pve"].contains(&it.kind.as_str()));
+    sections.retain(|section| !["pam", "pve"].contains(&section.kind.as_str()));
     if sections.is_empty() {
         return Ok(());
     }
@@ -68,7 +68,7 @@ pub(super) async fn import_realms(
     for section in sections {
         let item = format!("realm {}", section.id.to_lowercase());
         let Some(mut request) = map_realm(&section, &item, dir, report) else { continue };
-        if let Some(realm) = existing.iter().find(|it| it.realm == request.realm) {
+        if let Some(realm) = existing.iter().find(|existing| existing.realm == request.realm) {
             match realm.options.destinations() == request.options.destinations() {
                 true => report.record(Outcome::Unchanged, &item, ""),
                 false => report.record(
@@ -83,7 +83,7 @@ pub(super) async fn import_realms(
         let has_groups = request.kind.is_directory() || request.options.groups_claim.is_some();
         for group in groups
             .iter()
-            .filter(|it| has_groups && is_marked(&it.comment) && users.has_group(&it.name))
+            .filter(|group| has_groups && is_marked(&group.comment) && users.has_group(&group.name))
         {
             let from = group.name.strip_suffix(&format!("-{}", section.id));
             request.map.extend(
@@ -118,7 +118,8 @@ fn map_realm(
         if kind.is_directory() { map_directory(section, kind) } else { map_openid(section) };
     (options.enabled, options.comment) = (
         Some(false),
-        value(section, "comment").map(|it| decode_percent(&it).replace(char::is_control, " ")),
+        value(section, "comment")
+            .map(|comment| decode_percent(&comment).replace(char::is_control, " ")),
     );
     options.validate(kind).inspect_err(|error| report.skip(item, &error.0)).ok()?;
     let mut secret = value(section, "client-key");
@@ -134,7 +135,7 @@ fn map_realm(
     if secret.is_none() && (options.bind_dn.is_some() || kind == RealmType::Ad) {
         report.skip(&format!("{item} password"), "it is missing; set the search account with: peerage realm set REALM --bind-dn DN --secret-stdin");
     }
-    for (key, _) in section.entries.iter().filter(|it| !KNOWN_KEYS.contains(&it.0.as_str())) {
+    for (key, _) in section.entries.iter().filter(|entry| !KNOWN_KEYS.contains(&entry.0.as_str())) {
         let reason = match key.as_str() {
             "capath" => "add the CA with: peerage settings set trust/NAME certificates=@FILE",
             "tfa" | "acr-values" => {
@@ -156,7 +157,7 @@ fn map_openid(section: &Section) -> RealmOptions {
     RealmOptions {
         issuer: value(section, "issuer-url"),
         client_id: value(section, "client-id"),
-        autocreate: value(section, "autocreate").map(|it| it == "1"),
+        autocreate: value(section, "autocreate").map(|flag| flag == "1"),
         scopes: value(section, "scopes"),
         username_claim: Some(claim.to_owned()),
         groups_claim: value(section, "groups-claim"),
@@ -168,7 +169,7 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
     let is_ldaps =
         value(section, "mode").map_or(section.values("secure") == ["1"], |mode| mode == "ldaps");
     let scheme = if is_ldaps { "ldaps" } else { "ldap" };
-    let port = value(section, "port").map(|it| format!(":{it}")).unwrap_or_default();
+    let port = value(section, "port").map(|port| format!(":{port}")).unwrap_or_default();
     let url = |key| {
         value(section, key).map(|host| {
             if host.contains(':') {
@@ -179,8 +180,9 @@ fn map_directory(section: &Section, kind: RealmType) -> RealmOptions {
         })
     };
     let filter = |classes, key, preset: Option<String>| {
-        let classes =
-            String::from_iter(section.list(classes).iter().map(|it| format!("(objectClass={it})")));
+        let classes = String::from_iter(
+            section.list(classes).iter().map(|class| format!("(objectClass={class})")),
+        );
         let base = if classes.is_empty() { preset? } else { format!("(|{classes})") };
         Some(match value(section, key) {
             Some(own) if own.starts_with('(') => format!("(&{base}{own})"),

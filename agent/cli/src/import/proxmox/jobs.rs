@@ -39,9 +39,9 @@ pub(super) async fn import_jobs(
     report: &mut Report,
 ) -> Result<(), ApiError> {
     let (jobs, others): (Vec<_>, Vec<_>) =
-        dir.sections("jobs.cfg", report).into_iter().partition(|it| it.kind == "vzdump");
-    others.iter().for_each(|it| {
-        report.skip(&format!("jobs.cfg {}", it.id), "only backup jobs are imported")
+        dir.sections("jobs.cfg", report).into_iter().partition(|section| section.kind == "vzdump");
+    others.iter().for_each(|section| {
+        report.skip(&format!("jobs.cfg {}", section.id), "only backup jobs are imported")
     });
     if jobs.is_empty() {
         return Ok(());
@@ -53,7 +53,10 @@ pub(super) async fn import_jobs(
     for section in jobs {
         let id = format!(
             "{:.64}",
-            section.id.replace(|it: char| !it.is_ascii_alphanumeric() && it != '_', "-")
+            section.id.replace(
+                |character: char| !character.is_ascii_alphanumeric() && character != '_',
+                "-"
+            )
         );
         let item = format!("backup job {id}");
         let options = match map_job(&section, &item, dir, report) {
@@ -63,7 +66,7 @@ pub(super) async fn import_jobs(
                 continue;
             }
         };
-        match existing.iter().find(|it| it.job == id) {
+        match existing.iter().find(|job| job.job == id) {
             Some(job) if is_same(job, &options) => report.record(Outcome::Unchanged, &item, ""),
             Some(_) => {
                 report.record(Outcome::Kept, &item, "the cluster has another job with this ID")
@@ -94,30 +97,35 @@ fn map_job(
     report: &mut Report,
 ) -> Result<JobOptions, String> {
     let value = |key: &str| section.values(key).pop();
-    let schedule =
-        value("schedule").unwrap_or_default().parse::<Schedule>().map_err(|it| it.to_string())?;
+    let schedule = value("schedule")
+        .unwrap_or_default()
+        .parse::<Schedule>()
+        .map_err(|error| error.to_string())?;
     if value("dumpdir").is_some() {
         return Err("it writes to a directory that is not a storage".to_owned());
     }
     let storage = value("storage").unwrap_or("local");
     let storages = dir.sections("storage.cfg", report);
-    let rules =
-        [section].into_iter().chain(storages.iter().filter(|it| it.id == storage)).find_map(|it| {
-            it.values("prune-backups")
+    let rules = [section]
+        .into_iter()
+        .chain(storages.iter().filter(|section| section.id == storage))
+        .find_map(|section| {
+            section
+                .values("prune-backups")
                 .pop()
                 .map(str::to_owned)
-                .or(it.values("maxfiles").pop().map(|count| format!("keep-last={count}")))
+                .or(section.values("maxfiles").pop().map(|count| format!("keep-last={count}")))
         });
     let retention = rules
         .filter(|_| value("remove") != Some("0"))
         .unwrap_or_default()
         .parse::<Retention>()
-        .map_err(|it| it.to_string())?;
+        .map_err(|error| error.to_string())?;
 
     let nodes = dir.guests_by_node(report);
     let mut by_names = |key: &str| {
         let names = Vec::from_iter(section.list(key).into_iter().filter_map(|vmid| {
-            let node = nodes.iter().find(|it| it.1.contains(vmid)).map(|it| it.0);
+            let node = nodes.iter().find(|node| node.1.contains(vmid)).map(|node| node.0);
             let config = node
                 .map(|node| {
                     dir.read_or_report(&format!("nodes/{node}/qemu-server/{vmid}.conf"), report)
@@ -125,8 +133,8 @@ fn map_job(
                 .unwrap_or_default();
             let name = config
                 .lines()
-                .find_map(|it| it.strip_prefix("name:"))
-                .map(|it| it.trim().to_owned());
+                .find_map(|line| line.strip_prefix("name:"))
+                .map(|name| name.trim().to_owned());
             if name.is_none() {
                 report.skip(&format!("{item} guest {vmid}"), "it is not a VM with a name");
             }
@@ -135,12 +143,13 @@ fn map_job(
         (!names.is_empty()).then(|| format!("name:{}", names.join(",")))
     };
     let exclude = by_names("exclude");
-    let selection = by_names("vmid").or(value("pool").map(|it| format!("tag:{it}")));
+    let selection = by_names("vmid").or(value("pool").map(|pool| format!("tag:{pool}")));
     if selection.is_none() && value("all") != Some("1") && value("exclude").is_none() {
         return Err("it selects no VM".to_owned());
     }
-    let terms =
-        Vec::from_iter(selection.into_iter().chain(value("node").map(|it| format!("node:{it}"))));
+    let terms = Vec::from_iter(
+        selection.into_iter().chain(value("node").map(|node| format!("node:{node}"))),
+    );
     for (key, text) in &section.entries {
         if !KNOWN_KEYS.contains(&key.as_str())
             && (key.as_str(), text.as_str()) != ("mode", "snapshot")

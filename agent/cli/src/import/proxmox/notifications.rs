@@ -21,7 +21,8 @@ pub(super) fn map_notifications(
     report: &mut Report,
 ) -> Vec<Draft> {
     let sections = dir.sections("notifications.cfg", report).into_iter();
-    let (matchers, mut targets): (Vec<_>, Vec<_>) = sections.partition(|it| it.kind == "matcher");
+    let (matchers, mut targets): (Vec<_>, Vec<_>) =
+        sections.partition(|section| section.kind == "matcher");
     if matchers.iter().any(|matcher| matcher.list("target").contains(&DEFAULT_TARGET))
         && targets.iter().all(|target| target.id != DEFAULT_TARGET)
     {
@@ -34,8 +35,9 @@ pub(super) fn map_notifications(
             let item = format!("notify/{}", target.id);
             let Some(text) = dir.read_for(&item, SECRETS_FILE, report) else { continue };
             let secrets = parse_sections(SECRETS_FILE, &text, report).into_iter();
-            let own = secrets.filter(|it| (&it.kind, &it.id) == (&target.kind, &target.id));
-            let entries = Vec::from_iter(own.flat_map(|it| it.entries));
+            let own = secrets
+                .filter(|section| (&section.kind, &section.id) == (&target.kind, &target.id));
+            let entries = Vec::from_iter(own.flat_map(|section| section.entries));
             target.entries.extend(entries);
         }
         drafts.push(map_target(&target, users, report));

@@ -32,8 +32,12 @@ pub(super) fn map_networks(dir: &ConfigDir, report: &mut Report) -> Vec<Draft> {
     for subnet in &subnets {
         let mut draft = map_subnet(subnet);
         let zone = subnet.id.split('-').next().unwrap_or_default();
-        let zone = zones.iter().find(|it| it.id == zone).map(|it| it.to_draft("network"));
-        let is_vxlan = zone.is_some_and(|it| it.fields.get("type").is_some_and(|it| it == "vxlan"));
+        let zone = zones
+            .iter()
+            .find(|section| section.id == zone)
+            .map(|section| section.to_draft("network"));
+        let is_vxlan =
+            zone.is_some_and(|zone| zone.fields.get("type").is_some_and(|kind| kind == "vxlan"));
         if is_vxlan && draft.take("gateway").is_some() {
             let reason =
                 "in a vxlan zone it is a router's address, which peerage would give to every node";
@@ -56,7 +60,9 @@ fn map_zone(zone: &Section, controllers: &[Section]) -> Draft {
         draft.set("dhcp", true);
     }
     let name = draft.take("controller");
-    if let Some(controller) = controllers.iter().find(|it| Some(&it.id) == name.as_ref()) {
+    if let Some(controller) =
+        controllers.iter().find(|controller| Some(&controller.id) == name.as_ref())
+    {
         let fields = controller.to_draft("network").fields.into_iter();
         draft.fields.extend(fields.filter(|(field, _)| field == "asn" || field == "peers"));
     }

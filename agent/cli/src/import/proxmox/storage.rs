@@ -60,7 +60,7 @@ fn map_section(section: &Section, dir: &ConfigDir, report: &mut Report) -> Optio
 
 /// Splits `HOST:PORT` or `[IPV6]:PORT`. The port is optional.
 fn split_port(address: &str) -> (&str, Option<&str>) {
-    if let Some((host, rest)) = address.strip_prefix('[').and_then(|it| it.split_once(']')) {
+    if let Some((host, rest)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return (host, rest.strip_prefix(':'));
     }
     match address.split_once(':') {

@@ -19,7 +19,11 @@ pub(super) struct Section {
 impl Section {
     /// Returns all values of a key.
     pub(super) fn values(&self, key: &str) -> Vec<&str> {
-        self.entries.iter().filter(|(it, _)| it == key).map(|(_, value)| value.as_str()).collect()
+        self.entries
+            .iter()
+            .filter(|(name, _)| name == key)
+            .map(|(_, value)| value.as_str())
+            .collect()
     }
 
     /// Returns the items in all values of a key that holds a list.

@@ -31,7 +31,9 @@ pub(super) fn map_webhook(
         draft.take(field);
         let mut values = Map::new();
         for text in webhook.values(field) {
-            let get = |key| split_properties(text, "").find(|(it, _)| *it == key).map(|it| it.1);
+            let get = |key| {
+                split_properties(text, "").find(|(name, _)| *name == key).map(|property| property.1)
+            };
             match get("name").zip(get("value").and_then(decode_base64)) {
                 Some((name, value)) => drop(values.insert(name.to_owned(), value.into())),
                 None => malformed.push(field),
@@ -61,7 +63,7 @@ pub(super) fn map_webhook(
     }
     match draft.take("body").map(|body| decode_base64(&body)) {
         Some(Some(body)) => {
-            if ["token", "key", "pass"].iter().any(|it| body.to_lowercase().contains(it))
+            if ["token", "key", "pass"].iter().any(|word| body.to_lowercase().contains(word))
                 && !body.contains("secrets.")
             {
                 report.add_next_step(BODY_STEP);
@@ -87,7 +89,7 @@ pub(super) fn map_webhook(
 fn take_login(url: &mut String) -> Option<String> {
     let start = url.find("://")? + 3;
     let (login, _) =
-        url[start..].split('/').next()?.rsplit_once('@').filter(|it| !it.0.contains("{{"))?;
+        url[start..].split('/').next()?.rsplit_once('@').filter(|parts| !parts.0.contains("{{"))?;
     let decoded = decode_percent(login);
     let end = start + login.len();
     url.replace_range(start..=end, "");
@@ -102,7 +104,7 @@ fn seal_url(url: &str, secrets: &mut Map<String, Value>) -> String {
     };
     let is_word = |word: &str| {
         word.len() <= 2
-            || word.len() <= WORD_CHARS_MAX && word.bytes().all(|it| it.is_ascii_lowercase())
+            || word.len() <= WORD_CHARS_MAX && word.bytes().all(|byte| byte.is_ascii_lowercase())
     };
     // A value in the query is suspect, whatever it looks like.
     let is_plain = |text: &str| {

@@ -49,22 +49,22 @@ impl Agent {
             VisibleObjects { visibility, documents: BTreeSet::new(), guests: Vec::new() };
         let names_documents = grants
             .iter()
-            .any(|it| it.path.starts_with("/settings/") || it.path.starts_with("/certs/"));
+            .any(|grant| grant.path.starts_with("/settings/") || grant.path.starts_with("/certs/"));
         if let Some(membership) = self.node.membership().filter(|_| names_documents) {
             let list = |replica: &Replica| {
                 Vec::from_iter(replica.documents("").map(|(path, _)| path.to_string()))
             };
             let paths = membership.replica.read(list).await.unwrap_or_default();
             objects.documents =
-                paths.into_iter().filter(|it| objects.visibility.can_read(it)).collect();
+                paths.into_iter().filter(|path| objects.visibility.can_read(path)).collect();
         }
-        if grants.iter().any(|it| it.path.contains("/guests/")) {
+        if grants.iter().any(|grant| grant.path.contains("/guests/")) {
             let guests = self.serve_authorized(caller, ListGuests::default()).await;
             let visible = guests
                 .map(|list| list.all())
                 .unwrap_or_default()
                 .into_iter()
-                .filter(|it| objects.visibility.is_visible(it));
+                .filter(|guest| objects.visibility.is_visible(guest));
             objects.guests = visible.collect();
         }
         objects
@@ -85,7 +85,7 @@ impl KnownObjects for VisibleObjects {
                 .documents
                 .range(below.clone()..)
                 .next()
-                .is_some_and(|it| it.starts_with(&below));
+                .is_some_and(|path| path.starts_with(&below));
         (exists || self.visibility.can_read_below(path)).then_some(exists)
     }
 
@@ -96,12 +96,14 @@ impl KnownObjects for VisibleObjects {
     fn has_guest(&self, node: &str, engine: &str, key: &str) -> bool {
         self.guests
             .iter()
-            .any(|it| it.key == key && it.engine.as_str() == engine && it.node == node)
+            .any(|guest| guest.key == key && guest.engine.as_str() == engine && guest.node == node)
     }
 
     fn find_guest(&self, node: &str, name: &str) -> Option<(Engine, &str)> {
-        let guest =
-            self.guests.iter().find(|it| (it.key == name || it.name == name) && it.node == node)?;
+        let guest = self
+            .guests
+            .iter()
+            .find(|guest| (guest.key == name || guest.name == name) && guest.node == node)?;
         Some((guest.engine, &guest.key))
     }
 }

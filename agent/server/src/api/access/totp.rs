@@ -16,9 +16,10 @@ use crate::api::{Agent, ApiResult, Serve};
 impl Serve<SetTotp> for Agent {
     async fn serve(&self, caller: &Caller, mut request: SetTotp) -> ApiResult<TotpStatus> {
         let access = self.sign_in.rights().policy().access;
-        let realm =
-            access.account_named(&request.user).and_then(|it| access.realms().of_user(&it.id));
-        if realm.is_some_and(|it| !it.kind.is_directory()) && !request.off {
+        let realm = access
+            .account_named(&request.user)
+            .and_then(|account| access.realms().of_user(&account.id));
+        if realm.is_some_and(|realm| !realm.kind.is_directory()) && !request.off {
             let message = "TOTP has no effect on a sign-in with OpenID Connect";
             return Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("set up a second factor at the provider"));

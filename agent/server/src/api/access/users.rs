@@ -153,8 +153,8 @@ fn check_groups_are_local(
     update: &AccountUpdate,
 ) -> ApiResult<()> {
     let Some(realm) = access.realms().of_user(&account.id) else { return Ok(()) };
-    let quits = update.quits.iter().filter(|it| !account.groups.maybe.contains(it));
-    let Some(group) = update.enters.iter().chain(quits).find(|it| realm.manages(it)) else {
+    let quits = update.quits.iter().filter(|group| !account.groups.maybe.contains(group));
+    let Some(group) = update.enters.iter().chain(quits).find(|group| realm.manages(group)) else {
         return Ok(());
     };
     let message = format!(
@@ -249,7 +249,7 @@ impl Agent {
         *user = account.id.to_string();
         let name = account.name.shown.clone();
         let is_in_directory =
-            access.realms().of_user(&account.id).is_some_and(|it| it.kind.is_directory());
+            access.realms().of_user(&account.id).is_some_and(|realm| realm.kind.is_directory());
         if !is_own_session(caller, account) || account.password.is_none() && !is_in_directory {
             return Ok(name);
         }

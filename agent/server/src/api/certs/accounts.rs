@@ -264,7 +264,7 @@ impl Agent {
         let key = context.account_key(name, &account).await;
         let visibility = self.visibility_filter(caller);
         let uses = |cert: &String| {
-            catalog.spec(cert).is_ok_and(|it| it.account() == Some(name))
+            catalog.spec(cert).is_ok_and(|spec| spec.account() == Some(name))
                 && visibility.can_read_cert(cert)
         };
         Ok(AcmeAccount {

@@ -66,7 +66,7 @@ impl Serve<InitCa> for Agent {
         let certificate = root.certificate().map_err(failed_error)?;
         let mut extra = Edits::new();
         if !fleet.catalog.specs.contains_key(WEB_UI_CERT) {
-            let is_domain = |it: &&String| !it.contains('/') && it.parse::<IpAddr>().is_err();
+            let is_domain = |name: &&String| !name.contains('/') && name.parse::<IpAddr>().is_err();
             let below = permit.iter().filter(is_domain).map(|domain| format!("{{node}}.{domain}"));
             let usual = ["{node}", "{node}.internal", "{address}", "localhost"].map(str::to_owned);
             let names: BTreeSet<_> = usual.into_iter().chain(below).collect();
@@ -119,7 +119,7 @@ impl Agent {
             // compromised member can advertise any domain.
             let known = Authority::constraints(&requested, &Default::default());
             let mut all = Authority::constraints(&requested, &fleet.roster);
-            all.retain(|it| known.contains(it) || it.contains('/') || !it.contains('.'));
+            all.retain(|name| known.contains(name) || name.contains('/') || !name.contains('.'));
             all
         });
         let root = generate_root_ca(fleet, permitted.as_deref())?;
@@ -209,7 +209,7 @@ impl Agent {
         Ok(all
             .map_err(write_error_to_api)?
             .into_iter()
-            .filter(|it| it.path.as_str() == AUTHORITY)
+            .filter(|change| change.path.as_str() == AUTHORITY)
             .collect())
     }
 }
@@ -233,16 +233,21 @@ fn generate_root_ca(fleet: &Fleet, permitted: Option<&[String]>) -> ApiResult<Ro
 /// Returns the names of the nodes that have not yet deployed all their certificates from the newest
 /// root.
 fn lagging_nodes(fleet: &Fleet) -> Vec<String> {
-    let specs =
-        fleet.catalog.specs.iter().filter_map(|(name, it)| Some((name, it.value.as_ref().ok()?)));
+    let specs = fleet
+        .catalog
+        .specs
+        .iter()
+        .filter_map(|(name, spec)| Some((name, spec.value.as_ref().ok()?)));
     let slots = specs.flat_map(|(name, spec)| Catalog::slots(name, spec, &fleet.roster));
     let mut behind = BTreeSet::new();
     for case in slots.filter_map(|slot| fleet.case(&slot)).filter(|case| !case.spec.disable) {
         let Ok(source @ Source::Internal { .. }) = case.source() else { continue };
         let issued = case.record.issued.as_ref();
-        let is_new = issued.is_some_and(|it| it.source == source || it.source == Source::Imported);
-        let serves =
-            |node| is_new && case.deployment_status(node).is_some_and(|it| it.fault.is_none());
+        let is_new = issued
+            .is_some_and(|issued| issued.source == source || issued.source == Source::Imported);
+        let serves = |node| {
+            is_new && case.deployment_status(node).is_some_and(|status| status.fault.is_none())
+        };
         behind.extend(
             case.nodes.iter().filter(|id| !serves(**id)).map(|id| fleet.roster.name_of(id)),
         );

@@ -90,7 +90,8 @@ impl Agent {
 
 /// Validates `name` and returns the path of that document in the section `root`.
 pub(super) fn document_path(root: &str, name: &str) -> ApiResult<Path> {
-    if let Some(form) = Section::of(root).and_then(|section| section.id).filter(|it| !it.fits(name))
+    if let Some(form) =
+        Section::of(root).and_then(|section| section.id).filter(|form| !form.fits(name))
     {
         return Err(bad_request(format!("{name:.80} is not a valid name: use {}", form.expected)));
     }

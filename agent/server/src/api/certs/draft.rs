@@ -122,7 +122,7 @@ impl Draft {
         let mut others = fleet.catalog.specs.iter().filter(|(other, _)| &***other != name);
         // The error does not name the other certificate, because the caller might not be allowed to
         // see it.
-        if others.any(|(_, it)| it.value.as_ref().is_ok_and(clashes)) {
+        if others.any(|(_, other)| other.value.as_ref().is_ok_and(clashes)) {
             return Err(
                 "another certificate already uses that directory: use a separate one for each"
                     .to_owned(),

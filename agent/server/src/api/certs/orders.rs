@@ -165,7 +165,7 @@ impl Serve<RevokeCert> for Agent {
         }
         let edits = revocations
             .iter()
-            .map(|(slot, it)| slot.edit([Entry::Revocation(it.clone())]))
+            .map(|(slot, revocation)| slot.edit([Entry::Revocation(revocation.clone())]))
             .collect();
         self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
         context.emit_event(

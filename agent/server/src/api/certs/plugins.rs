@@ -84,7 +84,10 @@ impl Serve<TestPlugin> for Agent {
             proof.withdraw(&challenges).await;
             proof.close().await;
             let findings = findings?;
-            Ok(PluginTest { passed: findings.iter().all(|it| it.fault.is_none()), findings })
+            Ok(PluginTest {
+                passed: findings.iter().all(|finding| finding.fault.is_none()),
+                findings,
+            })
         })
         .await
     }

@@ -27,7 +27,8 @@ impl Agent {
                 "run this again in a minute",
             ));
         }
-        for alert in self.visible_alerts(caller).await.into_iter().filter(|it| it.needs_attention())
+        for alert in
+            self.visible_alerts(caller).await.into_iter().filter(|alert| alert.needs_attention())
         {
             let (check, remedy) = match alert.kind {
                 AlertKind::Space | AlertKind::Inodes | AlertKind::Storage => {
@@ -71,7 +72,7 @@ impl Agent {
                 ),
             )
         };
-        mesh.into_iter().chain(web).filter(|it| is_gone(it.1)).map(finding).collect()
+        mesh.into_iter().chain(web).filter(|listener| is_gone(listener.1)).map(finding).collect()
     }
 
     pub(super) async fn check_config(&self) -> Option<Finding> {

@@ -60,9 +60,9 @@ impl Serve<CheckNode> for Agent {
         // The findings for single documents say more than their common notice.
         let is_explained = |kind: Option<&str>| {
             kind == Some(NoticeKind::Consumers.as_str())
-                && settings.iter().any(|it| it.level != Level::Ok)
+                && settings.iter().any(|finding| finding.level != Level::Ok)
         };
-        for notice in status.notices.iter().filter(|it| !is_explained(it.kind.as_deref())) {
+        for notice in status.notices.iter().filter(|notice| !is_explained(notice.kind.as_deref())) {
             let kind = NoticeKind::ALL
                 .into_iter()
                 .find(|kind| Some(kind.as_str()) == notice.kind.as_deref());
@@ -81,9 +81,12 @@ impl Serve<CheckNode> for Agent {
         }
         findings.extend(settings);
         let troubled = Vec::from_iter(
-            findings.iter().filter(|it| it.level != Level::Ok).map(|it| it.check.clone()),
+            findings
+                .iter()
+                .filter(|finding| finding.level != Level::Ok)
+                .map(|finding| finding.check.clone()),
         );
-        findings.retain(|it| it.level != Level::Ok || !troubled.contains(&it.check));
+        findings.retain(|finding| finding.level != Level::Ok || !troubled.contains(&finding.check));
         Ok(findings)
     }
 }
@@ -135,7 +138,10 @@ impl Agent {
             Ok(Ok(Some(capabilities))) => {
                 let names = |wanted: bool| {
                     Vec::from_iter(
-                        capabilities.iter().filter(|it| *it.1 == wanted).map(|it| it.0.as_str()),
+                        capabilities
+                            .iter()
+                            .filter(|capability| *capability.1 == wanted)
+                            .map(|capability| capability.0.as_str()),
                     )
                     .join(", ")
                 };
@@ -179,13 +185,16 @@ impl Agent {
                     )];
                 }
             };
-            for document in documents.iter().filter(|it| visibility.is_visible(*it)) {
-                for status in document.nodes.iter().filter(|it| it.state == DocumentState::Failed) {
+            for document in documents.iter().filter(|document| visibility.is_visible(*document)) {
+                for status in
+                    document.nodes.iter().filter(|status| status.state == DocumentState::Failed)
+                {
                     let path = &document.path;
                     let reason = status.reason.as_deref().unwrap_or_default();
                     findings.push(Finding::failed("settings", format!("{path} is not in effect: {reason}"), format!("remove that cause, or correct the setting: `peerage settings edit {path}`")));
                 }
-                let active = document.nodes.iter().filter(|it| it.state == DocumentState::Active);
+                let active =
+                    document.nodes.iter().filter(|status| status.state == DocumentState::Active);
                 findings.extend(active.filter_map(|status| status.reason.as_ref()).map(
                     |warning| {
                         Finding::warning(

@@ -2,7 +2,7 @@
 //!
 //! An established connection passes a stateful firewall in both directions, and so proves nothing.
 //! The probe comes from a new socket. It is a QUIC packet of a reserved version, which every QUIC
-//! server answers with a Version Negotiation packet (RFC 9000, sections 6.1 and 15).
+//! server sends back a Version Negotiation packet (RFC 9000, sections 6.1 and 15).
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -44,12 +44,14 @@ impl Agent {
         let visibility = self.visibility_filter(caller);
         let own = self.node.name();
         let mut members = list_members(&self.node);
-        members.retain(|it| {
-            visibility.is_visible(it) && only.is_none_or(|id| id.to_string() == it.id)
+        members.retain(|member| {
+            visibility.is_visible(member) && only.is_none_or(|id| id.to_string() == member.id)
         });
         // A member that was stopped on purpose has closed its port.
-        members.retain(|it| !it.is_self && !it.state.is_gone() && it.maintenance.is_none());
-        members.sort_by_key(|it| it.state == MemberState::Alive);
+        members.retain(|member| {
+            !member.is_self && !member.state.is_gone() && member.maintenance.is_none()
+        });
+        members.sort_by_key(|member| member.state == MemberState::Alive);
         members.truncate(MEMBERS_MAX);
         let check = async |member: &Member| match tokio::join!(
             self.drops_large_packets(caller, member),
@@ -83,14 +85,17 @@ impl Agent {
     /// Sends a large request over the existing connection. Any response, also an error, shows that it
     /// arrived.
     async fn drops_large_packets(&self, caller: &Caller, member: &Member) -> bool {
-        let is_direct = |it: &Member| it.state == MemberState::Alive && it.path == "direct";
+        let is_direct =
+            |member: &Member| member.state == MemberState::Alive && member.path == "direct";
         let (true, Ok(Target::There(other))) = (is_direct(member), self.resolve_target(&member.id))
         else {
             return false;
         };
         let request = GetTask { id: "0".repeat(2 * FULL_BYTES) };
         timeout(LARGE_REQUEST_TIMEOUT, self.ask(caller, other, &request)).await.is_err()
-            && list_members(&self.node).iter().any(|it| it.id == member.id && is_direct(it))
+            && list_members(&self.node)
+                .iter()
+                .any(|current| current.id == member.id && is_direct(current))
     }
 }
 
@@ -107,7 +112,9 @@ async fn check_member(own: &str, member: &Member) -> Vec<Finding> {
     let results =
         join_all(member.addresses.iter().map(|address| check_address(own, &member.name, address)))
             .await;
-    let works = |it: &Option<Finding>| it.as_ref().is_none_or(|it| it.level == Level::Warning);
+    let works = |finding: &Option<Finding>| {
+        finding.as_ref().is_none_or(|finding| finding.level == Level::Warning)
+    };
     let level = if results.iter().any(works) || member.state != MemberState::Alive {
         Level::Warning
     } else {

@@ -111,10 +111,10 @@ impl Serve<EndMaintenance> for Agent {
         let away = self.guests.plan_returns(&membership, request.migrate).await;
         plan.steps.extend(away.clone());
         let plan = self.authorize_plan(caller, plan)?;
-        let away = Vec::from_iter(away.into_iter().filter(|it| plan.steps.contains(it)));
+        let away = Vec::from_iter(away.into_iter().filter(|step| plan.steps.contains(step)));
         if request.dry_run {
             return Ok(DrainDetails {
-                migrated: away.into_iter().map(|it| it.key).collect(),
+                migrated: away.into_iter().map(|step| step.key).collect(),
                 ..plan.into()
             });
         }

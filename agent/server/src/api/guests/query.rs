@@ -74,7 +74,7 @@ impl Serve<GetGuest> for Agent {
         let Branch { name, engines, guests, .. } = tree.into_iter().next().ok_or_else(missing)?;
         let guest = guests
             .into_iter()
-            .find(|it| it.engine == engine && it.key == key.key)
+            .find(|guest| guest.engine == engine && guest.key == key.key)
             .ok_or_else(missing)?;
         let node_guests = self.guests.cached_guests(&[id]).remove(&id).ok_or_else(missing)?;
         let listed = node_guests.inventory.guest(&key).ok_or_else(missing)?;
@@ -91,7 +91,10 @@ impl Serve<GetGuest> for Agent {
             trouble: status.and_then(|status| status.error_message(&name)),
             effects: Action::ALL.map(|action| (action.to_string(), effect(action))).into(),
             samples: samples
-                .map(|it| Sample { cpu_percent: it.cpu_percent(), memory_bytes: it.memory_bytes() })
+                .map(|sample| Sample {
+                    cpu_percent: sample.cpu_percent(),
+                    memory_bytes: sample.memory_bytes(),
+                })
                 .collect(),
             events: detail.history,
             guest,
@@ -114,14 +117,14 @@ impl Agent {
         // The last known list of a node that is down may be from before the migration.
         let rank = |host: &NodeId| {
             all.get(host)
-                .filter(|it| it.inventory.guest(guest).is_some())
-                .map(|it| it.age.is_some())
+                .filter(|known| known.inventory.guest(guest).is_some())
+                .map(|known| known.age.is_some())
         };
         hosts
             .iter()
             .filter_map(|host| Some((rank(host)?, *host)))
-            .min_by_key(|it| it.0)
-            .map_or(node, |it| it.1)
+            .min_by_key(|ranked| ranked.0)
+            .map_or(node, |ranked| ranked.1)
     }
 }
 
@@ -155,7 +158,7 @@ impl Serve<WhoHas> for Agent {
             .trim_matches(['[', ']'])
             .parse::<IpAddr>()
             .ok()
-            .map(|it| it.to_canonical().to_string());
+            .map(|address| address.to_canonical().to_string());
         let address = address.or_else(|| mac(what));
         // Replace spaces and commas with a wildcard, because a selector treats them as separators.
         let pattern = what.replace(|c: char| c == ',' || c.is_whitespace(), "?");
@@ -178,19 +181,19 @@ impl Serve<WhoHas> for Agent {
                     at.rsplit_once(':')
                         .is_some_and(|(host, _)| host.trim_matches(['[', ']']) == address)
                 };
-                let has_mac = known
-                    .iter()
-                    .any(|(node, it)| it.macs.contains(address) && node.to_string() == member.id);
+                let has_mac = known.iter().any(|(node, guest)| {
+                    guest.macs.contains(address) && node.to_string() == member.id
+                });
                 has_mac || member.addresses.iter().chain(&member.seen_at).any(is_at)
             }
             None => name.matches(member) || member.id == what,
         });
         let nodes =
             nodes.map(|member| Holder { node: member.name, node_id: member.id, guest: None });
-        let guests = guests.map(|it| Holder {
-            node: it.node.clone(),
-            node_id: it.node_id.clone(),
-            guest: Some(it),
+        let guests = guests.map(|guest| Holder {
+            node: guest.node.clone(),
+            node_id: guest.node_id.clone(),
+            guest: Some(guest),
         });
         Ok(List::from_vec(nodes.chain(guests).collect()))
     }

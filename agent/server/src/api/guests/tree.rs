@@ -64,7 +64,8 @@ impl Agent {
             Target::of_guests(text).map_err(|why| ApiError::new(ErrorCode::BadRequest, why))?;
         let all = self.matching_nodes(&Target::default());
         let is_known = |name: &String| {
-            all.iter().any(|it| it.name.to_lowercase() == *name || it.id.to_string() == *name)
+            all.iter()
+                .any(|member| member.name.to_lowercase() == *name || member.id.to_string() == *name)
         };
         let unknown = target.named_nodes().find(|name| !is_known(name));
         unknown.map_or(Ok(target), |name| {
@@ -84,7 +85,7 @@ impl Agent {
             tree_nodes.extend(roster.current().filter(|member| member.id != me).map(|member| {
                 let state = standings
                     .get(&member.id)
-                    .map_or(MemberState::Suspect, |it| members::state_to_api(it.state));
+                    .map_or(MemberState::Suspect, |status| members::state_to_api(status.state));
                 TreeNode { id: member.id, name: member.name.clone(), state }
             }));
         }
@@ -149,10 +150,10 @@ impl TreeBuilder<'_> {
         let mut branch = Branch {
             tags: self.marks.tags_of_node(&node).to_vec(),
             maintenance: self.marks.maintenance(&node).cloned(),
-            host: host.map(|(host, it)| Host {
+            host: host.map(|(host, guest)| Host {
                 node: self.policy.roster.name_of(host),
-                engine: it.engine,
-                key: it.key.clone(),
+                engine: guest.engine,
+                key: guest.key.clone(),
             }),
             known: node_guests.is_some(),
             age_s: age.map(rounded_seconds),
@@ -177,9 +178,9 @@ impl TreeBuilder<'_> {
             if !sources.contains(&guest.source()) {
                 sources.push(guest.source());
             }
-            let member = inside
-                .iter()
-                .find(|(_, (_, it))| (it.engine, &*it.key) == (guest.engine, guest.key()));
+            let member = inside.iter().find(|(_, (_, hosting))| {
+                (hosting.engine, &*hosting.key) == (guest.engine, guest.key())
+            });
             let status = inventory.status(guest.source());
             let load = loads.get(at).copied().unwrap_or_default();
             let mut api_guest = self.guest_to_api(&branch, guest, status, load);

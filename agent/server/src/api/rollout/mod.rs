@@ -79,8 +79,9 @@ impl Serve<ContinueRollout> for Agent {
                 ));
             }
             // The node at work may be in its reboot.
-            unreachable
-                .retain(|it| control.needs(it) && (is_stopped || progress.current != Some(*it)));
+            unreachable.retain(|node| {
+                control.needs(node) && (is_stopped || progress.current != Some(*node))
+            });
             let gives_up = request.force && !unreachable.is_empty();
             if !is_stopped && !control.paused && !gives_up {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout is running")
@@ -101,7 +102,7 @@ impl Serve<ContinueRollout> for Agent {
             Ok(rollout.control_edit())
         })
         .await
-        .map(|it| it.status)
+        .map(|details| details.status)
     }
 }
 
@@ -143,9 +144,9 @@ impl Agent {
         let mut status = status::of_latest(&records, &membership.roster(), &online, self.now_ms());
         if let Some(status) = &mut status {
             let visibility = self.visibility_filter(caller);
-            status
-                .steps
-                .retain(|it| !visibility.is_denied(GetRollout::VERB.on(Resource::Node(&it.id))));
+            status.steps.retain(|step| {
+                !visibility.is_denied(GetRollout::VERB.on(Resource::Node(&step.id)))
+            });
         }
         Ok(status)
     }
@@ -167,13 +168,13 @@ impl Agent {
         let decide = move |replica: &Replica, views: &Views, _: &_| {
             let records = RolloutRecords::of(replica);
             let progress = records.progress(|node| views.roster.is_current(node), now_ms);
-            let progress = progress.filter(|it| it.state != RolloutState::Done);
+            let progress = progress.filter(|progress| progress.state != RolloutState::Done);
             let (rollout, progress) = records.latest.zip(progress).ok_or_else(none)?;
             let remaining =
-                rollout.plan.nodes.iter().skip_while(|it| Some(**it) != progress.current);
+                rollout.plan.nodes.iter().skip_while(|node| Some(**node) != progress.current);
             rights.authorize_on_nodes(
                 Verb::ROLLOUT,
-                remaining.filter(|it| !rollout.control.skipped.contains(it)),
+                remaining.filter(|node| !rollout.control.skipped.contains(node)),
             )?;
             if rollout.cancelled_by.is_some() {
                 return Err(ApiError::new(ErrorCode::Refused, "the rollout was cancelled").hint(
@@ -189,9 +190,9 @@ impl Agent {
         if !commit.has_changes {
             // A repeated pause has nothing to confirm, but the first may still be on its way.
             let members = list_members(&self.node).into_iter();
-            let offline =
-                members.filter(|it| !it.state.is_gone() && it.state != MemberState::Alive);
-            unconfirmed = offline.map(|it| it.name).collect();
+            let offline = members
+                .filter(|member| !member.state.is_gone() && member.state != MemberState::Alive);
+            unconfirmed = offline.map(|member| member.name).collect();
         }
         Ok(StoppedRollout {
             status: self.rollout_status(caller).await?.ok_or_else(none)?,

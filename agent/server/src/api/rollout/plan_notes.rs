@@ -36,14 +36,14 @@ impl Agent {
         caller: &Caller,
         members: &[Member],
     ) -> ApiResult<()> {
-        let request = |it: &Member| StartDrain {
-            node: it.id.clone(),
+        let request = |member: &Member| StartDrain {
+            node: member.id.clone(),
             migrate: true,
             dry_run: true,
             ..StartDrain::default()
         };
         // An older node rejects the field at once, whatever else is in the request.
-        let probe = |it: &Member| StartDrain { mark_only: true, ..request(it) };
+        let probe = |member: &Member| StartDrain { mark_only: true, ..request(member) };
         let mut probes =
             self.fan_out(caller, members.to_vec(), FanOut::new(32, DRY_RUNS.total_timeout), probe);
         while let Some((Member { name, .. }, answer)) = probes.next().await {
@@ -56,12 +56,12 @@ impl Agent {
             }
         }
         let own = async {
-            let own = members.iter().find(|it| it.is_self)?;
+            let own = members.iter().find(|member| member.is_self)?;
             let plan =
                 timeout(DRY_RUNS.total_timeout, self.serve_authorized(caller, request(own))).await;
             Some((own.clone(), plan.ok().and_then(Result::ok)))
         };
-        let others = Vec::from_iter(members.iter().filter(|it| !it.is_self).cloned());
+        let others = Vec::from_iter(members.iter().filter(|member| !member.is_self).cloned());
         let others = self
             .fan_out(caller, others, DRY_RUNS, request)
             .map(|(member, plan)| (member, plan.ok()));
@@ -71,10 +71,10 @@ impl Agent {
                 let steps = report.steps.into_iter();
                 Vec::from_iter(
                     steps
-                        .filter(|it| {
-                            it.outcome == StepOutcome::Planned && !migrated.contains(&it.key)
+                        .filter(|step| {
+                            step.outcome == StepOutcome::Planned && !migrated.contains(&step.key)
                         })
-                        .map(|it| it.name),
+                        .map(|step| step.name),
                 )
             });
             notes.0.entry(member.id).or_default().extend(match stopped {

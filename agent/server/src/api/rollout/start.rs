@@ -52,7 +52,7 @@ impl Serve<CreateRollout> for Agent {
         let roster = membership.roster();
         let alive = membership.members.alive();
         let members = select_members(list_members(&self.node), &request.on)?;
-        let nodes = Vec::from_iter(members.iter().filter_map(|it| it.id.parse().ok()));
+        let nodes = Vec::from_iter(members.iter().filter_map(|member| member.id.parse().ok()));
         self.visibility_filter(caller).authorize_on_nodes(Verb::ROLLOUT, &nodes).map_err(
             |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
         )?;
@@ -70,11 +70,12 @@ impl Serve<CreateRollout> for Agent {
         }
         let skipped = records.unavailable(roster.others(membership.me), &alive, self.now_ms());
         check_reachable(&skipped, &alive, &roster, request.force)?;
-        let reachable =
-            members.into_iter().filter(|it| it.id.parse().is_ok_and(|id| !skipped.contains(&id)));
+        let reachable = members
+            .into_iter()
+            .filter(|member| member.id.parse().is_ok_and(|id| !skipped.contains(&id)));
         let reachable = Vec::from_iter(reachable);
         let mut hosts = self.updates_of_members(caller, &reachable, true).await;
-        check_commands(&Vec::from_iter(hosts.iter().map(|it| it.updates.clone())), &request)?;
+        check_commands(&Vec::from_iter(hosts.iter().map(|host| host.updates.clone())), &request)?;
         let mut notes = self.notes_on_guests(caller, &request).await;
         if request.migrate {
             self.add_unmovable_guests(&mut notes, caller, &reachable).await?;
@@ -192,7 +193,9 @@ fn select_members(mut members: Vec<Member>, on: &str) -> ApiResult<Vec<Member>> 
         let is_named = |member: &Member, name: &str| {
             member.name.eq_ignore_ascii_case(name) || member.id == name
         };
-        if let Some(name) = names.iter().find(|name| !members.iter().any(|it| is_named(it, name))) {
+        if let Some(name) =
+            names.iter().find(|name| !members.iter().any(|member| is_named(member, name)))
+        {
             return Err(ApiError::new(ErrorCode::NotFound, format!("there is no node {name:.80}"))
                 .hint("`peerage node list` lists the nodes"));
         }
@@ -231,7 +234,9 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
     if nodes.is_empty() {
         return Err(refused("none of the selected nodes is reachable".to_owned()));
     }
-    if let Some(NodeUpdates { node, message, .. }) = nodes.iter().find(|it| it.commands.is_none()) {
+    if let Some(NodeUpdates { node, message, .. }) =
+        nodes.iter().find(|node| node.commands.is_none())
+    {
         return Err(refused(format!(
             "{node} cannot take part: {}",
             message.as_deref().unwrap_or_default()
@@ -240,10 +245,10 @@ fn check_commands(nodes: &[NodeUpdates], request: &CreateRollout) -> ApiResult<(
     }
     for command in [request.command.as_str()].into_iter().chain(request.reboot.then_some(REBOOT)) {
         let lacking = Vec::from_iter(
-            nodes.iter().filter(|it| it.commands.iter().flatten().all(|name| name != command)),
+            nodes.iter().filter(|node| node.commands.iter().flatten().all(|name| name != command)),
         );
         let Some(first) = lacking.first() else { continue };
-        let names = list_names(lacking.iter().map(|it| it.node.clone()));
+        let names = list_names(lacking.iter().map(|node| node.node.clone()));
         let hint = match first.commands.as_deref().unwrap_or_default() {
             [] if nodes.len() == 1 => "as root there, run `peerage helper allow updates`".to_owned(),
             [] => "as root on each of them, run `peerage helper allow updates`, or leave them out with --on".to_owned(),

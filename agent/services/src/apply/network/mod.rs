@@ -134,7 +134,10 @@ impl NetworkConsumer {
     pub(super) async fn apply(&self, context: &ApplyContext) -> Result<ConsumerStatus, String> {
         let roster = context.membership.roster();
         let read = move |replica: &Replica| {
-            let latest = replica.stored_documents(SECTION).filter_map(|(_, it)| it.stamp()).max();
+            let latest = replica
+                .stored_documents(SECTION)
+                .filter_map(|(_, document)| document.stamp())
+                .max();
             (latest, read_documents(replica, &roster))
         };
         let (latest, documents) =
@@ -181,14 +184,21 @@ fn device_state(devices: &BTreeSet<String>) -> BTreeSet<String> {
     if devices.is_empty() {
         return BTreeSet::new();
     }
-    let all = getifaddrs().into_iter().flatten().filter(|it| devices.contains(&it.interface_name));
+    let all = getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter(|interface| devices.contains(&interface.interface_name));
     let is_automatic = |address: &nix::sys::socket::SockaddrStorage| {
-        address.as_sockaddr_in6().is_some_and(|it| it.ip().is_unicast_link_local())
+        address.as_sockaddr_in6().is_some_and(|address| address.ip().is_unicast_link_local())
     };
-    let configured = all.filter(|it| !it.address.as_ref().is_some_and(is_automatic));
-    let describe = |it: nix::ifaddrs::InterfaceAddress| {
-        let address = it.address.map(|address| address.to_string()).unwrap_or_default();
-        format!("{} {} {address}", it.interface_name, it.flags.contains(InterfaceFlags::IFF_UP))
+    let configured = all.filter(|interface| !interface.address.as_ref().is_some_and(is_automatic));
+    let describe = |interface: nix::ifaddrs::InterfaceAddress| {
+        let address = interface.address.map(|address| address.to_string()).unwrap_or_default();
+        format!(
+            "{} {} {address}",
+            interface.interface_name,
+            interface.flags.contains(InterfaceFlags::IFF_UP)
+        )
     };
     configured.map(describe).collect()
 }

@@ -116,7 +116,7 @@ impl Reconciler {
             return (Observation::default(), None);
         }
         let members = cluster.others.iter().flat_map(|host| host.addresses.iter().copied());
-        let members = members.filter(|it| !cluster.own_addresses.contains(it)).collect();
+        let members = members.filter(|address| !cluster.own_addresses.contains(address)).collect();
         let round = Round { context, documents, applied, wanted, before, members };
         self.witnesses.observe(&context.membership);
         let outcome = self.converge(&round, mark_pending).await;
@@ -152,7 +152,9 @@ impl Reconciler {
         let retry_at = self.failed_change.as_ref().map(|failed| failed.retry_at);
         (
             seen,
-            interval.map(|it| Instant::now() + it).map(|at| retry_at.map_or(at, |it| it.min(at))),
+            interval
+                .map(|interval| Instant::now() + interval)
+                .map(|at| retry_at.map_or(at, |retry_at| retry_at.min(at))),
         )
     }
 
@@ -168,12 +170,12 @@ impl Reconciler {
         let failed = self
             .failed_change
             .take()
-            .filter(|it| it.plan == plan && it.report.drift == report.drift);
-        if let Some(failed) = failed.as_ref().filter(|it| Instant::now() < it.retry_at) {
+            .filter(|failed| failed.plan == plan && failed.report.drift == report.drift);
+        if let Some(failed) = failed.as_ref().filter(|failed| Instant::now() < failed.retry_at) {
             report.problems.extend(failed.report.problems.clone());
         }
-        let retries = failed.as_ref().map_or(0, |it| it.retries + 1);
-        self.failed_change = failed.filter(|it| Instant::now() < it.retry_at);
+        let retries = failed.as_ref().map_or(0, |failed| failed.retries + 1);
+        self.failed_change = failed.filter(|failed| Instant::now() < failed.retry_at);
         if !report.drift.is_empty() && self.failed_change.is_none() {
             mark_pending(report.drift.keys().cloned().collect());
             for (id, commands) in &report.drift {
@@ -243,7 +245,7 @@ impl Reconciler {
     ) -> bool {
         let links = round.wanted.plan.links.iter();
         seen.devices = links
-            .flat_map(|it| it.lower_devices().chain([&it.name]))
+            .flat_map(|link| link.lower_devices().chain([&link.name]))
             .map(ToString::to_string)
             .collect();
         seen.warnings.extend(report.warnings);

@@ -24,7 +24,7 @@ impl Underlay for HostUnderlay {
     }
 
     fn device_mtu(&self, name: &LinkName) -> Option<u32> {
-        Some(list_devices().ok()?.into_iter().find(|it| it.name == name.as_str())?.mtu)
+        Some(list_devices().ok()?.into_iter().find(|device| device.name == name.as_str())?.mtu)
     }
 }
 
@@ -33,7 +33,9 @@ fn hosts(membership: &Membership) -> Vec<Host> {
     let host = |member: &Member| {
         let peer = membership.mesh.peer(member.id).filter(|peer| !peer.doubted);
         Host {
-            mesh_path: peer.and_then(|peer| peer.path.address()).map(|it| it.ip().to_canonical()),
+            mesh_path: peer
+                .and_then(|peer| peer.path.address())
+                .map(|address| address.ip().to_canonical()),
             is_offline: member.id != membership.me && !reachable.contains(&member.id),
             ..Host::from_member(member)
         }
@@ -49,7 +51,8 @@ pub(super) fn own_host(membership: &Membership) -> Host {
 
 pub(super) fn observe_cluster(membership: &Membership, checkpoint: &Checkpoint) -> Cluster {
     let me = own_host(membership);
-    let (own, others): (Vec<_>, _) = hosts(membership).into_iter().partition(|it| it.id == me.id);
+    let (own, others): (Vec<_>, _) =
+        hosts(membership).into_iter().partition(|host| host.id == me.id);
     Cluster {
         me: own.into_iter().next().unwrap_or(me),
         others,
@@ -62,7 +65,7 @@ pub(super) fn observe_cluster(membership: &Membership, checkpoint: &Checkpoint) 
 fn own_addresses() -> BTreeSet<IpAddr> {
     let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
     let ip = |address: nix::sys::socket::SockaddrStorage| {
-        let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        let ipv4 = address.as_sockaddr_in().map(|ipv4| IpAddr::from(ipv4.ip()));
         ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
     };
     addresses.filter_map(ip).collect()

@@ -58,7 +58,8 @@ impl Witnesses {
         for peer in membership.mesh.peers() {
             let witness = Witness { id: peer.peer, direct: peer.path.address(), boot: peer.boot };
             // A direct path that has just been lost may return with a rollback, here or at the peer.
-            let was_direct = self.recent.get(&peer.peer).is_some_and(|it| it.0.direct.is_some());
+            let was_direct =
+                self.recent.get(&peer.peer).is_some_and(|recent| recent.0.direct.is_some());
             if witness.direct.is_some() || !was_direct {
                 self.remember(&[witness]);
             }
@@ -80,7 +81,8 @@ impl Witnesses {
             ask(membership, &doubtful, Duration::ZERO),
             ask(membership, &expected, RETURN_TIMEOUT)
         );
-        let silent = BTreeSet::from_iter(one.silent.iter().chain(&other.silent).map(|it| it.id));
+        let silent =
+            BTreeSet::from_iter(one.silent.iter().chain(&other.silent).map(|witness| witness.id));
         self.given_up.retain(|id| silent.contains(id));
         self.give_up(&other.silent);
         all.retain(|witness| !silent.contains(&witness.id));
@@ -89,7 +91,8 @@ impl Witnesses {
 
     /// Makes these peers witnesses of the next change, on the paths that they had.
     pub(super) fn remember(&mut self, witnesses: &[Witness]) {
-        self.recent.extend(witnesses.iter().map(|it| (it.id, (*it, Instant::now()))));
+        self.recent
+            .extend(witnesses.iter().map(|witness| (witness.id, (*witness, Instant::now()))));
     }
 
     pub(super) fn give_up(&mut self, silent: &[Witness]) {
@@ -100,7 +103,7 @@ impl Witnesses {
 /// Returns whether a peer is a member and has not announced that it stops.
 fn is_expected(membership: &Membership, witness: &Witness) -> bool {
     membership.roster().is_current(&witness.id)
-        && membership.members.status(&witness.id).is_none_or(|it| it.state != State::Left)
+        && membership.members.status(&witness.id).is_none_or(|status| status.state != State::Left)
 }
 
 /// Asks the witnesses until each has responded, or the time is up.

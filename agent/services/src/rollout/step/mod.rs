@@ -73,7 +73,9 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         let plan = &self.rollout.plan;
         let report = self.jobs.host_report().await?;
         let mut needed = [plan.command.as_str()].into_iter().chain(plan.reboot.then_some(REBOOT));
-        if let Some(missing) = needed.find(|name| !report.commands.iter().any(|it| it == name)) {
+        if let Some(missing) =
+            needed.find(|name| !report.commands.iter().any(|command| command == name))
+        {
             return Err(format!("the command {missing} is not allowed on this node"));
         }
         let checks = async {
@@ -95,7 +97,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
             self.wait_for_members(MEMBERS_TIMEOUT).await
         };
         let stopped = async {
-            while self.latest().await.is_some_and(|it| !it.control.paused) {
+            while self.latest().await.is_some_and(|rollout| !rollout.control.paused) {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -214,7 +216,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         };
         let roster = self.membership.roster();
         let alive = self.membership.members.alive();
-        let needed = roster.others(self.membership.me).filter(|it| rollout.control.needs(it));
+        let needed = roster.others(self.membership.me).filter(|node| rollout.control.needs(node));
         let missing = records.unavailable(needed, &alive, self.node.now().wall_ms);
         if missing.is_empty() {
             return Clearance::Clear;
@@ -230,10 +232,10 @@ impl<H: RolloutHost> StepRunner<'_, H> {
 
     async fn read_records(&self) -> Option<(Rollout, RolloutRecords)> {
         let records = self.membership.replica.read(RolloutRecords::of).await.ok()?;
-        let rollout = records.latest.clone().filter(|it| {
-            it.id == self.rollout.id
-                && it.cancelled_by.is_none()
-                && !it.control.skipped.contains(&self.membership.me)
+        let rollout = records.latest.clone().filter(|latest| {
+            latest.id == self.rollout.id
+                && latest.cancelled_by.is_none()
+                && !latest.control.skipped.contains(&self.membership.me)
         });
         Some((rollout?, records))
     }

@@ -10,7 +10,7 @@ fn documents(all: Value) -> Documents {
 }
 
 fn host(name: &str, addresses: &str) -> Host {
-    let addresses = addresses.split(' ').map(|it| it.parse().unwrap()).collect();
+    let addresses = addresses.split(' ').map(|address| address.parse().unwrap()).collect();
     Host { id: format!("id-{name}"), name: name.to_owned(), addresses, ..Host::default() }
 }
 
@@ -169,7 +169,8 @@ fn conflicts_are_found_only_on_shared_nodes() {
         let mut all = stored.clone();
         all["new"] = new.clone();
         let conflicts = find_conflicts(&documents(all));
-        let found = conflicts.iter().find(|it| it.document == "new").map(ToString::to_string);
+        let found =
+            conflicts.iter().find(|conflict| conflict.document == "new").map(ToString::to_string);
         let found = found.unwrap_or_default();
         assert!(
             found.contains(expected) && found.is_empty() == expected.is_empty(),

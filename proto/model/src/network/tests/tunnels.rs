@@ -89,8 +89,8 @@ fn tunnel_moves_only_to_an_address_that_answers() {
 
     (0..10).for_each(|_| drop(simulation.round(|_| ProbeOutcome::Lost)));
     assert_eq!(simulation.endpoint("b"), "10.1.0.2");
-    let only_third = |it: IpAddr| {
-        if it.to_string() == "10.2.0.2" { ProbeOutcome::Answered } else { ProbeOutcome::Lost }
+    let only_third = |address: IpAddr| {
+        if address.to_string() == "10.2.0.2" { ProbeOutcome::Answered } else { ProbeOutcome::Lost }
     };
     (0..10).for_each(|_| drop(simulation.round(only_third)));
     assert_eq!(

@@ -194,9 +194,10 @@ impl Alerts {
     pub fn update(&mut self, observation: &Observation<'_>, now: Duration) -> Vec<String> {
         let id_of = |kind: AlertKind, identity: &str| format!("{}:{identity}", kind.as_str());
         let checks = observation.checks().into_iter();
-        let mut checks = BTreeMap::from_iter(checks.map(|it| (id_of(it.kind, &it.identity), it)));
-        checks.retain(|_, it| !observation.is_off(it.kind, &it.name));
-        self.subjects.retain(|_, it| !observation.is_off(it.kind, &it.name));
+        let mut checks =
+            BTreeMap::from_iter(checks.map(|check| (id_of(check.kind, &check.identity), check)));
+        checks.retain(|_, check| !observation.is_off(check.kind, &check.name));
+        self.subjects.retain(|_, subject| !observation.is_off(subject.kind, &subject.name));
 
         let mut present = BTreeSet::new();
         let mut removable = BTreeSet::new();
@@ -220,7 +221,7 @@ impl Alerts {
                 self.pending_since.entry(id).or_insert(now);
             }
         }
-        self.subjects.retain(|_, it| it.is_expected || it.alert.is_some());
+        self.subjects.retain(|_, subject| subject.is_expected || subject.alert.is_some());
         self.pending_since.retain(|id, _| self.subjects.get(id).is_some_and(Subject::is_pending));
         announced
     }
@@ -260,7 +261,7 @@ impl Alerts {
             })
         };
         let mut alerts = Vec::from_iter(self.subjects.iter().filter_map(alert));
-        alerts.sort_by_key(|it| std::cmp::Reverse(it.level));
+        alerts.sort_by_key(|alert| std::cmp::Reverse(alert.level));
         alerts
     }
 
@@ -268,8 +269,11 @@ impl Alerts {
     #[must_use]
     pub fn without_pending(&self) -> Self {
         let mut subjects = self.subjects.clone();
-        subjects.values_mut().filter(|it| it.is_pending()).for_each(|it| it.alert = None);
-        subjects.retain(|_, it| it.is_expected || it.alert.is_some());
+        subjects
+            .values_mut()
+            .filter(|subject| subject.is_pending())
+            .for_each(|subject| subject.alert = None);
+        subjects.retain(|_, subject| subject.is_expected || subject.alert.is_some());
         Self { subjects, ..Self::default() }
     }
 
@@ -284,7 +288,7 @@ impl Subject {
     }
 
     fn is_pending(&self) -> bool {
-        self.alert.as_ref().is_some_and(|it| it.state == AlertState::Pending)
+        self.alert.as_ref().is_some_and(|alert| alert.state == AlertState::Pending)
     }
 
     /// Returns the message to announce, if any. `lasted` is how long its alert has been pending.
@@ -295,7 +299,7 @@ impl Subject {
             Verdict::Well => self.alert = None,
             Verdict::WellAndExpected => (self.alert, self.is_expected) = (None, true),
             Verdict::Recovering if self.is_pending() => self.alert = None,
-            Verdict::Recovering => self.alert.iter_mut().for_each(|it| it.is_observed = true),
+            Verdict::Recovering => self.alert.iter_mut().for_each(|alert| alert.is_observed = true),
             Verdict::Bad(problem) => return self.raise(problem, true, is_due),
             Verdict::Lost(problem) => return self.on_loss(problem, is_due),
         }
@@ -314,13 +318,13 @@ impl Subject {
         } else if let Some(problem) = absence {
             return self.on_loss(problem, true);
         }
-        self.alert.take_if(|it| it.state == AlertState::Pending);
-        self.alert.iter_mut().for_each(|it| it.is_observed = false);
+        self.alert.take_if(|alert| alert.state == AlertState::Pending);
+        self.alert.iter_mut().for_each(|alert| alert.is_observed = false);
         None
     }
 
     fn on_loss(&mut self, problem: Problem, is_due: bool) -> Option<String> {
-        let earlier = self.alert.as_ref().map(|it| it.problem.level);
+        let earlier = self.alert.as_ref().map(|alert| alert.problem.level);
         if !self.is_expected && earlier.is_none() {
             return None;
         }
@@ -337,8 +341,9 @@ impl Subject {
             known: problem.clone(),
             is_observed,
         });
-        let is_newly_lost =
-            [&problem, &alert.known].map(|it| it.counters.contains_key(LOST)) == [true, false];
+        let is_newly_lost = [&problem, &alert.known]
+            .map(|problem| problem.counters.contains_key(LOST))
+            == [true, false];
         let is_worse = problem.level > alert.known.level || is_newly_lost;
         let is_news = match alert.state {
             AlertState::Pending => is_due,

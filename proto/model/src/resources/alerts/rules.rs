@@ -194,7 +194,7 @@ impl Observation<'_> {
     pub(super) fn is_off(&self, kind: AlertKind, name: &str) -> bool {
         let ignored = self.options.get("alert-ignore").and_then(Value::as_array);
         let is_health_off = self.options.get("alert-disk-health") == Some(&Value::Bool(false));
-        ignored.is_some_and(|all| all.iter().any(|it| it == name))
+        ignored.is_some_and(|all| all.iter().any(|entry| entry == name))
             || match kind {
                 AlertKind::ReadOnly | AlertKind::Unresponsive => false,
                 AlertKind::Array => is_health_off,
@@ -202,7 +202,9 @@ impl Observation<'_> {
                     is_health_off || *self.disk_check == CheckOutcome::NotAllowed
                 }
                 AlertKind::Storage
-                    if self.configured_storages.is_some_and(|it| !it.contains(name)) =>
+                    if self
+                        .configured_storages
+                        .is_some_and(|storages| !storages.contains(name)) =>
                 {
                     true
                 }
@@ -237,13 +239,17 @@ impl Observation<'_> {
             (AlertKind::Memory, "memory", memory.map(|(used, total)| used / total.max(1.0))),
             (AlertKind::Cpu, "cpu", self.figures[Figure::Cpu]),
         ];
-        for it in self.file_systems {
-            shares.push((AlertKind::Space, &it.mount, Some(it.share())));
-            let inodes = it.inodes.and_then(|(used, total)| ratio(used, total));
-            shares.push((AlertKind::Inodes, &it.mount, inodes));
+        for file_system in self.file_systems {
+            shares.push((AlertKind::Space, &file_system.mount, Some(file_system.share())));
+            let inodes = file_system.inodes.and_then(|(used, total)| ratio(used, total));
+            shares.push((AlertKind::Inodes, &file_system.mount, inodes));
         }
         let storages = self.storages.iter();
-        shares.extend(storages.map(|it| (AlertKind::Storage, &*it.id, ratio(it.used, it.total))));
+        shares.extend(
+            storages.map(|storage| {
+                (AlertKind::Storage, &*storage.id, ratio(storage.used, storage.total))
+            }),
+        );
         let check = |(kind, name, share): (AlertKind, &str, Option<f64>)| {
             let percent = share? * 100.0;
             let threshold = self.threshold(kind)?;

@@ -47,7 +47,10 @@ impl Host {
         };
         let announced = self.alerts.update(&observation, self.now).len();
         self.now += Duration::from_secs(60);
-        (announced, self.alerts.list().iter().filter(|it| it.state == AlertState::Active).count())
+        (
+            announced,
+            self.alerts.list().iter().filter(|alert| alert.state == AlertState::Active).count(),
+        )
     }
 
     fn observe_usage(&mut self, used: u64) -> (usize, usize) {

@@ -709,7 +709,9 @@ fn staggered_start_mostly_uses_the_active_view() {
     net.run_until(2 * SECOND, |net| net.all_in_state(State::Alive)).expect("all meet");
     net.run_for(config::startup_view_time(32));
     let is_kept = |from: usize, to| {
-        net.detectors[from].as_ref().is_some_and(|it| it.active_view().contains(&node_id(to)))
+        net.detectors[from]
+            .as_ref()
+            .is_some_and(|detector| detector.active_view().contains(&node_id(to)))
     };
     let others = net.pairs.iter().filter(|(from, to)| !is_kept(*from, *to)).count();
     assert!(others <= 4, "{others} of {}", net.pairs.len());

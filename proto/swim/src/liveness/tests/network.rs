@@ -171,7 +171,8 @@ impl Network {
             self.sent_count += 1;
             let to = (0..self.detectors.len()).find(|node| node_id(*node) == to).expect("a member");
             self.pairs.insert((from, to));
-            let is_probe = |it: Datagram| matches!(it.message, Message::Ping(_) | Message::Ack(_));
+            let is_probe =
+                |datagram: Datagram| matches!(datagram.message, Message::Ping(_) | Message::Ack(_));
             let is_news =
                 bytes[0] != codec::HEARTBEAT && !Datagram::parse(&bytes).is_ok_and(is_probe);
             if !(self.drops_gossip_to == Some(to) && is_news) {

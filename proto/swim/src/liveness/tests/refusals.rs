@@ -82,7 +82,7 @@ fn neighbours_send_heartbeats_out_of_phase() {
         let end = net.mono + config::HEARTBEAT_INTERVAL;
         while net.process_next_event(end) {
             for sent in
-                net.in_flight.values().filter(|it| it.bytes.first() == Some(&codec::HEARTBEAT))
+                net.in_flight.values().filter(|sent| sent.bytes.first() == Some(&codec::HEARTBEAT))
             {
                 if sent.to == (sent.from + 1) % nodes {
                     heartbeats.entry(sent.from).or_insert(net.mono);

@@ -27,9 +27,10 @@ impl SingleDetector {
 
     fn with_members(members: u16) -> Self {
         let core = Liveness::new(member_id(0), 1, ACTIVE_VIEW_MAX, StdRng::seed_from_u64(1));
-        let mut it = Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
-        it.set_roster(members);
-        it
+        let mut starting =
+            Self { core, now: Now { mono: Duration::ZERO, wall_ms: 0 }, sent: Vec::new() };
+        starting.set_roster(members);
+        starting
     }
 
     fn set_roster(&mut self, members: u16) {
@@ -83,16 +84,16 @@ impl SingleDetector {
 
     /// Returns a detector that has seen all `members`, and a member outside its active view.
     fn converged(members: u16) -> (Self, NodeId) {
-        let mut it = Self::new();
-        it.set_roster(members);
-        it.start_members(1..members, Duration::ZERO);
-        it.run_for(SECOND);
-        it.core.overlay.set_starting(false);
-        it.core.overlay.refresh();
-        it.sent.clear();
+        let mut starting = Self::new();
+        starting.set_roster(members);
+        starting.start_members(1..members, Duration::ZERO);
+        starting.run_for(SECOND);
+        starting.core.overlay.set_starting(false);
+        starting.core.overlay.refresh();
+        starting.sent.clear();
         let other =
-            (members / 2..).map(member_id).find(|node| !it.core.active_view().contains(node));
-        (it, other.expect("it keeps few"))
+            (members / 2..).map(member_id).find(|node| !starting.core.active_view().contains(node));
+        (starting, other.expect("it keeps few"))
     }
 
     /// Delivers a report from member `number` that `node` is down.
@@ -125,7 +126,8 @@ fn timeouts_are_extended_only_while_others_start() {
 fn extended_timeouts_do_not_slow_table_requests() {
     let mut node = SingleDetector::new();
     node.start_members(1..=8, SECOND);
-    let requests = node.sent.iter().filter(|(.., it)| *it == Message::Announce(FeedRequest::All));
+    let requests =
+        node.sent.iter().filter(|(.., message)| *message == Message::Announce(FeedRequest::All));
     let times: Vec<Duration> = requests.map(|(at, ..)| *at).collect();
     assert_eq!([times[1] - times[0], times[2] - times[1]], [2 * SECOND, 4 * SECOND]);
 }
@@ -258,7 +260,7 @@ fn startup_view_lasts_while_nodes_join_and_all_are_seen() {
         for node in 20..28 {
             net.run_for(SECOND);
             net.detectors.push(None);
-            for member in (0..node).filter(|it| !is_one_dead || *it != 5) {
+            for member in (0..node).filter(|member| !is_one_dead || *member != 5) {
                 let now = net.now();
                 let outputs =
                     net.detector_mut(member).set_members(now, (0..=node).map(node_id).collect());

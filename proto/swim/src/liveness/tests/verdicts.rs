@@ -107,7 +107,8 @@ fn newly_started_node_does_not_gossip_down_reports() {
     assert_eq!(net.status_seen_by(0, victim).state, State::Down);
     let due = net.detector_mut(0).next_deadline().expect("it has news of the peer");
     let sent = net.detector_mut(0).on_timeout(Now { mono: due, wall_ms: 0 }).send;
-    let claims = sent.iter().flat_map(|(_, it)| Datagram::parse(it).expect("its own").updates);
+    let claims =
+        sent.iter().flat_map(|(_, bytes)| Datagram::parse(bytes).expect("its own").updates);
     assert_eq!(claims.map(|update| update.state).collect::<Vec<_>>(), [State::Alive]);
 }
 

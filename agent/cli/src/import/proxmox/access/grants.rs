@@ -48,7 +48,8 @@ pub(super) fn plan_grants<'a>(
             let is_holder =
                 |user: &&Principal| user.name == *subject || user.groups.contains(subject);
             let holders = Vec::from_iter(users.values().filter(is_holder));
-            let is_group = subject.strip_prefix('@').is_some_and(|it| grantees.groups.contains(it));
+            let is_group =
+                subject.strip_prefix('@').is_some_and(|group| grantees.groups.contains(group));
             if holders.is_empty() && !is_group {
                 let reason = "it applies to a token, or to no imported and enabled user";
                 report.skip(&format!("acl {path} {subject}"), reason);
@@ -87,7 +88,8 @@ impl<'a> Planner<'a> {
             let Some(offered_role) = scope.role_for(offered) else { continue };
             is_mapped = true;
             let role_of = |user: &Principal| {
-                let held = scope.covered.iter().map(|it| self.acl.effective_privileges(user, it));
+                let held =
+                    scope.covered.iter().map(|path| self.acl.effective_privileges(user, path));
                 scope.role_for(held.fold(offered, |common, held| common & held))
             };
             let held = Vec::from_iter(holders.iter().map(|user| (*user, role_of(user))));

@@ -86,8 +86,10 @@ impl UserConfig {
             }
             "role" => {
                 let privileges = self.roles.entry(name.to_owned()).or_default();
-                *privileges |= split_list(second).map(parse_privilege).fold(0, |all, it| all | it);
-                let unmapped = split_list(second).filter(|it| parse_privilege(it) == UNMAPPED);
+                *privileges |= split_list(second)
+                    .map(parse_privilege)
+                    .fold(0, |all, privilege| all | privilege);
+                let unmapped = split_list(second).filter(|name| parse_privilege(name) == UNMAPPED);
                 let unmapped = Vec::from_iter(unmapped).join(", ");
                 let mut reason = "its holders get the roles that match its privileges".to_owned();
                 if !unmapped.is_empty() {

@@ -85,10 +85,11 @@ impl<'a> AccessWriter<'a> {
     }
 
     async fn add_groups(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
-        let mut taken = BTreeSet::from_iter(self.groups.iter().map(|it| it.name.to_lowercase()));
+        let mut taken =
+            BTreeSet::from_iter(self.groups.iter().map(|group| group.name.to_lowercase()));
         for (name, group) in &self.config.groups {
             let item = format!("group {name}");
-            let is_usable = if self.group(name).is_some_and(|it| is_marked(&it.comment)) {
+            let is_usable = if self.group(name).is_some_and(|group| is_marked(&group.comment)) {
                 self.report.record(Outcome::Unchanged, &item, "");
                 true
             } else {
@@ -107,12 +108,12 @@ impl<'a> AccessWriter<'a> {
 
     async fn add_users(&mut self, grantees: &mut Grantees) -> Result<(), ApiError> {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let mut taken = BTreeSet::from_iter(self.users.iter().map(|it| it.name.to_lowercase()));
+        let mut taken = BTreeSet::from_iter(self.users.iter().map(|user| user.name.to_lowercase()));
         for (name, user) in &self.config.users {
             let item = format!("user {name}");
             let is_active = user.enabled && (user.expires == 0 || user.expires > now);
-            let existing = self.user(name).filter(|it| is_marked(&it.comment));
-            let is_imported = match existing.map(|it| it.enabled) {
+            let existing = self.user(name).filter(|user| is_marked(&user.comment));
+            let is_imported = match existing.map(|user| user.enabled) {
                 Some(true) if !is_active => {
                     let reason = "it is enabled here, but disabled or expired in Proxmox VE";
                     self.report.record(Outcome::Kept, &item, reason);
@@ -148,7 +149,7 @@ impl<'a> AccessWriter<'a> {
             ..AddUser::default()
         };
         let is_clamped =
-            request.expires.is_some_and(|it| it.duration().as_secs() < user.expires - now);
+            request.expires.is_some_and(|expiry| expiry.duration().as_secs() < user.expires - now);
         let note = match is_active {
             false => "disabled, without groups or grants: it is inactive",
             true if is_clamped => "its expiry is too far away, and was shortened to 100,000 days",
@@ -176,7 +177,9 @@ impl<'a> AccessWriter<'a> {
         for name in &grantees.groups {
             let to = format!("group:{name}");
             let is_extra = |grant: &Grant| {
-                grant.to == to && !grant.forbid && !plan.iter().any(|it| is_same(it, grant))
+                grant.to == to
+                    && !grant.forbid
+                    && !plan.iter().any(|planned| is_same(planned, grant))
             };
             let gives_more = self.grants.iter().any(is_extra)
                 || self.group(name).is_some_and(|group| !group.groups.is_empty());
@@ -250,7 +253,8 @@ impl<'a> AccessWriter<'a> {
         }
         let item = format!("role {}", role.name);
         let rights = BTreeSet::from_iter(role.rights.iter().map(|right| (*right).to_owned()));
-        let Some(existing) = self.roles.iter().find(|it| it.name.eq_ignore_ascii_case(role.name))
+        let Some(existing) =
+            self.roles.iter().find(|existing| existing.name.eq_ignore_ascii_case(role.name))
         else {
             let name = role.name.to_owned();
             let comment = Some(MARK.to_owned());
@@ -269,7 +273,10 @@ impl<'a> AccessWriter<'a> {
     fn has_other_members(&self, to: &str, grantees: &Grantees) -> bool {
         to.strip_prefix("group:").and_then(|name| self.group(name)).is_some_and(|group| {
             let expected = &self.config.groups[&group.name].users;
-            group.users.iter().any(|it| !expected.contains(it) || !grantees.users.contains(it))
+            group
+                .users
+                .iter()
+                .any(|user| !expected.contains(user) || !grantees.users.contains(user))
         })
     }
 
