@@ -26,19 +26,19 @@ impl DetachArgs {
     ) -> CliResult {
         let accepted =
             console.with_progress("checking", client.clone().through(None).call(request)).await?;
-        let result = if self.detach {
-            Value::Null
-        } else {
-            follow_job(&accepted.task, client, console).await?
-        };
-        match console.wants_json() {
-            true if result.is_null() => console.print_json(&accepted),
-            true => console.print_json(&result),
-            false if self.detach => {
-                print_follow_hint(&accepted.task, console);
-                console.print_line(&to_single_line(&accepted.task))
+
+        if self.detach {
+            if console.wants_json() {
+                return console.print_json(&accepted);
             }
-            false => Ok(()),
+            print_follow_hint(&accepted.task, console);
+            return console.print_line(&to_single_line(&accepted.task));
         }
+
+        let result: Value = follow_job(&accepted.task, client, console).await?;
+        if !console.wants_json() {
+            return Ok(());
+        }
+        if result.is_null() { console.print_json(&accepted) } else { console.print_json(&result) }
     }
 }

@@ -1,4 +1,5 @@
-//! `peerage guest migrate` and `peerage guest migration`.
+//! `peerage guest migrate` and `peerage guest migration`, which move a guest to another node, and
+//! list and resolve migrations.
 
 use clap::{ArgGroup, Args, Subcommand};
 use peerage_api::guests::Engine;
@@ -70,14 +71,19 @@ pub enum MigrationCommand {
     },
 }
 
-/// Parses a size per second into KiB/s. A bare number is in KiB/s, as in Proxmox VE and in `options`.
+/// Parses a size per second into KiB/s. A bare number is in KiB/s, as in Proxmox VE and in
+/// `options`.
 fn parse_rate(text: &str) -> Result<u64, String> {
-    let size = || {
-        text.strip_suffix("/s").unwrap_or(text).parse().map(|ByteSize(bytes)| bytes.div_ceil(1024))
-    };
-    text.parse()
-        .or_else(|_| size())
-        .map_err(|_| "write a rate in bytes, such as 100M or 1.5G, or a number of KiB/s".to_owned())
+    if let Ok(kibibytes) = text.parse::<u64>() {
+        return Ok(kibibytes);
+    }
+    let size = text.strip_suffix("/s").unwrap_or(text);
+    match size.parse::<ByteSize>() {
+        Ok(ByteSize(bytes)) => Ok(bytes.div_ceil(1024)),
+        Err(_) => {
+            Err("write a rate in bytes, such as 100M or 1.5G, or a number of KiB/s".to_owned())
+        }
+    }
 }
 
 pub(super) async fn migrate_guest(
@@ -98,10 +104,18 @@ pub(super) async fn migrate_guest(
     };
     let accepted =
         console.with_progress("checking", client.clone().through(None).call(&request)).await?;
+    // Only a dry run has no task.
     let Some(task) = &accepted.task else { return print_checks(&accepted, console) };
-    if let Some(target) = accepted.target.as_ref().filter(|_| request.target.is_none()) {
-        console.print_info(format_args!("{target} was chosen, because it has the most free memory of the nodes that pass the checks"));
+
+    if request.target.is_none()
+        && let Some(target) = &accepted.target
+    {
+        console.print_info(format_args!(
+            "{target} was chosen, because it has the most free memory of the nodes that pass the \
+             checks"
+        ));
     }
+
     if detach && console.wants_json() {
         return console.print_json(&accepted);
     }
@@ -113,6 +127,7 @@ pub(super) async fn migrate_guest(
     if console.wants_json() { console.print_json(&result) } else { Ok(()) }
 }
 
+/// Prints the checks of a dry run. Fails if no node passes them.
 fn print_checks(plan: &MigrationTask, console: &mut Console) -> CliResult {
     let MigrationTask { node, name, target, candidates, .. } = plan;
     let mut table = Table::new(&["NODE", "CHECK", "RESULT", "MESSAGE"]);
@@ -131,6 +146,7 @@ fn print_checks(plan: &MigrationTask, console: &mut Console) -> CliResult {
     } else {
         console.print_table(&table)?
     }
+
     let Some(target) = target else {
         let message = format!("{name} cannot be migrated: {}", explain_no_target(candidates));
         return Err(ApiError::new(ErrorCode::Refused, message).into());
@@ -148,28 +164,25 @@ pub(super) async fn run_migration_command(
         return list_migrations(client, console).await;
     };
     let (node, uuid) = select_vm(&guest, client).await?;
-    let (resolution, risk) = match keep {
-        true => (
-            Resolution::Keep,
-            format!(
-                "this makes {guest} the only copy that counts: if the other node still has the VM, it can run twice"
-            ),
-        ),
-        false => (
-            Resolution::Discard,
-            format!(
-                "this removes {guest}: if the other node does not have the VM, only its volumes remain"
-            ),
-        ),
+
+    let risk = if keep {
+        format!(
+            "this makes {guest} the only copy that counts: if the other node still has the VM, \
+             it can run twice"
+        )
+    } else {
+        format!(
+            "this removes {guest}: if the other node does not have the VM, only its volumes remain"
+        )
     };
     Confirmation { yes }.require(&risk, console)?;
-    let resolved = console
-        .with_progress(
-            "asking the other node",
-            client.call(&ResolveMigration { node, uuid, resolution }),
-        )
-        .await?;
-    resolved.lines.iter().for_each(|line| console.print_info(line));
+
+    let resolution = if keep { Resolution::Keep } else { Resolution::Discard };
+    let request = ResolveMigration { node, uuid, resolution };
+    let resolved = console.with_progress("asking the other node", client.call(&request)).await?;
+    for line in &resolved.lines {
+        console.print_info(line);
+    }
     if console.wants_json() { console.print_json(&resolved) } else { Ok(()) }
 }
 
@@ -188,24 +201,28 @@ async fn list_migrations(client: &Client, console: &mut Console) -> CliResult {
         console.print_info("no migration is running or in doubt");
         return Ok(());
     }
+
     let mut table = Table::new(&["VM", "PEER", "STATE", "MESSAGE"]);
     for Migration { node, name, peer, in_doubt, phase, message, .. } in &list.migrations {
-        table.add_row([
-            format!("{node}/{name}").as_str(),
-            peer.as_str(),
-            match (in_doubt, phase.locks_vm()) {
-                (true, _) => "in doubt",
-                (false, true) => "in progress",
-                (false, false) => "cleanup pending",
-            },
-            message.as_str(),
-        ]);
+        let vm = format!("{node}/{name}");
+        let state = if *in_doubt {
+            "in doubt"
+        } else if phase.locks_vm() {
+            "in progress"
+        } else {
+            "cleanup pending"
+        };
+        table.add_row([vm.as_str(), peer.as_str(), state, message.as_str()]);
     }
     console.print_table(&table)?;
-    for Migration { node, uuid, peer, .. } in list.migrations.iter().filter(|it| it.resolvable) {
+
+    let resolvable = list.migrations.iter().filter(|migration| migration.resolvable);
+    for Migration { node, uuid, peer, .. } in resolvable {
         let engine = Engine::Libvirt;
         console.print_info(format_args!(
-            "if {peer} is gone for good, or the error cannot be fixed, run `peerage guest migration resolve {node}/{engine}:{uuid}` with --keep or --discard; see `peerage guide migration`"
+            "if {peer} is gone for good, or the error cannot be fixed, run \
+             `peerage guest migration resolve {node}/{engine}:{uuid}` with --keep or --discard; \
+             see `peerage guide migration`"
         ));
     }
     Ok(())
@@ -221,6 +238,6 @@ mod tests {
             ["0", "512", "100M", "1.5 GiB/s"].map(parse_rate),
             [0, 512, 102_400, 1_572_864].map(Ok)
         );
-        assert!(["", "-1", "fast", "100Mbit"].iter().all(|it| parse_rate(it).is_err()));
+        assert!(["", "-1", "fast", "100Mbit"].iter().all(|text| parse_rate(text).is_err()));
     }
 }

@@ -1,4 +1,4 @@
-//! `peerage guest snapshot`.
+//! `peerage guest snapshot`, which takes, lists, rolls back to and deletes snapshots.
 
 use clap::{Args, Subcommand};
 use peerage_api::guests::Guest;
@@ -59,42 +59,42 @@ pub struct SnapshotArgs {
     job: DetachArgs,
 }
 
+impl SnapshotCommand {
+    /// Returns the guest as the user named it.
+    fn guest(&self) -> &str {
+        match self {
+            Self::Add { guest, .. } | Self::List { guest } => guest,
+            Self::Rollback(args) | Self::Remove(args) => &args.guest,
+        }
+    }
+}
+
 pub(super) async fn run_snapshot_command(
     command: SnapshotCommand,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (SnapshotCommand::Add { guest, .. }
-    | SnapshotCommand::List { guest }
-    | SnapshotCommand::Rollback(SnapshotArgs { guest, .. })
-    | SnapshotCommand::Remove(SnapshotArgs { guest, .. })) = &command;
-    let Guest { node_id: node, engine, key, .. } = select_guest(guest, client).await?;
+    let Guest { node_id: node, engine, key, .. } = select_guest(command.guest(), client).await?;
     match command {
         SnapshotCommand::List { guest } => {
             list_snapshots(&guest, &ListSnapshots { node, engine, key }, client, console).await
         }
         SnapshotCommand::Add { name: snapshot, memory, description, job, .. } => {
-            job.run(
-                &AddSnapshot {
-                    node,
-                    engine,
-                    key,
-                    snapshot,
-                    memory,
-                    description: description.unwrap_or_default(),
-                },
-                client,
-                console,
-            )
-            .await
+            let description = description.unwrap_or_default();
+            let request = AddSnapshot { node, engine, key, snapshot, memory, description };
+            job.run(&request, client, console).await
         }
         SnapshotCommand::Rollback(SnapshotArgs { guest, name: snapshot, confirmation, job }) => {
-            confirmation.require(&format!("this discards all changes to {guest} since the snapshot {snapshot}, and closes its consoles"), console)?;
+            let loss = format!(
+                "this discards all changes to {guest} since the snapshot {snapshot}, and closes \
+                 its consoles"
+            );
+            confirmation.require(&loss, console)?;
             job.run(&RollBackSnapshot { node, engine, key, snapshot }, client, console).await
         }
         SnapshotCommand::Remove(SnapshotArgs { guest, name: snapshot, confirmation, job }) => {
-            confirmation
-                .require(&format!("this deletes the snapshot {snapshot} of {guest}"), console)?;
+            let loss = format!("this deletes the snapshot {snapshot} of {guest}");
+            confirmation.require(&loss, console)?;
             job.run(&RemoveSnapshot { node, engine, key, snapshot }, client, console).await
         }
     }
@@ -110,14 +110,17 @@ async fn list_snapshots(
     if console.wants_json() {
         return console.print_json(&list);
     }
-    list.unavailable.iter().for_each(|why| console.warn(why));
+    if let Some(why) = &list.unavailable {
+        console.warn(why);
+    }
     if list.snapshots.is_empty() {
         console.print_info(format_args!("{guest} has no snapshots"));
         return Ok(());
     }
+
     let mut table = Table::new(&["NAME", "TIME", "MEMORY", "CURRENT", "DESCRIPTION"]);
     for (depth, snapshot) in list.tree() {
-        let branch = depth.checked_sub(1).map(|it| "   ".repeat(it) + "└─ ").unwrap_or_default();
+        let branch = if depth == 0 { String::new() } else { "   ".repeat(depth - 1) + "└─ " };
         table.add_row([
             (branch + &snapshot.name).as_str(),
             &format_time_ms(snapshot.time_ms),
@@ -125,10 +128,9 @@ async fn list_snapshots(
             if list.current.as_ref() == Some(&snapshot.name) { "yes" } else { "" },
             &snapshot.description,
         ]);
-        snapshot
-            .problem
-            .iter()
-            .for_each(|why| console.warn(format_args!("{}: {why}", snapshot.name)));
+        if let Some(why) = &snapshot.problem {
+            console.warn(format_args!("{}: {why}", snapshot.name));
+        }
     }
     console.print_table(&table)
 }

@@ -1,4 +1,4 @@
-//! The command `peerage image list`.
+//! The command `peerage image list`, which merges the images of many storages into one table.
 
 use futures_util::{StreamExt as _, stream};
 use peerage_api::images::{
@@ -21,18 +21,18 @@ pub(super) async fn list_images(
     console: &mut Console,
 ) -> CliResult {
     let requests = plan_requests(storage, node, client).await?;
-    let responses = stream::iter(&requests).map(|it| client.call(it)).buffered(REQUESTS_MAX);
+    let responses =
+        stream::iter(&requests).map(|request| client.call(request)).buffered(REQUESTS_MAX);
     let responses: Vec<_> = console.with_progress("querying the nodes", responses.collect()).await;
-    let mut all = Vec::new();
+
+    let mut all_images = Vec::new();
     let mut is_complete = true;
     for (ListImages { node, storage }, response) in requests.iter().zip(responses) {
         match response {
             Ok(ImageList { location, images }) => {
-                all.extend(
-                    images
-                        .into_iter()
-                        .map(|image| StoredImage { location: location.clone(), image }),
-                );
+                for image in images {
+                    all_images.push(StoredImage { location: location.clone(), image });
+                }
             }
             Err(error) if requests.len() == 1 => return Err(error.into()),
             Err(error) => {
@@ -42,60 +42,83 @@ pub(super) async fn list_images(
             }
         }
     }
+
     if console.wants_json() {
-        console.print_json(&all)?;
-    } else if !all.is_empty() {
-        console.print_table(&to_table(&all))?;
+        console.print_json(&all_images)?;
+    } else if !all_images.is_empty() {
+        console.print_table(&to_table(&all_images))?;
     } else if is_complete {
         console.print_info("no images: `peerage image add --help` shows how to add one");
     }
-    let incomplete = ApiError::new(ErrorCode::Failed, "the list is incomplete");
-    is_complete.then_some(()).ok_or(incomplete.hint("to ask only one node, use --node").into())
+    if !is_complete {
+        let error = ApiError::new(ErrorCode::Failed, "the list is incomplete");
+        return Err(error.hint("to ask only one node, use --node").into());
+    }
+    Ok(())
 }
 
-/// Returns one request for each shared storage, and one for each node of the others.
+/// Returns one request for each shared storage, and one for each node of a local storage.
+/// `storage` and `node` narrow the choice.
 async fn plan_requests(
     storage: Option<String>,
     node: Option<String>,
     client: &Client,
 ) -> Result<Vec<ListImages>, ApiError> {
-    if let (Some(storage), Some(_)) = (&storage, &node) {
+    if let Some(storage) = &storage
+        && node.is_some()
+    {
         return Ok(vec![ListImages { node, storage: storage.clone() }]);
     }
+
     let mut storages = client.call(&ListImageStorages {}).await?;
-    let name = match &node {
-        // Only the node can resolve an ID, which takes a further privilege.
-        Some(node) if !storages.iter().any(|it| it.nodes.contains(node)) => {
-            Some(client.clone().through(Some(node)).call(&GetStatus {}).await?.node.name)
+    let node_name = match &node {
+        // `node` may be an ID, which only that node can resolve. Asking it takes a further
+        // privilege, so it is asked only if no storage lists `node` as a name.
+        Some(node) if !storages.iter().any(|storage| storage.nodes.contains(node)) => {
+            let status = client.clone().through(Some(node)).call(&GetStatus {}).await?;
+            Some(status.node.name)
         }
-        name => name.clone(),
+        _ => node.clone(),
     };
-    storages.retain(|it| storage.as_ref().is_none_or(|id| *id == it.id));
+    if let Some(id) = &storage {
+        storages.retain(|storage| storage.id == *id);
+    }
+
     let mut requests = Vec::new();
     for ImageStorage { id, shared, nodes, other_nodes } in storages {
-        let request = |node| ListImages { node, storage: id.clone() };
-        let mut nodes = nodes.into_iter().chain(other_nodes);
-        match &name {
-            Some(name) => requests.extend(nodes.find(|it| it == name).map(Some).map(request)),
-            None if shared => requests.push(request(None)),
-            None => requests.extend(nodes.map(Some).map(request)),
+        if let Some(name) = &node_name {
+            if nodes.contains(name) || other_nodes.contains(name) {
+                requests.push(ListImages { node: Some(name.clone()), storage: id });
+            }
+        } else if shared {
+            requests.push(ListImages { node: None, storage: id });
+        } else {
+            for name in nodes.into_iter().chain(other_nodes) {
+                requests.push(ListImages { node: Some(name), storage: id.clone() });
+            }
         }
     }
-    // The agent explains what is wrong with the storage.
-    let unlisted = storage.filter(|_| requests.is_empty());
-    requests.extend(unlisted.map(|storage| ListImages { node, storage }));
+
+    // Ask for a named storage even if it is not listed, so that the agent explains what is wrong.
+    if requests.is_empty()
+        && let Some(storage) = storage
+    {
+        requests.push(ListImages { node, storage });
+    }
     Ok(requests)
 }
 
 fn to_table(images: &[StoredImage]) -> Table {
     let mut table = Table::new(&["IMAGE", "NODE", "FORMAT", "SIZE", "DISK SIZE", "VMS", "PROBLEM"]);
     for StoredImage { location, image } in images {
+        let disk_size =
+            if image.format.is_some() { Some(image.virtual_size.to_string()) } else { None };
         table.add_row([
             format!("{}/{}", location.storage, image.name).as_str(),
             if location.shared { "(shared)" } else { &location.node },
             or_unknown(image.format.map(ImageFormat::as_str)),
             &image.size.to_string(),
-            or_unknown(image.format.map(|_| image.virtual_size.to_string()).as_deref()),
+            or_unknown(disk_size.as_deref()),
             &image.used_by.to_string(),
             image.problem.as_deref().unwrap_or_default(),
         ]);

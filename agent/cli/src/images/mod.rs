@@ -1,4 +1,4 @@
-//! The `peerage image` commands.
+//! The `peerage image` commands, which manage the ISO and disk images that VMs are created from.
 
 mod list;
 mod upload;
@@ -83,26 +83,37 @@ pub(super) async fn run_image_command(
         ImageCommand::List { storage } => list::list_images(storage, node, client, console).await,
         ImageCommand::Add(args) => add_image(args, node, client, console).await,
         ImageCommand::Remove { image, confirmation } => {
-            let request = ListImages { node, storage: image.storage().to_owned() };
-            let ImageLocation { storage, node, shared } = client.call(&request).await?.location;
-            let place = if shared { String::new() } else { format!(" on {node}") };
-            if !confirmation.yes && !console.can_prompt() {
-                let loss = ApiError::new(
-                    ErrorCode::Refused,
-                    format!("this deletes the image {image}{place}"),
-                );
-                return Err(loss
-                    .hint("nothing was changed; without a terminal, confirm with --yes")
-                    .into());
-            }
-            confirmation.ask(&format!("Delete the image {image}{place} permanently?"), console)?;
-            let request =
-                RemoveImage { node: Some(node), storage: storage.into(), name: image.name() };
-            print_result(&client.call(&request).await?.task, client, console).await
+            remove_image(image, confirmation, node, client, console).await
         }
     }
 }
 
+async fn remove_image(
+    image: ImageRef,
+    confirmation: Confirmation,
+    node: Option<String>,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    // The listing shows which node serves the storage, so that the question can name the node.
+    let listing = ListImages { node, storage: image.storage().to_owned() };
+    let ImageLocation { storage, node, shared } = client.call(&listing).await?.location;
+    let place = if shared { String::new() } else { format!(" on {node}") };
+
+    if !confirmation.yes && !console.can_prompt() {
+        let message = format!("this deletes the image {image}{place}");
+        let error = ApiError::new(ErrorCode::Refused, message)
+            .hint("nothing was changed; without a terminal, confirm with --yes");
+        return Err(error.into());
+    }
+    confirmation.ask(&format!("Delete the image {image}{place} permanently?"), console)?;
+
+    let request = RemoveImage { node: Some(node), storage: storage.into(), name: image.name() };
+    let started = client.call(&request).await?;
+    print_result(&started.task, client, console).await
+}
+
+/// Has a node download the image if the source is a URL, and otherwise uploads it.
 async fn add_image(
     args: AddArgs,
     node: Option<String>,
@@ -111,39 +122,39 @@ async fn add_image(
 ) -> CliResult {
     let AddArgs { storage, source, name, sha256, detach } = args;
     let storage = storage.into();
-    let task = match source.to_str().filter(|it| it.contains("://")) {
-        Some(url) => {
-            let started = client
-                .call(&DownloadImage { node, storage, url: url.to_owned(), name, sha256 })
-                .await?;
-            if detach {
-                print_follow_hint(&started.task, console);
-                return match console.wants_json() {
-                    true => console.print_json(&started),
-                    false => console.print_line(&started.task),
-                };
-            }
-            started.task
+
+    if let Some(url) = source.to_str()
+        && url.contains("://")
+    {
+        let request = DownloadImage { node, storage, url: url.to_owned(), name, sha256 };
+        let started = client.call(&request).await?;
+        if !detach {
+            return print_result(&started.task, client, console).await;
         }
-        None if detach => {
-            let error = ApiError::new(
-                ErrorCode::BadRequest,
-                "an upload cannot continue without this command",
-            );
-            return Err(error
-                .hint("leave out --detach, or give a URL for the node to download")
-                .into());
+        print_follow_hint(&started.task, console);
+        if console.wants_json() {
+            return console.print_json(&started);
         }
-        None => {
-            let file = SourceFile::open(source)?;
-            let name = name.map_or_else(|| file.image_name(), Ok)?;
-            let request = UploadImage { node, storage, name, size: file.size, sha256 };
-            upload::upload_file(file, &request, client, console).await?
-        }
+        return console.print_line(&started.task);
+    }
+
+    if detach {
+        let message = "an upload cannot continue without this command";
+        let error = ApiError::new(ErrorCode::BadRequest, message)
+            .hint("leave out --detach, or give a URL for the node to download");
+        return Err(error.into());
+    }
+    let file = SourceFile::open(source)?;
+    let name = match name {
+        Some(name) => name,
+        None => file.image_name()?,
     };
+    let request = UploadImage { node, storage, name, size: file.size, sha256 };
+    let task = upload::upload_file(file, &request, client, console).await?;
     print_result(&task, client, console).await
 }
 
+/// Follows a task to its end. With `--json`, prints the image that the task added or deleted.
 async fn print_result(task: &str, client: &Client, console: &mut Console) -> CliResult {
     let image: StoredImage = follow_job(task, client, console).await?;
     if console.wants_json() { console.print_json(&image) } else { Ok(()) }

@@ -1,4 +1,6 @@
-//! The client's end of an upload.
+//! The client's end of an image upload.
+//!
+//! Flow control is credit-based: at most `UPLOAD_WINDOW_BYTES` are sent and not yet acknowledged.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -34,20 +36,8 @@ pub(super) struct SourceFile {
 impl SourceFile {
     /// Opens a file, or stdin for `-`.
     pub(super) fn open(path: PathBuf) -> Result<Self, ApiError> {
-        let open = || {
-            let mut file = match path.as_os_str() == "-" {
-                true => io::stdin().as_fd().try_clone_to_owned()?.into(),
-                false => File::open(&path)?,
-            };
-            match file.metadata()? {
-                it if it.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-                it if it.is_file() => {
-                    Ok((Some(it.len().saturating_sub(file.stream_position()?)), file))
-                }
-                _ => Ok((None, file)),
-            }
-        };
-        let (size, file) = open().map_err(|error| read_error(&path, &error))?;
+        let mut file = open_file_or_stdin(&path).map_err(|error| read_error(&path, &error))?;
+        let size = remaining_size(&mut file).map_err(|error| read_error(&path, &error))?;
         Ok(Self { path, file, size })
     }
 
@@ -63,7 +53,8 @@ impl SourceFile {
         })
     }
 
-    /// Reads on a thread of its own, since the runtime would wait at its end for a silent pipe.
+    /// Reads the file in chunks, on a dedicated thread. With a blocking task instead, the runtime's
+    /// shutdown would wait for a pipe that delivers no data.
     fn into_chunks(mut self) -> mpsc::Receiver<Result<Bytes, ApiError>> {
         let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
         std::thread::spawn(move || {
@@ -84,6 +75,27 @@ impl SourceFile {
     }
 }
 
+fn open_file_or_stdin(path: &Path) -> io::Result<File> {
+    if path.as_os_str() == "-" {
+        let stdin = io::stdin().as_fd().try_clone_to_owned()?;
+        return Ok(File::from(stdin));
+    }
+    File::open(path)
+}
+
+/// Returns the bytes left to read in a regular file, or `None` for a pipe or a device.
+fn remaining_size(file: &mut File) -> io::Result<Option<u64>> {
+    let metadata = file.metadata()?;
+    if metadata.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    if !metadata.is_file() {
+        return Ok(None);
+    }
+    let position = file.stream_position()?;
+    Ok(Some(metadata.len().saturating_sub(position)))
+}
+
 /// Uploads a file, and returns the ID of the task that has stored it.
 pub(super) async fn upload_file(
     file: SourceFile,
@@ -97,16 +109,20 @@ pub(super) async fn upload_file(
             break task;
         }
     };
+
+    // One permit stands for one byte. Sending uses permits up, and acknowledgements return them.
     let credit = Semaphore::new(UPLOAD_WINDOW_BYTES);
-    let stored = Cell::new(0);
-    let begun = Instant::now();
+    let acked_bytes = Cell::new(0);
+    let started_at = Instant::now();
     let sending = async {
         let mut chunks = file.into_chunks();
-        while let Some(chunk) = chunks.recv().await.transpose()? {
+        while let Some(chunk) = chunks.recv().await {
+            let chunk = chunk?;
             credit.acquire_many(chunk.len() as u32).await.expect("it is never closed").forget();
             socket.send(Message::Data(Channel::Main, chunk)).await;
         }
         socket.send(Control::Eof).await;
+        // From here on, only the agent's response ends the transfer.
         pending::<Result<(), ApiError>>().await
     };
     let receiving = async {
@@ -114,7 +130,7 @@ pub(super) async fn upload_file(
             match next_control(&socket).await? {
                 Control::Ack { bytes } => {
                     credit.add_permits(bytes as usize);
-                    stored.set(stored.get() + u64::from(bytes));
+                    acked_bytes.set(acked_bytes.get() + u64::from(bytes));
                 }
                 Control::Exit { .. } => return Ok(task),
                 _ => {}
@@ -127,20 +143,22 @@ pub(super) async fn upload_file(
             end = receiving => end,
         }
     };
-    let progress = async || {
-        let done = stored.get();
-        let format = |bytes| ByteSize(bytes).to_binary_units();
-        let amount = request
-            .size
-            .map_or_else(|| format(done), |total| format_bar(Progress::new(done, total)));
-        Some(format!(
-            "{amount}, {}/s",
-            format((done as f64 / begun.elapsed().as_secs_f64()) as u64)
-        ))
-    };
+
+    let progress = async || Some(format_progress(acked_bytes.get(), request.size, started_at));
     console.with_progress_detail("uploading", progress, transfer).await
 }
 
+/// Formats how much is uploaded, as a bar if the total is known, and the average rate.
+fn format_progress(done_bytes: u64, total_bytes: Option<u64>, started_at: Instant) -> String {
+    let amount = match total_bytes {
+        Some(total_bytes) => format_bar(Progress::new(done_bytes, total_bytes)),
+        None => ByteSize(done_bytes).to_binary_units(),
+    };
+    let bytes_per_second = done_bytes as f64 / started_at.elapsed().as_secs_f64();
+    format!("{amount}, {}/s", ByteSize(bytes_per_second as u64).to_binary_units())
+}
+
+/// Receives a control message. An error from the agent becomes `Err`, and data becomes `Unknown`.
 async fn next_control(socket: &MessageSocket) -> Result<Control, ApiError> {
     match socket.receive().await {
         Ok(Message::Control(Control::Error(error))) => Err(error),

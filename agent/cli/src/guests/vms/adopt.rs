@@ -31,14 +31,19 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
     let local = &client.clone().through(None);
     let host = local.call(&GetStatus {}).await?.node;
     let (node, name) = args.name.split_once('/').unwrap_or((&host.name, &args.name));
-    let mut nodes = client.forwarded_to().into_iter().chain([node]);
-    if let Some(other) = nodes.find(|it| !it.eq_ignore_ascii_case(&host.name) && *it != host.id) {
+
+    // Both `--node` and NODE/NAME can name another node.
+    let is_this_host = |node: &str| node.eq_ignore_ascii_case(&host.name) || node == host.id;
+    let mut named_nodes = client.forwarded_to().into_iter().chain([node]);
+    if let Some(other) = named_nodes.find(|node| !is_this_host(node)) {
         let message = format!("this command cannot be forwarded: run it as root on {other}");
         return Err(ApiError::new(ErrorCode::Refused, message).into());
     }
+
     let (_, uuid) = select_vm(&format!("{}/{name}", host.name), local).await?;
-    let permit =
-        local.allowlist_opener()?(args.config.as_deref())?.permit_adoption(uuid.as_str())?;
+    let open_allowlist = local.allowlist_opener()?;
+    let permit = open_allowlist(args.config.as_deref())?.permit_adoption(uuid.as_str())?;
+
     let request = AdoptVm { uuid, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", local.call(&request)).await?;
     if args.job.detach && accepted.task.is_some() {

@@ -1,4 +1,4 @@
-//! `peerage guest backup`.
+//! `peerage guest backup`, which makes, lists, verifies and deletes the backups of VMs.
 
 use clap::{Args, Subcommand};
 use peerage_api::snapshots::format_time_ms;
@@ -85,26 +85,35 @@ pub(super) async fn run_backup_command(
             let (node, uuid) = select_vm(&guest.unwrap_or_default(), client).await?;
             job.run(&BackUpVm { node, uuid, storage, full, no_freeze }, client, console).await
         }
-        Some(VmBackupCommand::List { vm, storage: own, on }) => {
+        Some(VmBackupCommand::List { vm, storage: list_storage, on }) => {
+            // The arguments after `list` override those before it.
             let mut request =
-                ListVmBackups { node: on, storage: own.or(storage), vm: vm.or(guest) };
-            if let Some(guest) = request.vm.as_ref().filter(|it| it.contains('/')) {
+                ListVmBackups { node: on, storage: list_storage.or(storage), vm: vm.or(guest) };
+            // NODE/NAME is a VM that exists, so its node and UUID can be looked up.
+            if let Some(guest) = &request.vm
+                && guest.contains('/')
+            {
                 let (node, uuid) = select_vm(guest, client).await?;
-                (request.node, request.vm) = (request.node.or(Some(node)), Some(uuid.to_string()));
+                if request.node.is_none() {
+                    request.node = Some(node);
+                }
+                request.vm = Some(uuid.to_string());
             }
             list_backups(&request, client, console).await
         }
         Some(VmBackupCommand::Status) => show_status(client, console).await,
         Some(VmBackupCommand::Verify(args)) => {
-            let (node, found) =
+            let (node, selected) =
                 select_backup(&args.backup, args.on, Choice::Newest, client).await?;
-            let BackupRef { storage, uuid, backup } = found.id;
+            let BackupRef { storage, uuid, backup } = selected.id;
             args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
         }
         Some(VmBackupCommand::Remove { args, confirmation }) => {
-            let (node, found) = select_backup(&args.backup, args.on, Choice::Exact, client).await?;
-            confirmation.require(&format!("this deletes the backup {}", found.label()), console)?;
-            let BackupRef { storage, uuid, backup } = found.id;
+            let (node, selected) =
+                select_backup(&args.backup, args.on, Choice::Exact, client).await?;
+            let loss = format!("this deletes the backup {}", selected.label());
+            confirmation.require(&loss, console)?;
+            let BackupRef { storage, uuid, backup } = selected.id;
             args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
         }
     }
@@ -116,7 +125,9 @@ async fn list_backups(
     console: &mut Console,
 ) -> CliResult {
     let list = client.call(request).await?;
-    list.problems.iter().for_each(|why| console.warn(why));
+    for problem in &list.problems {
+        console.warn(problem);
+    }
     if console.wants_json() {
         return console.print_json(&list);
     }
@@ -127,22 +138,36 @@ async fn list_backups(
         ));
         return Ok(());
     }
+
     let mut table = Table::new(&["BACKUP", "TYPE", "SIZE", "CONSISTENCY", "NODE", "JOB", "STATE"]);
-    for backup @ VmBackup { origin, .. } in &list.backups {
+    for backup in &list.backups {
+        let origin = &backup.origin;
+        let kind = if origin.parent.is_some() { "incremental" } else { "full" };
         let size = backup.size.to_string();
-        let known = |text| if origin.time_ms > 0 { text } else { "-" };
-        let verified = backup.verified_ms.map(|it| format!("verified {}", format_time_ms(it)));
+        let is_origin_known = origin.time_ms > 0;
+        let if_known = |text| if is_origin_known { text } else { "-" };
         table.add_row([
             unique_label(backup, &list.backups).as_str(),
-            known(if origin.parent.is_some() { "incremental" } else { "full" }),
-            known(&size),
-            known(origin.consistency.as_str()),
-            known(&origin.node),
+            if_known(kind),
+            if_known(&size),
+            if_known(origin.consistency.as_str()),
+            if_known(&origin.node),
             or_unknown(origin.job.as_deref()),
-            backup.problem.as_deref().or(verified.as_deref()).unwrap_or("not verified"),
+            &format_state(backup),
         ]);
     }
     console.print_table(&table)
+}
+
+/// Returns a backup's problem, or else when the backup was verified.
+fn format_state(backup: &VmBackup) -> String {
+    if let Some(problem) = &backup.problem {
+        return problem.clone();
+    }
+    match backup.verified_ms {
+        Some(time_ms) => format!("verified {}", format_time_ms(time_ms)),
+        None => "not verified".to_owned(),
+    }
 }
 
 async fn show_status(client: &Client, console: &mut Console) -> CliResult {
@@ -156,15 +181,19 @@ async fn show_status(client: &Client, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(&coverage);
     }
+
     let mut table = Table::new(&["VM", "STATE", "JOBS", "LAST GOOD BACKUP", "PROBLEM"]);
     for vm in &coverage.vms {
+        let last_backup = match &vm.last {
+            // The first 19 characters of an RFC 3339 time end with the whole seconds.
+            Some(last) => format!("{:.19}Z on {}", last.time, last.storage),
+            None => "none".to_owned(),
+        };
         table.add_row([
             format!("{}/{}", vm.node, vm.name).as_str(),
             vm.state.as_str(),
             or_unknown(Some(&vm.jobs.join(","))),
-            &vm.last
-                .as_ref()
-                .map_or("none".to_owned(), |it| format!("{:.19}Z on {}", it.time, it.storage)),
+            &last_backup,
             vm.problem.as_deref().unwrap_or_default(),
         ]);
     }

@@ -1,4 +1,4 @@
-//! `peerage guest backup-job`.
+//! `peerage guest backup-job`, which manages the jobs that back up VMs on a schedule.
 
 use clap::{Args, Subcommand};
 use peerage_api::vm_backups::{
@@ -71,29 +71,23 @@ pub struct BackupJobArgs {
 
 impl BackupJobArgs {
     fn into_options(self) -> JobOptions {
-        let Self {
-            storage,
-            schedule,
-            target,
-            exclude,
-            retention,
-            verify_days,
-            freeze,
-            comment,
-            enable,
-            disable,
-            ..
-        } = self;
+        let enabled = if self.enable {
+            Some(true)
+        } else if self.disable {
+            Some(false)
+        } else {
+            None
+        };
         JobOptions {
-            schedule,
-            target,
-            exclude,
-            storage,
-            retention,
-            verify_days,
-            freeze,
-            comment,
-            enabled: (enable || disable).then_some(enable),
+            schedule: self.schedule,
+            target: self.target,
+            exclude: self.exclude,
+            storage: self.storage,
+            retention: self.retention,
+            verify_days: self.verify_days,
+            freeze: self.freeze,
+            comment: self.comment,
+            enabled,
         }
     }
 }
@@ -103,44 +97,54 @@ pub(super) async fn run_job_command(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (job, done) = match command {
+    match command {
         BackupJobCommand::List => {
             let jobs = client.call(&ListBackupJobs {}).await?;
-            return if console.wants_json() {
-                console.print_json(&jobs)
-            } else {
-                print_jobs(&jobs, client, console).await
-            };
+            if console.wants_json() {
+                return console.print_json(&jobs);
+            }
+            print_jobs(&jobs, client, console).await
         }
-        BackupJobCommand::Add(args) => (
-            client
-                .call(&AddBackupJob { job: args.job.clone(), options: args.into_options() })
-                .await?,
-            None,
-        ),
-        BackupJobCommand::Set(args) => (
-            client
-                .call(&SetBackupJob { job: args.job.clone(), options: args.into_options() })
-                .await?,
-            None,
-        ),
-        BackupJobCommand::Run { job } => (
-            client.call(&RunBackupJob { job }).await?,
-            Some("was started: `peerage guest backup status` shows its progress"),
-        ),
+        BackupJobCommand::Add(args) => {
+            let request = AddBackupJob { job: args.job.clone(), options: args.into_options() };
+            let details = client.call(&request).await?;
+            print_job(details, client, console).await
+        }
+        BackupJobCommand::Set(args) => {
+            let request = SetBackupJob { job: args.job.clone(), options: args.into_options() };
+            let details = client.call(&request).await?;
+            print_job(details, client, console).await
+        }
+        BackupJobCommand::Run { job } => {
+            let details = client.call(&RunBackupJob { job }).await?;
+            let done = "was started: `peerage guest backup status` shows its progress";
+            print_outcome(&details, done, console)
+        }
         BackupJobCommand::Remove { job, confirmation } => {
             confirmation.ask(&format!("Remove the backup job {job}?"), console)?;
-            (client.call(&RemoveBackupJob { job }).await?, Some("was removed; its backups stay"))
+            let details = client.call(&RemoveBackupJob { job }).await?;
+            print_outcome(&details, "was removed; its backups stay", console)
         }
-    };
-    match done {
-        _ if console.wants_json() => return console.print_json(&job),
-        Some(done) => console.print_info(format_args!("the backup job {} {done}", job.job)),
-        None => print_jobs(&[job], client, console).await?,
     }
+}
+
+/// Says what was `done` to a job. With `--json`, prints the job instead.
+fn print_outcome(details: &BackupJobDetails, done: &str, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(details);
+    }
+    console.print_info(format_args!("the backup job {} {done}", details.job));
     Ok(())
 }
 
+async fn print_job(details: BackupJobDetails, client: &Client, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(&details);
+    }
+    print_jobs(&[details], client, console).await
+}
+
+/// Prints a table of jobs, and warns of each job that has a problem or selects no VM.
 async fn print_jobs(
     jobs: &[BackupJobDetails],
     client: &Client,
@@ -150,6 +154,7 @@ async fn print_jobs(
         console.print_info("there are no backup jobs: `peerage guest backup-job add` adds one");
         return Ok(());
     }
+
     let coverage = client.call(&GetBackupCoverage {}).await?;
     let mut table = Table::new(&[
         "JOB",
@@ -164,25 +169,36 @@ async fn print_jobs(
         "COMMENT",
     ]);
     for job in jobs {
-        let count = coverage.vms.iter().filter(|it| it.jobs.contains(&job.job)).count();
-        let idle = (count == 0).then(|| "it selects no VM of libvirt".to_owned());
-        job.problem
-            .iter()
-            .chain(&idle)
-            .for_each(|why| console.warn(format_args!("{}: {why}", job.job)));
+        let vm_count = coverage.vms.iter().filter(|vm| vm.jobs.contains(&job.job)).count();
+        let mut warn = |why: &str| console.warn(format_args!("{}: {why}", job.job));
+        if let Some(problem) = &job.problem {
+            warn(problem);
+        }
+        if vm_count == 0 {
+            warn("it selects no VM of libvirt");
+        }
+
+        let next_run = match &job.next {
+            // The first 19 characters of an RFC 3339 time end with the whole seconds.
+            Some(time) => format!("{it:.19}Z", it = time),
+            None => "disabled".to_owned(),
+        };
+        let target = if job.exclude.is_empty() {
+            job.target.clone()
+        } else {
+            format!("{} except {}", job.target, job.exclude)
+        };
+        let verify_interval =
+            if job.verify_days == 0 { "no".to_owned() } else { format!("{}d", job.verify_days) };
         table.add_row([
             job.job.as_str(),
             &job.schedule,
-            &job.next.as_ref().map_or("disabled".to_owned(), |it| format!("{it:.19}Z")),
-            &if job.exclude.is_empty() {
-                job.target.clone()
-            } else {
-                format!("{} except {}", job.target, job.exclude)
-            },
-            &count.to_string(),
+            &next_run,
+            &target,
+            &vm_count.to_string(),
             &job.storage,
             &job.retention,
-            &if job.verify_days == 0 { "no".to_owned() } else { format!("{}d", job.verify_days) },
+            &verify_interval,
             if job.freeze { "yes" } else { "no" },
             &job.comment,
         ]);

@@ -8,13 +8,16 @@ use peerage_api::{ApiError, ErrorCode};
 use crate::Client;
 use crate::guests::selector::usage_error;
 
+const HINT: &str = "`peerage guest backup list` shows the backups; for those on another node's \
+                    local storage, add --on NODE";
+
 /// Which backup a name stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// The newest whose time starts as given, even if it is damaged: an older one is not a substitute
-    /// that a program may choose.
+    /// The newest backup whose time starts as given, even if it is damaged. Only the user may
+    /// decide to fall back to an older backup.
     Newest,
-    /// The only one with that time.
+    /// The only backup whose time starts as given. The time is required.
     Exact,
 }
 
@@ -25,54 +28,53 @@ pub(super) async fn select_backup(
     choice: Choice,
     client: &Client,
 ) -> Result<(String, VmBackup), ApiError> {
-    const HINT: &str = "`peerage guest backup list` shows the backups; for those on another node's local storage, add --on NODE";
-    let (storage, vm, time) = match Vec::from_iter(text.split_terminator('/'))[..] {
+    let parts: Vec<&str> = text.split_terminator('/').collect();
+    let (storage, vm, time_prefix) = match parts[..] {
         [storage, vm] if choice == Choice::Newest => (storage, vm, String::new()),
         [storage, vm, time] if !time.is_empty() => (storage, vm, time.replace(':', "")),
         _ => {
-            return Err(usage_error(format!(
-                "{text:?} does not name a backup: write STORAGE/VM/TIME"
-            ))
-            .hint(HINT));
+            let message = format!("{text:?} does not name a backup: write STORAGE/VM/TIME");
+            return Err(usage_error(message).hint(HINT));
         }
     };
-    let list = client
-        .call(&ListVmBackups { node, storage: Some(storage.to_owned()), vm: Some(vm.to_owned()) })
-        .await?;
-    let matches = Vec::from_iter(
-        list.backups.into_iter().filter(|it| it.id.backup.as_str().starts_with(&time)),
-    );
-    let vms = Vec::from_iter(BTreeSet::from_iter(matches.iter().map(|it| it.id.uuid.as_str())));
-    if vms.len() > 1 {
-        return Err(usage_error(format!(
+
+    let request =
+        ListVmBackups { node, storage: Some(storage.to_owned()), vm: Some(vm.to_owned()) };
+    let list = client.call(&request).await?;
+    let mut matches = list.backups;
+    matches.retain(|backup| backup.id.backup.as_str().starts_with(&time_prefix));
+
+    let uuids: BTreeSet<&str> = matches.iter().map(|backup| backup.id.uuid.as_str()).collect();
+    if uuids.len() > 1 {
+        let uuids: Vec<&str> = uuids.into_iter().collect();
+        let message = format!(
             "several VMs were named {vm}: give the time too, or one of the UUIDs {}",
-            vms.join(", ")
-        ))
-        .hint(HINT));
+            uuids.join(", ")
+        );
+        return Err(usage_error(message).hint(HINT));
     }
     if choice == Choice::Exact && matches.len() > 1 {
-        return Err(usage_error(format!(
-            "{text} matches {} backups: give the whole time",
-            matches.len()
-        ))
-        .hint(HINT));
+        let message = format!("{text} matches {} backups: give the whole time", matches.len());
+        return Err(usage_error(message).hint(HINT));
     }
-    let Some(newest) = matches.into_iter().max_by_key(|it| it.id.backup.clone()) else {
-        let hint = list.problems.first().map_or(HINT, String::as_str);
-        return Err(ApiError::new(
-            ErrorCode::NotFound,
-            format!("{} has no backup {text}", list.node),
-        )
-        .hint(hint));
+
+    let Some(newest) = matches.iter().max_by_key(|backup| &backup.id.backup) else {
+        let message = format!("{} has no backup {text}", list.node);
+        let hint = match list.problems.first() {
+            Some(problem) => problem.as_str(),
+            None => HINT,
+        };
+        return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint));
     };
-    Ok((list.node, newest))
+    Ok((list.node, newest.clone()))
 }
 
-/// Returns the shortest name that selects a backup.
+/// Returns the shortest name that selects a backup among `all`.
 pub(super) fn unique_label(backup: &VmBackup, all: &[VmBackup]) -> String {
-    let is_renamed = all.iter().any(|it| it.id.uuid == backup.id.uuid && it.name != backup.name);
-    let is_shared = all
-        .iter()
-        .any(|it| it.name == backup.name && it.id != backup.id && it.label() == backup.label());
-    if is_renamed || is_shared { backup.id.to_string() } else { backup.label() }
+    let is_vm_renamed =
+        all.iter().any(|other| other.id.uuid == backup.id.uuid && other.name != backup.name);
+    let is_label_ambiguous = all.iter().any(|other| {
+        other.name == backup.name && other.id != backup.id && other.label() == backup.label()
+    });
+    if is_vm_renamed || is_label_ambiguous { backup.id.to_string() } else { backup.label() }
 }

@@ -1,4 +1,4 @@
-//! `peerage guest set`.
+//! `peerage guest set`, which changes the hardware and options of a VM.
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
@@ -55,7 +55,13 @@ pub struct SetArgs {
     #[arg(long, value_name = "CARD", value_delimiter = ',')]
     remove_net: Vec<String>,
     /// The image in the CD drive, or none
-    #[arg(long, value_name = "STORAGE/NAME", alias = "cdrom", value_parser = parse_iso_or_none, add = image_completer(|it| it.is_iso()))]
+    #[arg(
+        long,
+        value_name = "STORAGE/NAME",
+        alias = "cdrom",
+        value_parser = parse_iso_or_none,
+        add = image_completer(|name| name.is_iso())
+    )]
     iso: Option<OrNone<ImageRef>>,
     /// The boot order, such as disk0,cdrom
     #[arg(long, value_name = "DEVICES", value_delimiter = ',')]
@@ -92,7 +98,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         set_nets: args.set_net,
         remove_nets: args.remove_net,
         eject: args.iso == Some(OrNone(None)),
-        iso: args.iso.and_then(|it| it.0),
+        iso: args.iso.and_then(|OrNone(image)| image),
         boot: args.boot,
         onboot: args.onboot,
         protection: args.protection,
@@ -103,22 +109,37 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         let error = usage_error("no change was given".to_owned());
         return Err(error.hint("`peerage guest set --help` lists the options").into());
     }
+
     let (node, uuid) = select_vm(&args.guest, client).await?;
     let request = ChangeVm { node, uuid, changes, dry_run: args.job.dry_run };
-    let removed = &request.changes.remove_disks;
-    if !(removed.is_empty() || args.keep_disks || request.dry_run || args.confirmation.yes) {
-        client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
-        let ChangeVm { node, uuid, .. } = request.clone();
-        let mut vm = client.call(&GetVm { node, uuid }).await?;
-        vm.disks.retain(|disk| removed.contains(&disk.name));
-        let summary = match vm.running {
-            true => "this detaches these disks if the VM uses them, and otherwise deletes them",
-            false => "this deletes these disks and their data",
-        };
-        let loss = describe_loss(summary, &vm.disks, console)?;
-        console.warn(loss.message);
+    let deletes_disks = !request.changes.remove_disks.is_empty() && !args.keep_disks;
+    if deletes_disks && !request.dry_run && !args.confirmation.yes {
+        warn_of_disk_loss(&request, client, console).await?;
         args.confirmation.ask(&format!("Remove them from {}?", args.guest), console)?;
     }
+
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.report(VmAction::Change, &accepted, client, console).await
+}
+
+/// Lists the disks that a change removes. Fails if there is no terminal to confirm on.
+async fn warn_of_disk_loss(
+    request: &ChangeVm,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    // A dry run comes first, so that the user is not asked about a change that would be refused.
+    client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
+
+    let vm = client.call(&GetVm { node: request.node.clone(), uuid: request.uuid.clone() }).await?;
+    let mut disks = vm.disks;
+    disks.retain(|disk| request.changes.remove_disks.contains(&disk.name));
+    let summary = if vm.running {
+        "this detaches these disks if the VM uses them, and otherwise deletes them"
+    } else {
+        "this deletes these disks and their data"
+    };
+    let loss = describe_loss(summary, &disks, console)?;
+    console.warn(loss.message);
+    Ok(())
 }

@@ -44,7 +44,11 @@ pub(super) struct CloudInitArgs {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', alias = "nameserver")]
     dns: Vec<IpAddr>,
     /// Your own user-data file, instead of a user, keys and a password
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "ssh_key", "password", "password_stdin"])]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["user", "ssh_key", "password", "password_stdin"]
+    )]
     user_data: Option<PathBuf>,
 }
 
@@ -56,21 +60,31 @@ impl CloudInitArgs {
             let error = usage_error("only one option can read stdin".to_owned());
             return Err(error.hint("give the SSH keys as files").into());
         }
+
         let (dhcp, addresses): (Vec<_>, Vec<_>) =
-            self.ip.into_iter().partition(|it| it.eq_ignore_ascii_case("dhcp"));
+            self.ip.into_iter().partition(|ip| ip.eq_ignore_ascii_case("dhcp"));
         if !dhcp.is_empty() && !addresses.is_empty() {
             return Err(usage_error("--ip takes either dhcp or fixed addresses".to_owned()).into());
         }
-        let ssh_keys = self.ssh_key.iter().map(|path| read_public_keys(path, console));
-        let ssh_keys = ssh_keys.collect::<Result<_, _>>()?;
-        let user_data = self.user_data.map(|path| read_user_data(&path, console)).transpose()?;
-        let password = (self.password || self.password_stdin)
-            .then(|| read_new_password(self.password_stdin, console))
-            .transpose()?;
+
+        let mut ssh_keys = Vec::new();
+        for path in &self.ssh_key {
+            ssh_keys.push(read_public_keys(path, console)?);
+        }
+        let user_data = match &self.user_data {
+            Some(path) => Some(read_user_data(path, console)?),
+            None => None,
+        };
+        let password = if self.password || self.password_stdin {
+            Some(read_new_password(self.password_stdin, console)?)
+        } else {
+            None
+        };
         if password.as_ref().is_some_and(String::is_empty) {
             let error = usage_error("the password is empty".to_owned());
             return Err(error.hint("for a user without a password, leave the option out").into());
         }
+
         let Self { hostname, user, gateway: gateways, dns, .. } = self;
         Ok(CloudInitOptions {
             hostname,
@@ -85,7 +99,7 @@ impl CloudInitArgs {
     }
 }
 
-/// A script with CRLF line endings would not run in the guest.
+/// Reads a text file, and converts CRLF to LF. A script with CRLF would not run in the guest.
 fn read_unix_text(path: &Path, console: &mut Console) -> Result<String, ApiError> {
     Ok(read_text_file(path, FILE_BYTES_MAX, console)?.replace("\r\n", "\n"))
 }
@@ -96,24 +110,33 @@ fn read_public_keys(path: &Path, console: &mut Console) -> Result<String, ApiErr
     if text.lines().any(starts_private_key) {
         return Err(private_key_error(path));
     }
-    let lines = text.lines().map(str::trim);
-    let keys = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')));
-    // After its type, a key starts with the 32-bit length of that type (RFC 4253, 6.6), in Base64.
-    let is_key = |line: &&str| line.split_whitespace().skip(1).any(|it| it.starts_with("AAAA"));
-    if keys.is_empty() || !keys.iter().all(is_key) {
+
+    let keys: Vec<&str> = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
+    if keys.is_empty() || !keys.iter().all(|line| looks_like_public_key(line)) {
         return Err(usage_error(format!("{} is not a list of public SSH keys", input_name(path)))
             .hint("give a file with one key on each line, such as ~/.ssh/id_ed25519.pub"));
     }
     Ok(keys.join("\n"))
 }
 
-/// User data may contain private keys, such as the guest's host keys, but never is one.
+fn looks_like_public_key(line: &str) -> bool {
+    // After its type, a key starts with the 32-bit length of that type (RFC 4253, 6.6), in Base64.
+    line.split_whitespace().skip(1).any(|word| word.starts_with("AAAA"))
+}
+
+/// Reads a user-data file, and refuses a file that starts with a private key. Further down, user
+/// data may contain private keys, such as the guest's host keys.
 fn read_user_data(path: &Path, console: &mut Console) -> Result<String, ApiError> {
     let text = read_unix_text(path, console)?;
-    match text.trim_start().lines().next().is_some_and(starts_private_key) {
-        true => Err(private_key_error(path)),
-        false => Ok(text),
+    let first_line = text.trim_start().lines().next();
+    if first_line.is_some_and(starts_private_key) {
+        return Err(private_key_error(path));
     }
+    Ok(text)
 }
 
 fn starts_private_key(line: &str) -> bool {

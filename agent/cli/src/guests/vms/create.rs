@@ -1,4 +1,4 @@
-//! `peerage guest create` and `clone`.
+//! `peerage guest create` and `clone`, the commands that make a new VM.
 
 use std::str::FromStr;
 
@@ -19,19 +19,27 @@ use crate::completion::{
 use crate::guests::selector::{select_vm, usage_error};
 use crate::{CliResult, Client, Console};
 
+const OS_TYPES: &[OsType] = &[OsType::Linux, OsType::Windows];
+const FIRMWARE_TYPES: &[Firmware] = &[Firmware::Bios, Firmware::Uefi, Firmware::UefiSecure];
+
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// The new VM; without a node, peerage picks the one with the most free memory
     #[arg(value_name = "[NODE/]NAME", add = node_prefix_completer())]
     name: NewVmName,
     /// The disk image that the first disk starts from, such as a cloud image
-    #[arg(long, value_name = "STORAGE/NAME", add = image_completer(|it| !it.is_iso()))]
+    #[arg(long, value_name = "STORAGE/NAME", add = image_completer(|name| !name.is_iso()))]
     image: Option<ImageRef>,
     /// Make the first disk an overlay on the image instead of a copy
     #[arg(long, requires = "image")]
     linked: bool,
     /// The image in the CD drive
-    #[arg(long, value_name = "STORAGE/NAME", alias = "cdrom", add = image_completer(|it| it.is_iso()))]
+    #[arg(
+        long,
+        value_name = "STORAGE/NAME",
+        alias = "cdrom",
+        add = image_completer(|name| name.is_iso())
+    )]
     iso: Option<ImageRef>,
     /// A disk, as STORAGE:SIZE, SIZE or STORAGE; can be repeated [default: 32G, or 64G for Windows]
     #[arg(long, value_parser = parse_disk, add = object_completer("storage"))]
@@ -50,10 +58,10 @@ pub struct CreateArgs {
     #[arg(long, value_name = "MODEL")]
     cpu: Option<String>,
     /// The operating system; Windows gets a TPM, and devices for which it has drivers
-    #[arg(long, default_value = "linux", value_parser = choice(&[OsType::Linux, OsType::Windows], os_name))]
+    #[arg(long, default_value = "linux", value_parser = choice(OS_TYPES, os_name))]
     os: OsType,
     /// The firmware [default: bios, or uefi-secure for Windows]
-    #[arg(long, value_parser = choice(&[Firmware::Bios, Firmware::Uefi, Firmware::UefiSecure], firmware_name))]
+    #[arg(long, value_parser = choice(FIRMWARE_TYPES, firmware_name))]
     firmware: Option<Firmware>,
     /// Start it whenever its host boots
     #[arg(long)]
@@ -103,10 +111,12 @@ impl FromStr for NewVmName {
     type Err = <VmName as FromStr>::Err;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Ok(match text.split_once('/').filter(|(node, _)| !node.is_empty()) {
-            Some((node, name)) => Self { node: Some(node.to_owned()), name: name.parse()? },
-            None => Self { node: None, name: text.parse()? },
-        })
+        match text.split_once('/') {
+            Some((node, name)) if !node.is_empty() => {
+                Ok(Self { node: Some(node.to_owned()), name: name.parse()? })
+            }
+            _ => Ok(Self { node: None, name: text.parse()? }),
+        }
     }
 }
 
@@ -116,7 +126,7 @@ fn choice<T: Copy + Send + Sync>(
     name: fn(T) -> &'static str,
 ) -> impl TypedValueParser<Value = T> {
     PossibleValuesParser::new(values.iter().copied().map(name)).map(move |text| {
-        *values.iter().find(|it| name(**it) == text).expect("clap has checked the value")
+        *values.iter().find(|value| name(**value) == text).expect("clap has checked the value")
     })
 }
 
@@ -128,12 +138,19 @@ pub(super) async fn create_vm(
     if args.net.len() > 1 && args.net.contains(&OrNone(None)) {
         return Err(usage_error("--net none cannot be combined with a card".to_owned()).into());
     }
+
+    // `None` asks for the default card, while `--net none` results in an empty list.
+    let nets = if args.net.is_empty() {
+        None
+    } else {
+        Some(args.net.into_iter().filter_map(|OrNone(net)| net).collect())
+    };
     let options = VmOptions {
         image: args.image,
         linked: args.linked,
         iso: args.iso,
         disks: args.disk,
-        nets: (!args.net.is_empty()).then(|| args.net.into_iter().filter_map(|it| it.0).collect()),
+        nets,
         memory: args.memory,
         cores: args.cores,
         cpu: args.cpu,
@@ -143,7 +160,8 @@ pub(super) async fn create_vm(
         onboot: args.onboot,
         start: args.start,
     };
-    // With `--node`, nobody expects the VM on another node.
+
+    // If the name has no node, `--node` chooses the VM's node.
     let node = args.name.node.or_else(|| client.forwarded_to().map(str::to_owned));
     let request = CreateVm { node, name: args.name.name, options, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
@@ -157,8 +175,16 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
         let error = usage_error("a clone is created on the node of its source".to_owned());
         return Err(error.hint(format!("give only its name, {name}")).into());
     }
+
+    let linked = if args.linked {
+        Some(true)
+    } else if args.full {
+        Some(false)
+    } else {
+        None
+    };
     let options = CloneOptions {
-        linked: (args.linked || args.full).then_some(args.linked),
+        linked,
         storage: args.storage,
         cloud_init: args.cloud_init.read(console)?,
         start: args.start,

@@ -32,43 +32,49 @@ pub(super) enum DeviceError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct OrNone<T>(pub(super) Option<T>);
 
+/// Parses `STORAGE:SIZE`, `SIZE` or `STORAGE`.
 pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
     let (storage, size) = match text.split_once(':') {
         Some((storage, size)) => (Some(storage), Some(size)),
-        None if text.starts_with(|it: char| it.is_ascii_alphabetic()) => (Some(text), None),
+        None if text.starts_with(|first: char| first.is_ascii_alphabetic()) => (Some(text), None),
         None => (None, Some(text)),
     };
     if storage.is_some_and(|id| id.is_empty() || id.contains(['/', ',', '='])) {
         return Err(DeviceError::Disk);
     }
-    Ok(DiskOptions {
-        storage: storage.map(str::to_owned),
-        size: size.map(str::parse).transpose().map_err(DeviceError::Size)?,
-    })
+    let size = match size {
+        Some(size) => Some(size.parse::<ByteSize>().map_err(DeviceError::Size)?),
+        None => None,
+    };
+    Ok(DiskOptions { storage: storage.map(str::to_owned), size })
 }
 
+/// Parses `DISK=SIZE` or `DISK=+SIZE`.
 pub(super) fn parse_growth(text: &str) -> Result<DiskGrowth, DeviceError> {
-    let parts = text.split_once('=').filter(|(disk, _)| !disk.is_empty());
-    let (disk, size) = parts.ok_or(DeviceError::Growth)?;
+    let (disk, size) = text.split_once('=').ok_or(DeviceError::Growth)?;
+    if disk.is_empty() {
+        return Err(DeviceError::Growth);
+    }
     if size.starts_with('-') {
         return Err(DeviceError::Shrink);
     }
-    let added = size.strip_prefix('+');
-    let size = added.unwrap_or(size).parse().map_err(DeviceError::Size)?;
-    Ok(DiskGrowth { disk: disk.to_owned(), size, relative: added.is_some() })
+    let relative = size.starts_with('+');
+    let size = size.strip_prefix('+').unwrap_or(size).parse().map_err(DeviceError::Size)?;
+    Ok(DiskGrowth { disk: disk.to_owned(), size, relative })
 }
 
+/// Parses `NETWORK[,tag=N][,mac=M]`.
 pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
     let mut parts = text.split(',').map(str::trim);
-    let network = parts.next().filter(|name| !name.is_empty() && !name.contains('='));
-    let network = network.ok_or(DeviceError::Net)?.to_owned();
-    let mut net = NicOptions { network, ..NicOptions::default() };
+    let network = parts.next().ok_or(DeviceError::Net)?;
+    if network.is_empty() || network.contains('=') {
+        return Err(DeviceError::Net);
+    }
+
+    let mut net = NicOptions { network: network.to_owned(), ..NicOptions::default() };
     for part in parts {
         match part.split_once('=') {
-            Some(("tag", tag)) if net.tag.is_none() => {
-                let tag = tag.parse().ok().filter(|tag| VLAN_TAGS.contains(tag));
-                net.tag = Some(tag.ok_or(DeviceError::Tag)?);
-            }
+            Some(("tag", tag)) if net.tag.is_none() => net.tag = Some(parse_vlan_tag(tag)?),
             Some(("mac", mac)) if net.mac.is_none() => net.mac = Some(mac.to_owned()),
             _ => return Err(DeviceError::Net),
         }
@@ -76,18 +82,36 @@ pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
     Ok(net)
 }
 
-pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
-    (text != "none").then(|| parse_net(text)).transpose().map(OrNone)
+fn parse_vlan_tag(text: &str) -> Result<u16, DeviceError> {
+    match text.parse::<u16>() {
+        Ok(tag) if VLAN_TAGS.contains(&tag) => Ok(tag),
+        _ => Err(DeviceError::Tag),
+    }
 }
 
+pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
+    if text == "none" {
+        return Ok(OrNone(None));
+    }
+    let net = parse_net(text)?;
+    Ok(OrNone(Some(net)))
+}
+
+/// Parses `CARD=NETWORK[,tag=N][,mac=M]`.
 pub(super) fn parse_net_change(text: &str) -> Result<NicChange, DeviceError> {
-    let parts = text.split_once('=').filter(|(net, _)| !net.is_empty() && !net.contains(','));
-    let (net, to) = parts.ok_or(DeviceError::NetChange)?;
-    Ok(NicChange { net: net.to_owned(), to: parse_net(to)? })
+    let (card, options) = text.split_once('=').ok_or(DeviceError::NetChange)?;
+    if card.is_empty() || card.contains(',') {
+        return Err(DeviceError::NetChange);
+    }
+    Ok(NicChange { net: card.to_owned(), to: parse_net(options)? })
 }
 
 pub(super) fn parse_iso_or_none(text: &str) -> Result<OrNone<ImageRef>, DeviceError> {
-    (text != "none").then(|| text.parse()).transpose().map(OrNone).map_err(DeviceError::Image)
+    if text == "none" {
+        return Ok(OrNone(None));
+    }
+    let image = text.parse::<ImageRef>().map_err(DeviceError::Image)?;
+    Ok(OrNone(Some(image)))
 }
 
 #[cfg(test)]

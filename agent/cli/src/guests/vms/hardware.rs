@@ -15,7 +15,8 @@ pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Con
     if console.wants_json() {
         return console.print_json(&vm);
     }
-    print_hardware(name.split('/').next().unwrap_or_default(), &vm, console)
+    let node_name = name.split('/').next().unwrap_or_default();
+    print_hardware(node_name, &vm, console)
 }
 
 pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) -> CliResult {
@@ -30,16 +31,27 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
     add("os", os_name(vm.os));
     add("firmware", firmware_name(vm.firmware));
     add("tpm", &vm.tpm.to_string());
-    vm.disks.iter().for_each(|disk| add(&disk.name, &format_disk(disk)));
+
+    for disk in &vm.disks {
+        add(&disk.name, &format_disk(disk));
+    }
     add("cdrom", vm.iso.as_deref().unwrap_or("none"));
-    vm.nets.iter().for_each(|net| add(&net.name, &format_net(net)));
+    for net in &vm.nets {
+        add(&net.name, &format_net(net));
+    }
+
     add("boot", &vm.boot.join(","));
     add("onboot", &vm.onboot.to_string());
     add("protection", &vm.protection.to_string());
     add("template", &vm.template.to_string());
-    vm.cloud_init.iter().for_each(|it| add("cloud-init", &format_cloud_init(it)));
-    vm.pending.iter().for_each(|change| add("pending", &format_pending(change)));
+    if let Some(cloud_init) = &vm.cloud_init {
+        add("cloud-init", &format_cloud_init(cloud_init));
+    }
+    for change in &vm.pending {
+        add("pending", &format_pending(change));
+    }
     console.print_table(&table)?;
+
     if !vm.pending.is_empty() {
         console.print_info("pending changes take effect once the VM is stopped and started");
     }
@@ -48,7 +60,9 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
 }
 
 pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {
-    vm.warnings.iter().for_each(|warning| console.print_info(format_args!("warning: {warning}")));
+    for warning in &vm.warnings {
+        console.print_info(format_args!("warning: {warning}"));
+    }
 }
 
 pub(super) fn os_name(os: OsType) -> &'static str {
@@ -69,13 +83,17 @@ pub(super) fn firmware_name(firmware: Firmware) -> &'static str {
 pub(super) fn format_disk(disk: &DiskDetails) -> String {
     let storage = disk.storage.as_ref().map(|id| format!(" on {id}")).unwrap_or_default();
     let mut parts = vec![format!("{}{storage}", disk.size)];
-    parts.extend(disk.detached.then(|| "detached".to_owned()));
+    if disk.detached {
+        parts.push("detached".to_owned());
+    }
     parts.push(disk.path.clone());
-    parts.extend(disk.base.as_ref().map(|base| format!("linked to {base}")));
+    if let Some(base) = &disk.base {
+        parts.push(format!("linked to {base}"));
+    }
     parts.join(", ")
 }
 
-/// Starts with the syntax of `--set-net`.
+/// Formats a network card in the syntax of `--set-net`, followed by its MTU if it has one.
 fn format_net(net: &NicDetails) -> String {
     let tag = net.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
     let mtu = net.mtu.map(|mtu| format!(" (MTU {mtu})")).unwrap_or_default();
@@ -84,11 +102,21 @@ fn format_net(net: &NicDetails) -> String {
 
 fn format_cloud_init(init: &CloudInitDetails) -> String {
     let mut parts = vec![format!("host name {}", init.hostname)];
-    parts.extend(init.user.as_ref().map(|user| format!("user {user}")));
-    parts.extend((init.ssh_keys > 0).then(|| format_count(init.ssh_keys as u64, "SSH key")));
-    parts.extend(init.has_password.then(|| "a password".to_owned()));
-    parts.extend(init.has_user_data.then(|| "a user-data file".to_owned()));
-    parts.extend(init.addresses.is_empty().then(|| "DHCP".to_owned()));
+    if let Some(user) = &init.user {
+        parts.push(format!("user {user}"));
+    }
+    if init.ssh_keys > 0 {
+        parts.push(format_count(init.ssh_keys as u64, "SSH key"));
+    }
+    if init.has_password {
+        parts.push("a password".to_owned());
+    }
+    if init.has_user_data {
+        parts.push("a user-data file".to_owned());
+    }
+    if init.addresses.is_empty() {
+        parts.push("DHCP".to_owned());
+    }
     parts.extend(init.addresses.iter().cloned());
     parts.join(", ")
 }

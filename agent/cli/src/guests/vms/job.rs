@@ -36,6 +36,18 @@ impl VmAction {
             Self::Adopt => "adopted",
         }
     }
+
+    fn describe_dry_run(self, guest: &str) -> String {
+        let done = self.participle();
+        match self {
+            Self::Create => format!(
+                "dry run: {guest} would be {done} like this; its UUID and generated MAC \
+                 addresses are examples"
+            ),
+            Self::Remove => format!("dry run: {guest} would be {done} with these disks"),
+            Self::Change | Self::Adopt => format!("dry run: {guest} would be {done} like this"),
+        }
+    }
 }
 
 /// The output of `--json`.
@@ -47,6 +59,8 @@ struct VmReport<'r> {
 }
 
 impl JobArgs {
+    /// Prints the plan of a dry run, or the task's ID with `--detach`. Otherwise follows the job,
+    /// and prints its result.
     pub(super) async fn report(
         self,
         action: VmAction,
@@ -58,33 +72,31 @@ impl JobArgs {
         if console.wants_json() && (self.detach || task.is_none()) {
             return console.print_json(accepted);
         }
-        notes.iter().for_each(|note| console.print_info(note));
+        for note in notes {
+            console.print_info(note);
+        }
+
         let guest = format!("{node}/{}", plan.name);
-        let done = action.participle();
         let Some(task) = task else {
             print_hardware(node, plan, console)?;
-            console.print_info(match action {
-                VmAction::Create => format!(
-                    "dry run: {guest} would be {done} like this; its UUID and generated MAC \
-                     addresses are examples"
-                ),
-                VmAction::Remove => format!("dry run: {guest} would be {done} with these disks"),
-                _ => format!("dry run: {guest} would be {done} like this"),
-            });
+            console.print_info(action.describe_dry_run(&guest));
             return Ok(());
         };
         if self.detach {
-            // Otherwise the job's output has them.
+            // The job's output has these warnings too, but `--detach` does not show that output.
             print_warnings(plan, console);
             print_follow_hint(task, console);
             return console.print_line(&to_single_line(task));
         }
+
         let result: VmResult = follow_job(task, client, console).await?;
         if action == VmAction::Create {
-            console.print_info(match result.running {
-                true => format!("{guest} is running; see `peerage guest console {guest}`"),
-                false => format!("start it with `peerage guest start {guest}`"),
-            });
+            let next_step = if result.running {
+                format!("{guest} is running; see `peerage guest console {guest}`")
+            } else {
+                format!("start it with `peerage guest start {guest}`")
+            };
+            console.print_info(next_step);
         }
         if !result.pending.is_empty() {
             let items = result.pending.join(", ");

@@ -1,4 +1,4 @@
-//! `peerage guest remove`.
+//! `peerage guest remove`, which deletes a VM once the user has confirmed the loss of its disks.
 
 use clap::Args;
 use peerage_api::vms::{DiskDetails, GetVm, RemoveVm};
@@ -34,7 +34,8 @@ pub(super) async fn remove_vm(
     let name = client.call(&GetVm { node: node.clone(), uuid: uuid.clone() }).await?.name;
     let request =
         RemoveVm { node, uuid, name, keep_disks: args.keep_disks, dry_run: args.job.dry_run };
-    if !(request.dry_run || args.confirmation.yes) {
+
+    if !request.dry_run && !args.confirmation.yes {
         let checked = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
         let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
         let summary = format!("this deletes {}/{}{disks}", checked.node, request.name);
@@ -44,24 +45,31 @@ pub(super) async fn remove_vm(
             return Err(ApiError::new(ErrorCode::Refused, message).into());
         }
     }
+
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.report(VmAction::Remove, &accepted, client, console).await
 }
 
-/// Lists the disks that the user must confirm. Unlike a setting, a disk has no history to restore
-/// it from, so this fails where there is no terminal to ask on.
+/// Lists the disks whose loss the user must confirm. The list is the message of an `ApiError`,
+/// because `Console::confirm_by_name` takes that type.
+///
+/// Fails if there is no terminal to ask on. Unlike a setting, a disk has no history to restore it
+/// from.
 pub(super) fn describe_loss(
     summary: &str,
     disks: &[DiskDetails],
     console: &Console,
 ) -> Result<ApiError, ApiError> {
     let mut lines = vec![summary.to_owned()];
-    // The base of a linked disk stays.
-    let own = disks.iter().map(|disk| DiskDetails { base: None, ..disk.clone() });
-    lines.extend(own.map(|disk| format!("  {}: {}", disk.name, format_disk(&disk))));
-    let loss = ApiError::new(ErrorCode::Refused, lines.join("\n"));
-    match console.can_prompt() {
-        true => Ok(loss),
-        false => Err(loss.hint("nothing was changed; without a terminal, confirm with --yes")),
+    for disk in disks {
+        // The base of a linked disk is not deleted, so it is not listed.
+        let without_base = DiskDetails { base: None, ..disk.clone() };
+        lines.push(format!("  {}: {}", disk.name, format_disk(&without_base)));
     }
+
+    let loss = ApiError::new(ErrorCode::Refused, lines.join("\n"));
+    if !console.can_prompt() {
+        return Err(loss.hint("nothing was changed; without a terminal, confirm with --yes"));
+    }
+    Ok(loss)
 }

@@ -1,8 +1,10 @@
-//! `peerage guest restore`.
+//! `peerage guest restore`, which restores a backup as a new VM, or in place of the original.
 
 use clap::Args;
-use peerage_api::guests::ListGuests;
+use peerage_api::ApiError;
+use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm};
+use peerage_api::vms::VmName;
 
 use super::backup_selector::{Choice, select_backup};
 use super::job::{JobArgs, VmAction};
@@ -46,32 +48,37 @@ pub(super) async fn restore_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (mut node, name) = match args.name.as_deref().map(|it| it.split_once('/').ok_or(it)) {
-        Some(Ok(_)) if args.on.is_some() => {
-            return Err(
-                usage_error("name the node either in NODE/NAME or with --on".to_owned()).into()
-            );
+    let mut node = args.on;
+    let mut name = args.name.as_deref();
+    if let Some(text) = name
+        && let Some((node_part, name_part)) = text.split_once('/')
+    {
+        if node.is_some() {
+            let message = "name the node either in NODE/NAME or with --on";
+            return Err(usage_error(message.to_owned()).into());
         }
-        Some(Ok((node, name))) => (Some(node.to_owned()), Some(name)),
-        other => (args.on, other.and_then(Result::err)),
-    };
-    let name = name.map(str::parse).transpose().map_err(|why| usage_error(format!("{why}")))?;
-    let mut parts = Vec::from_iter(args.backup.split('/').map(str::to_owned));
-    if let Some(vm) = parts.get_mut(1).filter(|_| args.in_place) {
-        // A VM that is gone may have had the same name.
-        let mut owners = client.call(&ListGuests { target: "engine:libvirt".to_owned() }).await?;
-        owners.retain(|it| {
-            (it.name.eq_ignore_ascii_case(vm) || it.key == *vm)
-                && node.iter().all(|node| it.node.eq_ignore_ascii_case(node))
-                && it.age_s.is_none()
-        });
-        if let [owner] = &owners[..] {
-            (node, *vm) = (Some(owner.node_id.clone()), owner.key.clone());
-        }
+        node = Some(node_part.to_owned());
+        name = Some(name_part);
     }
-    let (node, found) = select_backup(&parts.join("/"), node, Choice::Newest, client).await?;
-    let label = found.label();
-    let BackupRef { storage, uuid, backup } = found.id;
+    let name = match name {
+        Some(text) => Some(text.parse::<VmName>().map_err(|why| usage_error(format!("{why}")))?),
+        None => None,
+    };
+
+    // A VM that is gone may have had the same name as the VM to be replaced. So a restore in
+    // place puts the UUID of the existing VM into STORAGE/VM/TIME.
+    let mut parts: Vec<String> = args.backup.split('/').map(str::to_owned).collect();
+    if args.in_place
+        && let [_storage, vm, ..] = parts.as_mut_slice()
+        && let Some(original) = find_existing_vm(vm, node.as_deref(), client).await?
+    {
+        node = Some(original.node_id);
+        *vm = original.key;
+    }
+    let (node, selected) = select_backup(&parts.join("/"), node, Choice::Newest, client).await?;
+
+    let label = selected.label();
+    let BackupRef { storage, uuid, backup } = selected.id;
     let options = RestoreOptions {
         in_place: args.in_place,
         name,
@@ -81,23 +88,33 @@ pub(super) async fn restore_vm(
     };
     let request = RestoreVm { node, storage, uuid, backup, options, dry_run: args.job.dry_run };
     console.print_info(format_args!("using the backup {label}"));
-    if args.in_place && !(request.dry_run || args.confirmation.yes) {
+
+    if args.in_place && !request.dry_run && !args.confirmation.yes {
         let checked = client.call(&RestoreVm { dry_run: true, ..request.clone() }).await?;
-        args.confirmation.require(
-            &format!(
-                "this replaces the disks of {}/{}, and discards all changes since that backup",
-                checked.node, checked.plan.name
-            ),
-            console,
-        )?;
+        let loss = format!(
+            "this replaces the disks of {}/{}, and discards all changes since that backup",
+            checked.node, checked.plan.name
+        );
+        args.confirmation.require(&loss, console)?;
     }
+
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    args.job
-        .report(
-            if args.in_place { VmAction::Change } else { VmAction::Create },
-            &accepted,
-            client,
-            console,
-        )
-        .await
+    let action = if args.in_place { VmAction::Change } else { VmAction::Create };
+    args.job.report(action, &accepted, client, console).await
+}
+
+/// Returns the libvirt VM with this name or UUID, if there is exactly one. Ignores stale data.
+async fn find_existing_vm(
+    name_or_uuid: &str,
+    node: Option<&str>,
+    client: &Client,
+) -> Result<Option<Guest>, ApiError> {
+    let mut vms = client.call(&ListGuests { target: "engine:libvirt".to_owned() }).await?;
+    vms.retain(|vm| {
+        let is_named = vm.name.eq_ignore_ascii_case(name_or_uuid) || vm.key == name_or_uuid;
+        let is_on_node = node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node));
+        let is_current = vm.age_s.is_none();
+        is_named && is_on_node && is_current
+    });
+    if vms.len() == 1 { Ok(vms.pop()) } else { Ok(None) }
 }
