@@ -26,20 +26,25 @@ use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
 
 const AUDIT: Verb = Verb::audit(Area::Guest);
 
+/// How many members are asked for their migrations at once, and the timeout.
 const LIST_LIMITS: FanOut = FanOut::new(32, Duration::from_secs(5));
 
 impl Serve<MigrateGuest> for Agent {
     async fn serve(&self, caller: &Caller, request: MigrateGuest) -> ApiResult<MigrationTask> {
         let membership = require_membership(&self.node)?;
-        let target = request.target.as_deref().map(|it| self.resolve_node_id(it)).transpose()?;
+        let target = match &request.target {
+            Some(node) => Some(self.resolve_node_id(node)?),
+            None => None,
+        };
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = MigrateGuest {
                 node: other.id.to_string(),
-                target: target.map(|it| it.to_string()),
+                target: target.map(|id| id.to_string()),
                 ..request
             };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let visibility = self.visibility_filter(caller);
         visibility.authorize(AUDIT.on(request.resource()))?;
         let MigrateGuest { engine, key, storage, bwlimit, dry_run, .. } = request;
@@ -51,24 +56,15 @@ impl Serve<MigrateGuest> for Agent {
                     visibility.authorize_use(&format!("storage/{id}"))?;
                     settings.defined_storage(id)?;
                 }
-                // The engine's own storages have no rules here.
+                // No rule can name a storage of another engine, so the caller needs the privilege
+                // on all storages.
                 _ => visibility.authorize_use("storage")?,
             }
         }
-        let configured = settings.migration.bwlimit;
-        let requested = bwlimit.map(|it| Some(it).filter(|it| *it > 0));
-        if requested
-            .zip(configured)
-            .is_some_and(|(requested, limit)| requested.is_none_or(|it| it > limit))
-        {
-            let right = Verb::modify(Area::DataCenter).on(Resource::Root);
-            visibility
-                .authorize(right)
-                .map_err(|it| it.hint("only that privilege can exceed `bwlimit` in options"))?;
-        }
+        let bwlimit = visibility.authorize_bwlimit(bwlimit, settings.migration.bwlimit)?;
 
         let name = guest.name.clone();
-        let bwlimit = requested.unwrap_or(configured);
+        // Without a target, this node is a placeholder until a candidate is chosen.
         let mut order =
             MigrationOrder { guest, target: target.unwrap_or(membership.me), storage, bwlimit };
         let candidates = match target {
@@ -88,25 +84,24 @@ impl Serve<MigrateGuest> for Agent {
                 self.vms.check_candidates(&order, is_permitted, &BTreeMap::new(), search).await
             }
         };
-        let chosen = candidates.iter().find(|it| it.checks.failure().is_none());
-        let task = match chosen.and_then(|it| it.id.parse().ok()) {
-            _ if dry_run => None,
-            Some(chosen) => {
-                order.target = chosen;
-                Some(self.vms.start_migration(order, &self.caller_label(caller)).saved_id().await)
-            }
-            None => {
-                let message =
-                    format!("{name} cannot be migrated: {}", explain_no_target(&candidates));
-                return Err(
-                    ApiError::new(ErrorCode::Refused, message).hint("--dry-run shows all checks")
-                );
-            }
+
+        let chosen = candidates.iter().find(|candidate| candidate.checks.failure().is_none());
+        let task = if dry_run {
+            None
+        } else if let Some(candidate) = chosen
+            && let Ok(node_id) = candidate.id.parse()
+        {
+            order.target = node_id;
+            Some(self.vms.start_migration(order, &self.caller_label(caller)).saved_id().await)
+        } else {
+            let message = format!("{name} cannot be migrated: {}", explain_no_target(&candidates));
+            let error = ApiError::new(ErrorCode::Refused, message);
+            return Err(error.hint("--dry-run shows all checks"));
         };
         Ok(MigrationTask {
             node: self.node.name(),
             name,
-            target: chosen.map(|it| it.node.clone()),
+            target: chosen.map(|candidate| candidate.node.clone()),
             task,
             candidates,
         })
@@ -118,28 +113,35 @@ impl Serve<ListMigrations> for Agent {
         let visibility = self.visibility_filter(caller);
         let mut migrations = self.vms.migrations();
         let mut missing = Vec::new();
+
+        // A forwarded request asks only for the migrations of this node.
         if !matches!(caller, Caller::Forwarded(_)) {
             let _permit = self.fan_out_permits.acquire().await;
             let mut members = list_members(&self.node);
-            members.retain(|it| !it.is_self && !it.state.is_gone());
+            members.retain(|member| !member.is_self && !member.state.is_gone());
             let mut answers = self.fan_out(caller, members, LIST_LIMITS, |_| request.clone());
             while let Some((member, answer)) = answers.next().await {
                 match answer {
-                    Ok(list) => migrations
-                        .extend(list.migrations.into_iter().filter(|it| it.node_id == member.id)),
+                    Ok(mut list) => {
+                        // A member may report only its own migrations.
+                        list.migrations.retain(|migration| migration.node_id == member.id);
+                        migrations.extend(list.migrations);
+                    }
                     // An older version has no migrations.
                     Err(MemberError::Failed(error)) if error.code == ErrorCode::NotFound => {}
-                    Err(_)
-                        if visibility.authorize(AUDIT.on(Resource::Node(&member.id))).is_ok() =>
-                    {
-                        missing.push(member.name)
+                    Err(_) => {
+                        let right = AUDIT.on(Resource::Node(&member.id));
+                        if visibility.authorize(right).is_ok() {
+                            missing.push(member.name);
+                        }
                     }
-                    Err(_) => {}
                 }
             }
         }
-        migrations.retain(|it| {
-            visibility.authorize(AUDIT.on(vm_resource(&it.node_id, &it.uuid))).is_ok()
+
+        migrations.retain(|migration| {
+            let vm = vm_resource(&migration.node_id, &migration.uuid);
+            visibility.authorize(AUDIT.on(vm)).is_ok()
         });
         migrations.sort_by(|a, b| (&a.name, &a.id, &a.node).cmp(&(&b.name, &b.id, &b.node)));
         missing.sort();
@@ -157,27 +159,48 @@ impl Serve<ResolveMigration> for Agent {
             let request = ResolveMigration { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let visibility = self.visibility_filter(caller);
-        [AUDIT, Verb::GUEST_MODIFY]
-            .into_iter()
-            .try_for_each(|verb| visibility.authorize(verb.on(request.resource())))?;
+        visibility.authorize(AUDIT.on(request.resource()))?;
+        visibility.authorize(Verb::GUEST_MODIFY.on(request.resource()))?;
+
         let vms = self.vms.clone();
-        let by = self.caller_label(caller);
-        let lines = run_to_completion(async move {
-            vms.resolve_migration(&request.uuid, request.resolution, &by).await
-        });
-        Ok(ResolvedMigration { lines: lines.await? })
+        let user = self.caller_label(caller);
+        let resolve =
+            async move { vms.resolve_migration(&request.uuid, request.resolution, &user).await };
+        let lines = run_to_completion(resolve).await?;
+        Ok(ResolvedMigration { lines })
     }
 }
 
 impl VisibilityFilter {
-    /// Checks that the caller may move guests to a node, and that no deny rule covers this one there.
+    /// Returns the bandwidth limit of a migration in KiB/s, or `None` for no limit. A request for 0
+    /// lifts the limit. Exceeding the `configured` limit takes a further privilege.
+    fn authorize_bwlimit(
+        &self,
+        requested: Option<u64>,
+        configured: Option<u64>,
+    ) -> ApiResult<Option<u64>> {
+        let Some(requested) = requested else { return Ok(configured) };
+        let is_unlimited = requested == 0;
+        if let Some(limit) = configured
+            && (is_unlimited || requested > limit)
+        {
+            let right = Verb::modify(Area::DataCenter).on(Resource::Root);
+            self.authorize(right).map_err(|error| {
+                error.hint("only that privilege can exceed `bwlimit` in options")
+            })?;
+        }
+        if is_unlimited { Ok(None) } else { Ok(Some(requested)) }
+    }
+
+    /// Checks that the caller may move guests to a node, and that no deny rule would cover this
+    /// guest on that node.
     fn authorize_arrival(&self, node: &NodeId, engine: Engine, key: &str) -> ApiResult<()> {
         let node = &node.to_string();
         self.authorize(Verb::GUEST_MIGRATE.on(Resource::Node(node)))?;
         let guest = Resource::Guest { node, engine: engine.as_str(), key };
-        [Verb::GUEST_MIGRATE, AUDIT]
-            .into_iter()
-            .try_for_each(|verb| self.check_not_denied(verb.on(guest)))
+        self.check_not_denied(Verb::GUEST_MIGRATE.on(guest))?;
+        self.check_not_denied(AUDIT.on(guest))
     }
 }

@@ -43,9 +43,8 @@ impl Serve<RemoveImage> for Agent {
     async fn serve(&self, caller: &Caller, request: RemoveImage) -> ApiResult<ImageTask> {
         match self.locate_storage(caller, &request.storage, request.node.as_deref()).await? {
             Target::Here => {
-                self.images
-                    .start_removal(&request.storage, request.name, &self.caller_label(caller))
-                    .await
+                let user = self.caller_label(caller);
+                self.images.start_removal(&request.storage, request.name, &user).await
             }
             Target::There(other) => {
                 let request = RemoveImage { node: Some(other.id.to_string()), ..request };

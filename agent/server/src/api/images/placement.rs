@@ -4,6 +4,7 @@ use peerage_api::images::{ImageStorage, ListImageStorages, StorageId};
 use peerage_api::members::Member;
 use peerage_api::storage::StorageState;
 use peerage_api::{ApiError, ErrorCode};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmError, VmStorage};
 use peerage_model::access::{Area, Caller, Verb, decide};
@@ -12,7 +13,7 @@ use peerage_services::vms::vm_error;
 use serde_json::Value;
 
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, List, Serve, Target};
+use crate::api::{Agent, ApiResult, List, Serve, Target, VisibilityFilter};
 
 /// The privileges on a storage, any of which shows its images.
 const LISTING_VERBS: [Verb; 3] =
@@ -22,26 +23,35 @@ const LISTING_VERBS: [Verb; 3] =
 struct ConfiguredStorage {
     id: StorageId,
     storage: VmStorage,
-    /// The names and IDs of its nodes, sorted. A disabled storage has none.
-    nodes: Vec<(String, String)>,
+    /// The nodes on which it is enabled, sorted by name. A disabled storage has none.
+    nodes: Vec<StorageNode>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StorageNode {
+    name: String,
+    id: String,
 }
 
 impl ConfiguredStorage {
+    /// Checks that the storage can hold disk images or ISO images.
     fn check_holds_images(&self) -> Result<(), VmError> {
-        self.storage
-            .check_use(StorageUse::DiskImages)
-            .or_else(|_| self.storage.check_use(StorageUse::Isos))
+        if self.storage.check_use(StorageUse::DiskImages).is_ok() {
+            return Ok(());
+        }
+        self.storage.check_use(StorageUse::Isos)
     }
 
     fn has_node(&self, id: &str) -> bool {
-        self.nodes.iter().any(|node| node.1 == id)
+        self.nodes.iter().any(|node| node.id == id)
     }
 }
 
 impl Serve<ListImageStorages> for Agent {
     async fn serve(&self, caller: &Caller, _: ListImageStorages) -> ApiResult<List<ImageStorage>> {
         let mut storages = self.configured_storages(caller).await?;
-        storages.retain(|it| !it.nodes.is_empty() && it.check_holds_images().is_ok());
+        storages
+            .retain(|storage| !storage.nodes.is_empty() && storage.check_holds_images().is_ok());
         Ok(List::from_vec(self.observe_storages(caller, &storages).await))
     }
 }
@@ -55,62 +65,54 @@ impl Agent {
         node: Option<&str>,
     ) -> ApiResult<Target> {
         let name = id.as_str();
-        let found = self.configured_storages(caller).await?.into_iter().find(|it| it.id == *id);
-        let found = found.ok_or_else(|| {
-            ApiError::new(ErrorCode::NotFound, format!("the storage {name:.100} does not exist, or you have no permission to see its images"))
-                .hint("`peerage storage list` lists the storages")
-        })?;
+        let storages = self.configured_storages(caller).await?;
+        let Some(storage) = storages.iter().find(|storage| storage.id == *id) else {
+            let message = format!(
+                "the storage {name:.100} does not exist, or you have no permission to see its \
+                 images"
+            );
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage storage list` lists the storages"));
+        };
+
         if let Some(node) = node {
             return self.resolve_target(node);
         }
-        if matches!(caller, Caller::Forwarded(_)) || self.is_active_here(&found) {
+        if matches!(caller, Caller::Forwarded(_)) || self.is_active_here(storage) {
             return Ok(Target::Here);
         }
-        // A storage that was just added must not go to whichever node is first to set it up.
-        if found.has_node(&self.id())
-            && self.vms.settled(&[id.path().to_owned()]).await?.storage(name).is_ok()
+        // Wait for this node to set up a storage that was just added. Otherwise the request would
+        // go to whichever node is first to set the storage up.
+        if storage.has_node(&self.id()) {
+            let settings = self.vms.settled(&[id.path().to_owned()]).await?;
+            if settings.storage(name).is_ok() {
+                return Ok(Target::Here);
+            }
+        }
+
+        storage.check_holds_images().map_err(vm_error)?;
+        let observed = self.observe_storages(caller, std::slice::from_ref(storage)).await;
+        if let Some(status) = observed.first()
+            && let Some(active_node) = status.nodes.first()
         {
-            return Ok(Target::Here);
+            return self.resolve_target(active_node);
         }
-        found.check_holds_images().map_err(vm_error)?;
-        let observed = self.observe_storages(caller, std::slice::from_ref(&found)).await;
-        // If it is active nowhere, one of its nodes says why.
-        let fallback = found.nodes.first().filter(|_| !found.has_node(&self.id())).map(|it| &it.1);
-        let node = observed.first().and_then(|it| it.nodes.first()).or(fallback);
-        node.map_or(Ok(Target::Here), |node| self.resolve_target(node))
+
+        // The storage is active nowhere. One of its nodes, preferably this one, will say why.
+        match storage.nodes.first() {
+            Some(node) if !storage.has_node(&self.id()) => self.resolve_target(&node.id),
+            _ => Ok(Target::Here),
+        }
     }
 
     /// Returns the storages whose images the caller may see.
     async fn configured_storages(&self, caller: &Caller) -> ApiResult<Vec<ConfiguredStorage>> {
         let membership = require_membership(&self.node)?;
         let roster = membership.roster();
-        let read = move |replica: &Replica| {
-            Vec::from_iter(replica.documents("storage/").filter_map(|(path, document)| {
-                let id = path.as_str().split_once('/')?.1;
-                let fields = effective_fields(path, document, &roster);
-                let members =
-                    roster.current().filter(|it| applies_to_node(&fields, &roster, &it.id));
-                let mut nodes =
-                    Vec::from_iter(members.map(|it| (it.name.clone(), it.id.to_string())));
-                nodes.sort();
-                let storage = VmStorage::from_fields(id, &Value::from_iter(fields));
-                (!storage.type_name.is_empty()).then(|| ConfiguredStorage {
-                    id: id.to_owned().into(),
-                    storage,
-                    nodes,
-                })
-            }))
-        };
+        let read = move |replica: &Replica| read_storages(replica, &roster);
         let mut storages = membership.replica.read(read).await.map_err(write_error_to_api)?;
         let visibility = self.visibility_filter(caller);
-        storages.retain(|it| {
-            let rights = LISTING_VERBS.map(|verb| verb.on(it.id.resource()));
-            // A rule that hides a storage also hides its images.
-            !visibility.is_denied(Verb::audit(Area::Settings).on(it.id.resource()))
-                && rights
-                    .into_iter()
-                    .any(|right| decide(&visibility.policy, caller, right).allows())
-        });
+        storages.retain(|storage| may_see_images(&visibility, caller, &storage.id));
         Ok(storages)
     }
 
@@ -120,38 +122,76 @@ impl Agent {
         caller: &Caller,
         storages: &[ConfiguredStorage],
     ) -> Vec<ImageStorage> {
-        let has_any = |member: &Member| storages.iter().any(|it| it.has_node(&member.id));
+        let has_any = |member: &Member| storages.iter().any(|storage| storage.has_node(&member.id));
         let reports = self.list_from_members(caller, &ListImageStorages {}, has_any).await;
-        let own_id = self.id();
-        let observe = |configured: &ConfiguredStorage| {
-            let VmStorage { id, is_shared, .. } = &configured.storage;
-            let is_active = |node: &String| match *node == own_id {
-                true => self.is_active_here(configured),
-                false => reports
-                    .iter()
-                    .any(|(from, it)| from == node && it.id == *id && !it.nodes.is_empty()),
+        storages.iter().map(|storage| self.to_image_storage(storage, &reports)).collect()
+    }
+
+    /// Divides the nodes of a storage into those on which it is active, and the others. Each of the
+    /// `reports` comes with the ID of the node that sent it.
+    fn to_image_storage(
+        &self,
+        configured: &ConfiguredStorage,
+        reports: &[(String, ImageStorage)],
+    ) -> ImageStorage {
+        let VmStorage { id, is_shared, .. } = &configured.storage;
+        let local_id = self.id();
+        let mut active_nodes = Vec::new();
+        let mut other_nodes = Vec::new();
+        for node in &configured.nodes {
+            let is_active = if node.id == local_id {
+                self.is_active_here(configured)
+            } else {
+                reports.iter().any(|(sender, report)| {
+                    *sender == node.id && report.id == *id && !report.nodes.is_empty()
+                })
             };
-            let names = |wanted| {
-                configured
-                    .nodes
-                    .iter()
-                    .filter(|it| is_active(&it.1) == wanted)
-                    .map(|it| it.0.clone())
-                    .collect()
-            };
-            ImageStorage {
-                id: id.clone(),
-                shared: *is_shared,
-                nodes: names(true),
-                other_nodes: names(false),
+            if is_active {
+                active_nodes.push(node.name.clone());
+            } else {
+                other_nodes.push(node.name.clone());
             }
-        };
-        storages.iter().map(observe).collect()
+        }
+        ImageStorage { id: id.clone(), shared: *is_shared, nodes: active_nodes, other_nodes }
     }
 
     fn is_active_here(&self, storage: &ConfiguredStorage) -> bool {
-        storage.has_node(&self.id())
-            && self.programs.storage_status(storage.id.path(), self.node.name()).state
-                == StorageState::Active
+        if !storage.has_node(&self.id()) {
+            return false;
+        }
+        let status = self.programs.storage_status(storage.id.path(), self.node.name());
+        status.state == StorageState::Active
     }
+}
+
+/// Reads all storages from the settings, except those without a type.
+fn read_storages(replica: &Replica, roster: &Roster) -> Vec<ConfiguredStorage> {
+    let mut storages = Vec::new();
+    for (path, document) in replica.documents("storage/") {
+        let Some((_, id)) = path.as_str().split_once('/') else { continue };
+        let fields = effective_fields(path, document, roster);
+        let mut nodes: Vec<StorageNode> = roster
+            .current()
+            .filter(|member| applies_to_node(&fields, roster, &member.id))
+            .map(|member| StorageNode { name: member.name.clone(), id: member.id.to_string() })
+            .collect();
+        nodes.sort();
+
+        let fields: Value = fields.into_iter().collect();
+        let storage = VmStorage::from_fields(id, &fields);
+        if !storage.type_name.is_empty() {
+            storages.push(ConfiguredStorage { id: id.to_owned().into(), storage, nodes });
+        }
+    }
+    storages
+}
+
+fn may_see_images(visibility: &VisibilityFilter, caller: &Caller, storage: &StorageId) -> bool {
+    // A rule that hides a storage also hides its images.
+    if visibility.is_denied(Verb::audit(Area::Settings).on(storage.resource())) {
+        return false;
+    }
+    LISTING_VERBS
+        .into_iter()
+        .any(|verb| decide(&visibility.policy, caller, verb.on(storage.resource())).allows())
 }

@@ -21,7 +21,8 @@ use crate::api::{
     Agent, ApiResult, DuplexClient, DuplexReply, OtherNode, Serve, Target, authorize,
 };
 
-/// A window and the end fit, so a slow storage leaves no unread data in the mesh.
+/// Capacity of the queue to the job. It holds a whole flow-control window and the end-of-file mark,
+/// so a slow storage leaves no unread data in the mesh.
 const QUEUE_CHUNKS: usize = UPLOAD_WINDOW_BYTES / UPLOAD_CHUNK_BYTES + 1;
 
 /// Interval at which the privilege for a running upload is checked.
@@ -29,14 +30,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Serve<UploadImage> for Agent {
     async fn serve(&self, caller: &Caller, request: UploadImage) -> ApiResult<DuplexReply> {
-        let other =
-            match self.locate_storage(caller, &request.storage, request.node.as_deref()).await? {
-                Target::Here => None,
-                Target::There(other) => Some(other),
-            };
+        let target = self.locate_storage(caller, &request.storage, request.node.as_deref()).await?;
+        let other = match target {
+            Target::Here => None,
+            Target::There(other) => Some(other),
+        };
         let session = UploadSession { agent: self.clone(), caller: caller.clone(), request };
         Ok(DuplexReply {
-            forwarded_to: other.as_ref().map(|it| (it.id, it.name.clone())),
+            forwarded_to: other.as_ref().map(|node| (node.id, node.name.clone())),
             traffic: Traffic::Bulk,
             run: Box::new(|client| Box::pin(session.run(client, other))),
         })
@@ -50,6 +51,7 @@ struct UploadSession {
 }
 
 impl UploadSession {
+    /// Receives the upload, or forwards it to `other`. Returns the last message for the client.
     async fn run(self, client: DuplexClient, other: Option<OtherNode>) -> Option<Control> {
         let DuplexClient { socket, interrupted, record_activity } = client;
         let on_control = |control: &Control| {
@@ -63,25 +65,28 @@ impl UploadSession {
                 None => self.receive(&socket, on_control).await,
             }
         };
+
         let end = tokio::select! {
             end = transfer => end,
             error = interrupted => Err(error),
             error = self.keep_authorizing() => error,
         };
-        Some(end.map_or_else(Control::Error, |()| Control::Exit { code: Some(0) }))
-    }
-
-    async fn keep_authorizing(&self) -> ApiResult<()> {
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            authorize(
-                &self.agent.sign_in.rights().policy_for(&self.caller),
-                &self.caller,
-                self.request.right(),
-            )?;
+        match end {
+            Ok(()) => Some(Control::Exit { code: Some(0) }),
+            Err(error) => Some(Control::Error(error)),
         }
     }
 
+    /// Checks the caller's privilege periodically. Returns only when the caller has lost it.
+    async fn keep_authorizing(&self) -> ApiResult<()> {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let policy = self.agent.sign_in.rights().policy_for(&self.caller);
+            authorize(&policy, &self.caller, self.request.right())?;
+        }
+    }
+
+    /// Relays the upload between the client and the storage's node.
     async fn forward(
         &self,
         client: &MessageSocket,
@@ -96,6 +101,7 @@ impl UploadSession {
             );
             ApiError::new(ErrorCode::Busy, message).hint("try again when one of them has ended")
         })?;
+
         let request = UploadImage { node: Some(other.id.to_string()), ..self.request.clone() };
         let upstream = self.agent.open_duplex(&self.caller, other, &request, Traffic::Bulk).await?;
         match relay(client, &upstream, on_control, |_| {}).await {
@@ -121,9 +127,11 @@ impl UploadSession {
         let user = self.agent.caller_label(&self.caller);
         let job = self.agent.images.start_upload(self.request.clone(), &user, source).await?;
         socket.send(Control::Opened { task: job.saved_id().await, host_access: false }).await;
+
         let reading = async {
             loop {
-                // The queue closes when the job fails, and its result has the cause.
+                // A failed send is ignored: the queue closes when the job fails, and the job's
+                // result has the cause.
                 match socket.receive().await.map_err(client_error)? {
                     Message::Data(_, data) => drop(queue.send(Some(data)).await),
                     Message::Control(Control::Eof) => drop(queue.send(None).await),

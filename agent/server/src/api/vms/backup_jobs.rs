@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::vm_backups::{
     AddBackupJob, BackupCoverage, BackupJobDetails, GetBackupCoverage, JobFilter, JobOptions,
@@ -34,6 +35,13 @@ enum JobChange {
     Set(JobOptions),
     Run,
     Remove,
+}
+
+/// A backup job with its parsed filter, so that the filter is parsed once for all VMs.
+struct ParsedJob<'a> {
+    id: &'a String,
+    job: &'a BackupJob,
+    filter: JobFilter,
 }
 
 impl Serve<ListBackupJobs> for Agent {
@@ -84,46 +92,43 @@ impl Serve<GetBackupCoverage> for Agent {
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
         let tree = self.fetch_guest_tree(caller, &Target::default()).await;
-        let missing = tree.iter().filter(|it| !it.known).map(|it| it.name.clone()).collect();
-        let guests = Vec::from_iter(
-            tree.into_iter().flat_map(|it| it.guests).filter(|it| it.engine == Engine::Libvirt),
-        );
+        let missing =
+            tree.iter().filter(|host| !host.known).map(|host| host.name.clone()).collect();
+        let guests: Vec<Guest> = tree
+            .into_iter()
+            .flat_map(|host| host.guests)
+            .filter(|guest| guest.engine == Engine::Libvirt)
+            .collect();
+
         let read = move |replica: &Replica| {
-            (
-                BackupJob::all(replica),
-                Vec::from_iter(
-                    guests.into_iter().map(|it| (BackupRecord::of(replica, &it.key), it)),
-                ),
-            )
+            let jobs = BackupJob::all(replica);
+            let records: Vec<(BackupRecord, Guest)> = guests
+                .into_iter()
+                .map(|guest| (BackupRecord::of(replica, &guest.key), guest))
+                .collect();
+            (jobs, records)
         };
-        let (jobs, guests) = membership.replica.read(read).await.map_err(write_error_to_api)?;
-        let filters =
-            Vec::from_iter(jobs.iter().filter_map(|job| Some((job, JobFilter::of(job.1).ok()?))));
-        let mut vms = Vec::from_iter(guests.into_iter().filter_map(|(record, guest)| {
-            let own =
-                Vec::from_iter(filters.iter().filter(|it| it.1.matches(&guest)).map(|it| it.0));
-            let (state, problem) = assess(own.iter().copied(), &record, now_ms);
-            let last = record.last.into_iter().max_by_key(|it| it.1.time_ms);
-            Some(VmCoverage {
-                uuid: guest.key.parse().ok()?,
-                node: guest.node,
-                node_id: guest.node_id,
-                name: guest.name,
-                jobs: own.into_iter().map(|it| it.0.clone()).collect(),
-                state,
-                problem,
-                last: last.map(|(storage, it)| LastVmBackup {
-                    time: rfc3339(it.time_ms),
-                    storage: visibility.shown_storage(storage),
-                }),
-            })
-        }));
-        vms.sort_by_key(|it| it.state);
+        let (jobs, records) = membership.replica.read(read).await.map_err(write_error_to_api)?;
+
+        let mut parsed_jobs = Vec::new();
+        for (id, job) in &jobs {
+            if let Ok(filter) = JobFilter::of(job) {
+                parsed_jobs.push(ParsedJob { id, job, filter });
+            }
+        }
+        let mut vms = Vec::new();
+        for (record, guest) in records {
+            if let Some(vm) = visibility.vm_coverage(guest, record, &parsed_jobs, now_ms) {
+                vms.push(vm);
+            }
+        }
+        vms.sort_by_key(|vm| vm.state);
         Ok(BackupCoverage { vms, missing })
     }
 }
 
 impl Agent {
+    /// Authorizes and commits a change in one transaction, and returns the job's details.
     async fn write_backup_job(
         &self,
         caller: &Caller,
@@ -131,82 +136,87 @@ impl Agent {
         change: JobChange,
     ) -> ApiResult<BackupJobDetails> {
         let now_ms = self.now_ms();
+        // `decide` can return only edits, so the details leave it through a channel.
         let (sender, details) = tokio::sync::oneshot::channel();
         let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-            if ![Verb::GUEST_BACKUP, AUDIT]
-                .into_iter()
-                .all(|verb| is_allowed_everywhere(&visibility.policy, &visibility.caller, verb))
-            {
-                let message = "a backup job can select any VM, so it needs guest.backup and guest.audit on all of /, without a deny rule";
-                return Err(ApiError::new(ErrorCode::Forbidden, message));
-            }
-            let mut job = find_or_begin(BackupJob::all(replica), &id, &change)?;
+            visibility.authorize_backup_jobs()?;
+            let mut job = job_before_change(BackupJob::all(replica), &id, &change)?;
             let is_removal = matches!(change, JobChange::Remove);
             visibility.authorize_use(&storage_path(&job.storage))?;
+
             match change {
                 JobChange::Add(options) | JobChange::Set(options) => {
                     job = apply_options(job, options, now_ms)?;
                     visibility.authorize_use(&storage_path(&job.storage))?;
-                    // A disabled job, such as an imported one, may have to wait for its storage.
-                    job.location = locate(&job.storage, replica, &views.roster)
-                        .or_else(|why| if job.enabled { Err(why) } else { Ok(String::new()) })?;
+                    job.location = match storage_location(&job.storage, replica, &views.roster) {
+                        Ok(location) => location,
+                        // A disabled job, such as an imported one, may precede its storage.
+                        Err(_) if !job.enabled => String::new(),
+                        Err(error) => return Err(error),
+                    };
                 }
-                JobChange::Run => match job.storage_problem(&id, replica, &views.roster) {
-                    Some(why) => return Err(ApiError::new(ErrorCode::Refused, why)),
-                    None => job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1)),
-                },
+                JobChange::Run => {
+                    if let Some(why) = job.storage_problem(&id, replica, &views.roster) {
+                        return Err(ApiError::new(ErrorCode::Refused, why));
+                    }
+                    // Each request gets a later time than the last, whatever the clock says.
+                    job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
+                }
                 JobChange::Remove => {}
             }
+
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
+            // This fails only if the request was cancelled, and then nobody needs the details.
             let _ = sender.send(visibility.job_details(id, job, replica, now_ms));
             Ok(vec![edit])
         };
+
         commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
             .await?;
         details.await.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
     }
 }
 
-/// Returns the job that a change starts from.
-fn find_or_begin(
+/// Returns the job that a change starts from: the stored job, or the defaults for a new job.
+fn job_before_change(
     mut jobs: BTreeMap<String, BackupJob>,
     id: &str,
     change: &JobChange,
 ) -> ApiResult<BackupJob> {
+    // The ID is not validated yet, so messages show only its start.
     let shown = format!("{id:.80}");
     let JobChange::Add(options) = change else {
         return jobs.remove(id).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("there is no backup job {shown:?}: see `peerage guest backup-job list`"),
-            )
+            let message =
+                format!("there is no backup job {shown:?}: see `peerage guest backup-job list`");
+            ApiError::new(ErrorCode::NotFound, message)
         });
     };
+
     if !BackupJob::is_valid_id(id) {
         return Err(invalid(format!(
-            "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and underscores"
+            "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and \
+             underscores"
         )));
     }
     if jobs.contains_key(id) {
-        return Err(ApiError::new(
-            ErrorCode::Refused,
-            format!("the backup job {id} already exists: change it, or choose another ID"),
-        ));
+        let message =
+            format!("the backup job {id} already exists: change it, or choose another ID");
+        return Err(ApiError::new(ErrorCode::Refused, message));
     }
     if jobs.len() >= JOBS_MAX {
-        return Err(ApiError::new(
-            ErrorCode::Refused,
-            format!("the cluster has reached its limit of {JOBS_MAX} backup jobs"),
-        ));
+        let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
+        return Err(ApiError::new(ErrorCode::Refused, message));
     }
+    let Some(storage) = options.storage.clone() else {
+        return Err(invalid("a new backup job needs a storage: name one with --storage"));
+    };
+
     Ok(BackupJob {
         schedule: DEFAULT_SCHEDULE.parse().map_err(invalid)?,
         target: "all".to_owned(),
         exclude: String::new(),
-        storage: options
-            .storage
-            .clone()
-            .ok_or_else(|| invalid("a new backup job needs a storage: name one with --storage"))?,
+        storage,
         location: String::new(),
         retention: Default::default(),
         verify_days: 0,
@@ -218,29 +228,35 @@ fn find_or_begin(
     })
 }
 
+/// Returns the job with the options applied, if the result is valid.
 fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<BackupJob> {
-    let schedule =
-        options.schedule.map_or(Ok(old.schedule.clone()), |it| it.parse()).map_err(invalid)?;
-    let text = |new: Option<String>, old: String| new.map_or(old, |it| it.trim().to_owned());
+    let mut schedule = old.schedule.clone();
+    if let Some(text) = options.schedule {
+        schedule = text.parse().map_err(invalid)?;
+    }
+    let mut retention = old.retention;
+    if let Some(text) = options.retention {
+        retention = text.parse().map_err(invalid)?;
+    }
+    // The schedule counts from now if the job is new, was disabled, or is rescheduled.
+    let schedule_continues = old.enabled && old.since_ms > 0 && schedule == old.schedule;
+
     let job = BackupJob {
-        since_ms: if old.enabled && old.since_ms > 0 && schedule == old.schedule {
-            old.since_ms
-        } else {
-            now_ms
-        },
+        since_ms: if schedule_continues { old.since_ms } else { now_ms },
         schedule,
-        target: text(options.target, old.target),
-        exclude: text(options.exclude, old.exclude),
-        storage: text(options.storage, old.storage),
-        retention: options.retention.map_or(Ok(old.retention), |it| it.parse()).map_err(invalid)?,
+        target: trimmed_or(options.target, old.target),
+        exclude: trimmed_or(options.exclude, old.exclude),
+        storage: trimmed_or(options.storage, old.storage),
+        retention,
         verify_days: options.verify_days.unwrap_or(old.verify_days),
         freeze: options.freeze.unwrap_or(old.freeze),
         enabled: options.enabled.unwrap_or(old.enabled),
-        comment: text(options.comment, old.comment),
+        comment: trimmed_or(options.comment, old.comment),
         // Disabling a job also ends a requested run that keeps failing.
         requested_ms: if options.enabled == Some(false) { 0 } else { old.requested_ms },
         location: old.location,
     };
+
     JobFilter::of(&job).map_err(invalid)?;
     peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
     if job.comment.len() > COMMENT_BYTES_MAX {
@@ -249,10 +265,20 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<
     Ok(job)
 }
 
+fn trimmed_or(new: Option<String>, old: String) -> String {
+    match new {
+        Some(text) => text.trim().to_owned(),
+        None => old,
+    }
+}
+
 /// Returns the digest of a storage's location, if it can take the backups of VMs.
-fn locate(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
+fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
     let storage = BackupStorage::find(id, replica, roster).map_err(|why| {
-        invalid(why).hint("specify a storage that holds files and has the content type backup; `peerage storage list` lists the storages")
+        invalid(why).hint(
+            "specify a storage that holds files and has the content type backup; \
+             `peerage storage list` lists the storages",
+        )
     })?;
     VmStorage::from_fields(id, &storage.fields.into_iter().collect())
         .check_use(StorageUse::Backups)
@@ -265,7 +291,49 @@ fn invalid(why: impl Display) -> ApiError {
 }
 
 impl VisibilityFilter {
-    fn shown_storage(&self, id: String) -> String {
+    /// Checks that the caller may see and back up every VM.
+    fn authorize_backup_jobs(&self) -> ApiResult<()> {
+        let is_allowed = |verb| is_allowed_everywhere(&self.policy, &self.caller, verb);
+        if is_allowed(Verb::GUEST_BACKUP) && is_allowed(AUDIT) {
+            return Ok(());
+        }
+        let message = "a backup job can select any VM, so it needs guest.backup and guest.audit \
+                       on all of /, without a deny rule";
+        Err(ApiError::new(ErrorCode::Forbidden, message))
+    }
+
+    /// Returns the state of a VM's backups, or `None` if the guest's key is not a UUID.
+    fn vm_coverage(
+        &self,
+        guest: Guest,
+        record: BackupRecord,
+        jobs: &[ParsedJob<'_>],
+        now_ms: u64,
+    ) -> Option<VmCoverage> {
+        let matching_jobs: Vec<(&String, &BackupJob)> = jobs
+            .iter()
+            .filter(|parsed| parsed.filter.matches(&guest))
+            .map(|parsed| (parsed.id, parsed.job))
+            .collect();
+        let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
+        let newest = record.last.into_iter().max_by_key(|(_, backup)| backup.time_ms);
+        Some(VmCoverage {
+            uuid: guest.key.parse().ok()?,
+            node: guest.node,
+            node_id: guest.node_id,
+            name: guest.name,
+            jobs: matching_jobs.into_iter().map(|(id, _)| id.clone()).collect(),
+            state,
+            problem,
+            last: newest.map(|(storage, backup)| LastVmBackup {
+                time: rfc3339(backup.time_ms),
+                storage: self.redact_storage_id(storage),
+            }),
+        })
+    }
+
+    /// Returns the ID, or a placeholder if the caller may neither read nor use the storage.
+    fn redact_storage_id(&self, id: String) -> String {
         let path = storage_path(&id);
         if self.can_read(&path) || self.authorize_use(&path).is_ok() {
             id
@@ -281,12 +349,17 @@ impl VisibilityFilter {
         replica: &Replica,
         now_ms: u64,
     ) -> BackupJobDetails {
-        let storage = self.shown_storage(job.storage.clone());
+        let storage = self.redact_storage_id(job.storage.clone());
+        let is_storage_hidden = storage != job.storage;
+        let mut problem = job.storage_problem(&id, replica, &self.policy.roster);
+        if is_storage_hidden && problem.is_some() {
+            problem = Some(HIDDEN.to_owned());
+        }
+        let next_ms = if job.enabled { job.schedule.next_ms(now_ms) } else { None };
+
         BackupJobDetails {
-            problem: job
-                .storage_problem(&id, replica, &self.policy.roster)
-                .map(|why| if storage == job.storage { why } else { HIDDEN.to_owned() }),
-            next: job.schedule.next_ms(now_ms).filter(|_| job.enabled).map(rfc3339),
+            problem,
+            next: next_ms.map(rfc3339),
             job: id,
             schedule: job.schedule.to_string(),
             target: job.target,

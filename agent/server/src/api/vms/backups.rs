@@ -14,8 +14,15 @@ use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse, VmRequest};
 use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
 
 use super::AUDIT;
-use super::planner::{Planner, network_path, storage_path};
+use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, storage_path};
 use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+
+/// What a task does to a stored backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BackupAction {
+    Verify,
+    Remove,
+}
 
 impl Serve<BackUpVm> for Agent {
     async fn serve(&self, caller: &Caller, request: BackUpVm) -> ApiResult<AcceptedJob> {
@@ -23,9 +30,11 @@ impl Serve<BackUpVm> for Agent {
             let request = BackUpVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let node = self.node.name();
-        let storage = match &self.backup_storages(caller, request.storage).await?[..] {
+        let storages = self.backup_storages(caller, request.storage).await?;
+        let storage = match storages.as_slice() {
             [only] => only.clone(),
             [] => return Err(ApiError::new(ErrorCode::Refused, no_storage(&node))),
             several => {
@@ -36,6 +45,7 @@ impl Serve<BackUpVm> for Agent {
                 return Err(ApiError::new(ErrorCode::BadRequest, message));
             }
         };
+
         let order = BackupOrder {
             vm: vm.id,
             storage,
@@ -43,46 +53,61 @@ impl Serve<BackUpVm> for Agent {
             freezes: !request.no_freeze,
             job: None,
         };
+        // A dry run, so that an order that is refused starts no task.
         self.vms.query_backups(BackupRequest::Create(order.clone())).await?;
-        Ok(AcceptedJob {
-            node,
-            task: self.vms.start_backup(order, &vm.name, self.caller_label(caller)).await,
-        })
+        let task = self.vms.start_backup(order, &vm.name, self.caller_label(caller)).await;
+        Ok(AcceptedJob { node, task })
     }
 }
 
 impl Serve<ListVmBackups> for Agent {
     async fn serve(&self, caller: &Caller, request: ListVmBackups) -> ApiResult<VmBackupList> {
-        if let Some(Target::There(other)) =
-            request.node.as_ref().map(|it| self.resolve_target(it)).transpose()?
+        if let Some(node) = &request.node
+            && let Target::There(other) = self.resolve_target(node)?
         {
             let request = ListVmBackups { node: Some(other.id.to_string()), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let storages = self.backup_storages(caller, request.storage).await?;
         let node = self.node.name();
-        let reports =
-            join_all(storages.iter().map(|id| {
-                self.vms.query_backups(BackupRequest::List(id.clone(), request.vm.clone()))
-            }))
-            .await;
-        if let Some(Err(error)) = reports.first().filter(|_| reports.iter().all(Result::is_err)) {
+        let mut queries = Vec::new();
+        for id in &storages {
+            let query = BackupRequest::List(id.clone(), request.vm.clone());
+            queries.push(self.vms.query_backups(query));
+        }
+        let reports = join_all(queries).await;
+        // The request fails only if no storage can be read.
+        if reports.iter().all(Result::is_err)
+            && let Some(Err(error)) = reports.first()
+        {
             return Err(error.clone());
         }
+
         let mut backups = Vec::new();
-        let mut problems = Vec::from_iter(storages.is_empty().then(|| no_storage(&node)));
+        let mut problems = Vec::new();
+        if storages.is_empty() {
+            problems.push(no_storage(&node));
+        }
         for (id, report) in storages.iter().zip(reports) {
             match report {
                 Ok(report) => {
-                    problems.extend(report.is_partial.then(|| format!("not all backups on {id} are listed: ask for one VM, by its name or UUID")));
+                    if report.is_partial {
+                        problems.push(format!(
+                            "not all backups on {id} are listed: ask for one VM, by its name or \
+                             UUID"
+                        ));
+                    }
                     backups.extend(report.backups);
                 }
                 Err(error) => problems.push(format!("{id}: {}", error.message)),
             }
         }
+
         let visibility = self.visibility_filter(caller);
-        backups.retain(|it| visibility.may_use_backup(it, Verb::GUEST_BACKUP));
-        backups.sort_by_cached_key(|it| (it.name.clone(), Reverse(it.id.backup.clone())));
+        backups.retain(|backup| visibility.may_use_backup(backup, Verb::GUEST_BACKUP));
+        backups
+            .sort_by_cached_key(|backup| (backup.name.clone(), Reverse(backup.id.backup.clone())));
         Ok(VmBackupList { node, storages, backups, problems })
     }
 }
@@ -93,9 +118,10 @@ impl Serve<VerifyVmBackup> for Agent {
             let request = VerifyVmBackup { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let VerifyVmBackup { storage, uuid, backup, .. } = request;
         let backup = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?;
-        self.verify_or_remove(caller, backup, true).await
+        self.verify_or_remove(caller, backup, BackupAction::Verify).await
     }
 }
 
@@ -105,6 +131,7 @@ impl Serve<RemoveVmBackup> for Agent {
             let request = RemoveVmBackup { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let RemoveVmBackup { storage, uuid, backup, .. } = request;
         let backup = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?;
         if !self.visibility_filter(caller).may_use_backup(&backup, Verb::GUEST_MODIFY) {
@@ -113,8 +140,10 @@ impl Serve<RemoveVmBackup> for Agent {
                 "deleting a backup needs the privilege guest.modify on its VM",
             ));
         }
+
+        // A dry run, so that a removal that is refused starts no task.
         self.vms.query_backups(BackupRequest::Remove(backup.id.clone())).await?;
-        self.verify_or_remove(caller, backup, false).await
+        self.verify_or_remove(caller, backup, BackupAction::Remove).await
     }
 }
 
@@ -124,41 +153,54 @@ impl Serve<RestoreVm> for Agent {
             let request = RestoreVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;
         let visibility = self.visibility_filter(caller);
         let is_in_place = options.in_place;
         if is_in_place {
-            let mut verbs =
-                [AUDIT, Verb::GUEST_MODIFY].into_iter().chain(options.start.then_some(Verb::POWER));
-            verbs.try_for_each(|verb| visibility.authorize(verb.on(vm_resource(&node, &uuid))))?;
+            let vm = vm_resource(&node, &uuid);
+            visibility.authorize(AUDIT.on(vm))?;
+            visibility.authorize(Verb::GUEST_MODIFY.on(vm))?;
+            if options.start {
+                visibility.authorize(Verb::POWER.on(vm))?;
+            }
         } else {
             visibility.authorize_new_vm(&node, options.start)?;
         }
+
         let id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
-        let planner = Planner::new(self, caller, &[storage_path(""), network_path("")])
-            .await?
-            .reading(&id.storage);
+        let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
+        let planner = Planner::new(self, caller, &sections).await?.with_source_storage(&id.storage);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
         }
-        if let Some(network) = options.network.as_mut().filter(|it| *it != "none") {
+        if let Some(network) = &mut options.network
+            && network.as_str() != "none"
+        {
             *network = planner.resolve_network(network).await?;
         }
         let request = VmRequest::Backup(BackupRequest::Restore(id, options));
         let plan = planner.plan(&request).await?;
-        // The backup decides on the other storages and networks. The VM keeps what it has.
-        let mut vm = None;
+
+        let mut original = None;
         if is_in_place {
-            vm = Some(self.read_local_vm(caller, &plan.id).await?);
+            original = Some(self.read_local_vm(caller, &plan.id).await?);
         } else if let Ok(name) = plan.name.parse() {
             self.check_vm_name(caller, &name).await?;
         }
+
+        // Storages and networks that the options leave open come from the backup, so only the plan
+        // names them. Those that the original VM already uses need no check.
         for disk in &plan.disks {
-            if vm.iter().flat_map(|it| &it.disks).all(|it| it.storage != disk.storage) {
+            let is_already_used = match &original {
+                Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
+                None => false,
+            };
+            if !is_already_used {
                 planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
             }
         }
-        planner.check_new_networks(&plan, vm.as_ref()).await?;
+        planner.check_new_networks(&plan, original.as_ref()).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }
@@ -173,47 +215,46 @@ impl Agent {
     ) -> ApiResult<Vec<String>> {
         let visibility = self.visibility_filter(caller);
         if let Some(id) = named {
-            return visibility.authorize_use(&storage_path(&id)).map(|()| vec![id]);
+            visibility.authorize_use(&storage_path(&id))?;
+            return Ok(vec![id]);
         }
-        let mut all = self.vms.settings().await?.context_with(|_| true).storages;
-        all.retain(|it| {
-            it.check_use(StorageUse::Backups).is_ok()
-                && visibility.authorize_use(&storage_path(&it.id)).is_ok()
+
+        let mut storages = self.vms.settings().await?.context_with(|_| true).storages;
+        storages.retain(|storage| {
+            storage.check_use(StorageUse::Backups).is_ok()
+                && visibility.authorize_use(&storage_path(&storage.id)).is_ok()
         });
-        Ok(all.into_iter().map(|it| it.id).collect())
+        Ok(storages.into_iter().map(|storage| storage.id).collect())
     }
 
     /// Returns a backup on this node, if the caller may see it.
     async fn find_backup(&self, caller: &Caller, id: BackupRef) -> ApiResult<VmBackup> {
         let visibility = self.visibility_filter(caller);
         visibility.authorize_use(&storage_path(&id.storage))?;
-        let all = self
-            .vms
-            .query_backups(BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string())))
-            .await?
-            .backups;
-        all.into_iter()
-            .find(|it| it.id == id && visibility.may_use_backup(it, Verb::GUEST_BACKUP))
-            .ok_or_else(|| {
-                ApiError::new(
-                    ErrorCode::NotFound,
-                    format!(
-                        "there is no backup {name}: see `peerage guest backup list`",
-                        name = id
-                    ),
-                )
-            })
+
+        let query = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
+        let report = self.vms.query_backups(query).await?;
+        for backup in report.backups {
+            if backup.id == id && visibility.may_use_backup(&backup, Verb::GUEST_BACKUP) {
+                return Ok(backup);
+            }
+        }
+        let message =
+            format!("there is no backup {name}: see `peerage guest backup list`", name = id);
+        Err(ApiError::new(ErrorCode::NotFound, message))
     }
 
+    /// Starts the task that verifies or deletes a backup.
     async fn verify_or_remove(
         &self,
         caller: &Caller,
         backup: VmBackup,
-        verifies: bool,
+        action: BackupAction,
     ) -> ApiResult<AcceptedJob> {
         // The task is on this node, and the caller must be able to follow it.
         self.visibility_filter(caller)
             .authorize(Verb::GUEST_BACKUP.on(vm_resource(&self.id(), &backup.id.uuid)))?;
+        let verifies = action == BackupAction::Verify;
         let task =
             self.vms.verify_or_remove_backup(backup, verifies, &self.caller_label(caller)).await;
         Ok(AcceptedJob { node: self.node.name(), task })
@@ -221,14 +262,19 @@ impl Agent {
 }
 
 impl VisibilityFilter {
-    /// Returns whether the caller sees a backup's VM and has a privilege on it, on the node that made
-    /// the backup. If that is not a member, no rule can name the VM, and only all of `/` will do.
-    fn may_use_backup(&self, VmBackup { id, origin, .. }: &VmBackup, verb: Verb) -> bool {
-        let is_member = origin.node_id.parse().is_ok_and(|it| self.policy.roster.is_current(&it));
-        [AUDIT, verb].into_iter().all(|verb| match is_member {
-            true => self.authorize(verb.on(vm_resource(&origin.node_id, &id.uuid))).is_ok(),
-            false => is_allowed_everywhere(&self.policy, &self.caller, verb),
-        })
+    /// Returns whether the caller sees a backup's VM and has a privilege on that VM, on the node
+    /// that made the backup. If that node is not a member, no rule can name the VM, so the caller
+    /// needs the privileges on all of `/`.
+    fn may_use_backup(&self, backup: &VmBackup, verb: Verb) -> bool {
+        let node = &backup.origin.node_id;
+        let is_member = node.parse().is_ok_and(|id| self.policy.roster.is_current(&id));
+        if is_member {
+            let vm = vm_resource(node, &backup.id.uuid);
+            self.authorize(AUDIT.on(vm)).is_ok() && self.authorize(verb.on(vm)).is_ok()
+        } else {
+            is_allowed_everywhere(&self.policy, &self.caller, AUDIT)
+                && is_allowed_everywhere(&self.policy, &self.caller, verb)
+        }
     }
 }
 

@@ -2,14 +2,14 @@
 
 use peerage_api::Operation as _;
 use peerage_api::vms::{
-    AdoptVm, ChangeVm, GetVm, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
+    AdoptVm, ChangeVm, GetVm, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
 };
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Verb};
 
 use super::AUDIT;
-use super::planner::{Planner, network_path, storage_path};
+use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
 use crate::api::{Agent, ApiResult, Serve, Target};
 
 impl Serve<ChangeVm> for Agent {
@@ -18,36 +18,47 @@ impl Serve<ChangeVm> for Agent {
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let visibility = self.visibility_filter(caller);
-        // A template does not start at boot.
-        let onboot =
-            request.changes.onboot.or((request.changes.template == Some(true)).then_some(false));
-        if onboot.is_some_and(|onboot| onboot != vm.onboot) {
+        let new_onboot = match request.changes.onboot {
+            Some(onboot) => onboot,
+            // A template does not start at boot.
+            None if request.changes.template == Some(true) => false,
+            None => vm.onboot,
+        };
+        if new_onboot != vm.onboot {
             visibility.authorize(Verb::POWER.on(request.resource()))?;
         }
+
         let ChangeVm { uuid, mut changes, dry_run, .. } = request;
         let mut planner = Planner::for_vm(self, caller, &vm, used_paths(&changes)).await?;
         for disk in &vm.disks {
+            let grows = changes.grow_disks.iter().any(|growth| growth.disk == disk.name);
+            if !grows {
+                continue;
+            }
             match &disk.storage {
-                _ if !changes.grow_disks.iter().any(|it| it.disk == disk.name) => {}
                 Some(id) => planner.check_disk_storage(id).await?,
                 // An adopted disk outside all storages takes the host's own space.
                 None => visibility.authorize_use("storage")?,
             }
         }
-        changes.iso.iter().try_for_each(|iso| planner.check_image(iso))?;
-        let first = vm.disks.first().and_then(|it| it.storage.as_deref());
-        planner.place_disks(&mut changes.add_disks, first).await?;
+        if let Some(iso) = &changes.iso {
+            planner.check_image(iso)?;
+        }
+        let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
+        planner.place_disks(&mut changes.add_disks, preferred_storage).await?;
+
         for nic in &mut changes.add_nets {
             nic.network = planner.resolve_network(&nic.network).await?;
         }
         for change in &mut changes.set_nets {
             change.to.network = planner.resolve_network(&change.to.network).await?;
         }
-        let nics =
-            changes.add_nets.iter().chain(changes.set_nets.iter().map(|it| &it.to)).collect();
+        let nics = added_and_changed_nics(&changes);
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, Some(&uuid)).await);
+
         let request = VmRequest::Change(uuid, Box::new(changes));
         let plan = planner.plan(&request).await?;
         Ok(planner.submit(request, plan, dry_run).await)
@@ -60,12 +71,14 @@ impl Serve<RemoveVm> for Agent {
             let request = RemoveVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let RemoveVm { uuid, name, keep_disks, dry_run, .. } = request;
         let vm = self.read_local_vm(caller, &uuid).await?;
         let planner = Planner::for_vm(self, caller, &vm, Vec::new()).await?;
-        let request = match keep_disks {
-            true => VmRequest::RemoveKeepingDisks(uuid, name),
-            false => VmRequest::Remove(uuid, name),
+        let request = if keep_disks {
+            VmRequest::RemoveKeepingDisks(uuid, name)
+        } else {
+            VmRequest::Remove(uuid, name)
         };
         let plan = planner.plan(&request).await?;
         Ok(planner.submit(request, plan, dry_run).await)
@@ -80,7 +93,7 @@ impl Serve<AdoptVm> for Agent {
     ) -> ApiResult<VmTask> {
         self.visibility_filter(caller)
             .authorize(AUDIT.on(vm_resource(&self.node.name(), &uuid)))?;
-        let planner = Planner::new(self, caller, &[storage_path("")]).await?;
+        let planner = Planner::new(self, caller, &[ALL_STORAGES.to_owned()]).await?;
         let request = VmRequest::Adopt(uuid);
         let plan = planner.plan(&request).await?;
         Ok(planner.submit(request, plan, dry_run).await)
@@ -96,7 +109,7 @@ impl Agent {
         change: SnapshotChange,
     ) -> ApiResult<()> {
         let vm = self.read_local_vm(caller, &uuid).await?;
-        let planner = Planner::new(self, caller, &[network_path("")]).await?;
+        let planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
         let plan = self.vms.plan_snapshot_change(uuid, change).await?;
         planner.check_new_networks(&plan, Some(&vm)).await
     }
@@ -109,9 +122,24 @@ impl Agent {
     }
 }
 
+/// Returns the paths of the storages and networks that the changes name.
 fn used_paths(changes: &VmChanges) -> Vec<String> {
-    let disks = changes.add_disks.iter().filter_map(|it| it.storage.as_deref());
-    let storages = disks.chain(changes.iso.iter().map(|it| it.storage())).map(storage_path);
-    let nets = changes.add_nets.iter().chain(changes.set_nets.iter().map(|it| &it.to));
-    storages.chain(nets.map(|it| network_path(&it.network))).collect()
+    let mut paths = Vec::new();
+    for disk in &changes.add_disks {
+        if let Some(id) = &disk.storage {
+            paths.push(storage_path(id));
+        }
+    }
+    if let Some(iso) = &changes.iso {
+        paths.push(storage_path(iso.storage()));
+    }
+    for nic in added_and_changed_nics(changes) {
+        paths.push(network_path(&nic.network));
+    }
+    paths
+}
+
+fn added_and_changed_nics(changes: &VmChanges) -> Vec<&NicOptions> {
+    let changed = changes.set_nets.iter().map(|change| &change.to);
+    changes.add_nets.iter().chain(changed).collect()
 }

@@ -10,21 +10,27 @@ use peerage_model::guests::Engine;
 use peerage_types::id::NodeId;
 
 use super::AUDIT;
-use super::planner::{Planner, network_path, storage_path};
+use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
 use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
 
 impl Serve<CreateVm> for Agent {
     async fn serve(&self, caller: &Caller, request: CreateVm) -> ApiResult<VmTask> {
-        let (node, note) = match &request.node {
-            Some(node) => (node.clone(), None),
+        let mut placement_note = None;
+        let node = match &request.node {
+            Some(node) => node.clone(),
             // A request is forwarded only once, so `--node` has made the choice.
-            None if matches!(caller, Caller::Forwarded(_)) => (self.id(), None),
+            None if matches!(caller, Caller::Forwarded(_)) => self.id(),
             None => {
-                self.choose_node(caller, &request).await.map(|(node, note)| (node, Some(note)))?
+                let choice = self.choose_node(caller, &request).await?;
+                placement_note = Some(choice.note);
+                choice.node_id
             }
         };
+
         let mut task = self.create_vm_on(caller, &node, request).await?;
-        task.notes.splice(..0, note);
+        if let Some(note) = placement_note {
+            task.notes.insert(0, note);
+        }
         Ok(task)
     }
 }
@@ -37,37 +43,49 @@ impl Serve<CloneVm> for Agent {
             let request = CloneVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let CloneVm { node, uuid, name, options, dry_run } = request;
         let source = self.read_local_vm(caller, &uuid).await?;
-        let nets = source.nets.iter().map(|it| network_path(&it.network));
-        let paths = nets.chain(options.storage.as_deref().map(storage_path)).collect();
+        let mut paths: Vec<String> =
+            source.nets.iter().map(|nic| network_path(&nic.network)).collect();
+        if let Some(id) = &options.storage {
+            paths.push(storage_path(id));
+        }
         let planner = Planner::for_vm(self, caller, &source, paths).await?;
+
         for disk in &source.disks {
-            if let Some(id) =
-                options.storage.as_ref().or(disk.storage.as_ref()).filter(|_| !disk.detached)
-            {
+            if disk.detached {
+                continue;
+            }
+            let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
+            if let Some(id) = target_storage {
                 planner.check_disk_storage(id).await?;
             }
         }
         for nic in &source.nets {
             planner.resolve_network(&nic.network).await?;
         }
+
         let request = VmRequest::Clone(uuid, name.clone(), Box::new(options));
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
-        // The worker decides what else a clone inherits.
+
+        // The worker decides what else a clone inherits, so its plan is authorized too.
         visibility.authorize_new_vm(&node, plan.onboot)?;
-        for id in plan.disks.iter().filter_map(|it| it.storage.as_deref()) {
+        for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
             visibility.authorize_use(&storage_path(id))?;
         }
-        if let Some(iso) = plan.iso.as_ref().and_then(|it| it.parse().ok()) {
-            planner.check_image(&iso)?;
+        if let Some(iso) = &plan.iso
+            && let Ok(image) = iso.parse::<ImageRef>()
+        {
+            planner.check_image(&image)?;
         }
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }
 
 impl Agent {
+    /// Creates a VM on `node`, whichever node the request names.
     pub(super) async fn create_vm_on(
         &self,
         caller: &Caller,
@@ -80,15 +98,22 @@ impl Agent {
             let request = CreateVm { node: Some(other.id.to_string()), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
+
         let CreateVm { name, mut options, dry_run, .. } = request;
         if options.disks.is_empty() {
             options.disks.push(DiskOptions::default());
         }
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
-        options.image.iter().chain(&options.iso).try_for_each(|it| planner.check_image(it))?;
-        let of_image = options.image.as_ref().map(|it| it.storage().to_owned());
-        let preferred = options.disks[0].storage.clone().or(of_image);
-        planner.place_disks(&mut options.disks, preferred.as_deref()).await?;
+        if let Some(image) = &options.image {
+            planner.check_image(image)?;
+        }
+        if let Some(iso) = &options.iso {
+            planner.check_image(iso)?;
+        }
+
+        let image_storage = options.image.as_ref().map(|image| image.storage().to_owned());
+        let preferred_storage = options.disks[0].storage.clone().or(image_storage);
+        planner.place_disks(&mut options.disks, preferred_storage.as_deref()).await?;
         match &mut options.nets {
             None => options.nets = Some(planner.default_nets().await?),
             Some(nets) => {
@@ -97,11 +122,15 @@ impl Agent {
                 }
             }
         }
-        if self.node.membership().is_some_and(|it| it.marks().maintenance(&it.me).is_some()) {
+
+        if let Some(membership) = self.node.membership()
+            && membership.marks().maintenance(&membership.me).is_some()
+        {
             planner.notes.push(format!("{} is in maintenance", self.node.name()));
         }
         let nics = options.nets.iter().flatten().collect();
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, None).await);
+
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
@@ -112,41 +141,54 @@ impl Agent {
     /// still create the same name at once, and their VMs then differ by node or UUID.
     pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> ApiResult<()> {
         let mut nodes = self.matching_nodes(&Selector::default());
-        nodes.retain(|it| it.state == MemberState::Alive);
-        let ids = Vec::from_iter(nodes.iter().map(|it| it.id));
+        nodes.retain(|node| node.state == MemberState::Alive);
+        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
         let Some((holder, _)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
-        // That VM may just have been removed.
+        // That VM may just have been removed, so refresh its node's inventory and look again.
         self.guests.refresh(holder);
         let Some((holder, key)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
+
         let vm = Resource::Guest {
             node: &holder.to_string(),
             engine: Engine::Libvirt.as_str(),
             key: &key,
         };
         let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(vm)).is_ok();
-        let message = match nodes.iter().find(|it| is_visible && it.id == holder) {
-            Some(node) => format!("{} already has a VM named {name}", node.name),
-            None => format!("the name {name} belongs to another VM"),
+        let message = match nodes.iter().find(|node| node.id == holder) {
+            Some(node) if is_visible => format!("{} already has a VM named {name}", node.name),
+            _ => format!("the name {name} belongs to another VM"),
         };
         Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"))
     }
 
+    /// Returns the node and the ID of a libvirt VM with this name. Ignores stale inventories.
     async fn find_vm_named(&self, nodes: &[NodeId], name: &VmName) -> Option<(NodeId, String)> {
-        let all = self.guests.fetch_guests(nodes).await;
-        all.iter().filter(|(_, it)| it.age.is_none()).find_map(|(node, it)| {
-            let mut vms = it.inventory.guests.iter().filter(|it| it.engine == Engine::Libvirt);
-            Some((*node, vms.find(|it| it.name.eq_ignore_ascii_case(name.as_str()))?.id.clone()))
-        })
+        let guests_by_node = self.guests.fetch_guests(nodes).await;
+        for (node, node_guests) in &guests_by_node {
+            if node_guests.age.is_some() {
+                continue;
+            }
+            for guest in &node_guests.inventory.guests {
+                if guest.engine == Engine::Libvirt && guest.name.eq_ignore_ascii_case(name.as_str())
+                {
+                    return Some((*node, guest.id.clone()));
+                }
+            }
+        }
+        None
     }
 }
 
 impl VisibilityFilter {
     /// Checks the privileges on the node of a new VM, and that no deny rule would cover the VM.
+    /// `starts` is whether the VM is started now or when its host boots.
     pub(super) fn authorize_new_vm(&self, node: &str, starts: bool) -> ApiResult<()> {
         let vm = Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: "*" };
-        for verb in [Verb::GUEST_CREATE].into_iter().chain(starts.then_some(Verb::POWER)) {
-            self.authorize(verb.on(Resource::Node(node)))?;
-            self.check_not_denied(verb.on(vm))?;
+        self.authorize(Verb::GUEST_CREATE.on(Resource::Node(node)))?;
+        self.check_not_denied(Verb::GUEST_CREATE.on(vm))?;
+        if starts {
+            self.authorize(Verb::POWER.on(Resource::Node(node)))?;
+            self.check_not_denied(Verb::POWER.on(vm))?;
         }
         self.check_not_denied(AUDIT.on(vm))
     }
@@ -154,17 +196,20 @@ impl VisibilityFilter {
 
 /// Returns the IDs of the storages that the options name.
 pub(super) fn named_storages(options: &VmOptions) -> Vec<&str> {
-    let images = options.image.iter().chain(&options.iso).map(ImageRef::storage);
-    images.chain(options.disks.iter().filter_map(|it| it.storage.as_deref())).collect()
+    let image_storages = options.image.iter().chain(&options.iso).map(ImageRef::storage);
+    let disk_storages = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
+    image_storages.chain(disk_storages).collect()
 }
 
 /// Returns the documents that the options name, and the sections from which a default is chosen.
 fn used_paths(options: &VmOptions) -> Vec<String> {
-    let mut paths = Vec::from_iter(named_storages(options).into_iter().map(storage_path));
-    paths.extend(options.disks.iter().any(|it| it.storage.is_none()).then(|| storage_path("")));
+    let mut paths: Vec<String> = named_storages(options).into_iter().map(storage_path).collect();
+    if options.disks.iter().any(|disk| disk.storage.is_none()) {
+        paths.push(ALL_STORAGES.to_owned());
+    }
     match &options.nets {
-        Some(nets) => paths.extend(nets.iter().map(|it| network_path(&it.network))),
-        None => paths.push(network_path("")),
+        Some(nets) => paths.extend(nets.iter().map(|nic| network_path(&nic.network))),
+        None => paths.push(ALL_NETWORKS.to_owned()),
     }
     paths
 }

@@ -1,51 +1,78 @@
 //! Finds the guests that already have a MAC address which a user has chosen.
 
+use std::collections::BTreeMap;
+
 use peerage_api::target::Target as Selector;
 use peerage_guest::vm::{NicOptions, VmId};
 use peerage_model::access::{Caller, Resource};
-use peerage_model::guests::mac;
+use peerage_model::guests::{Guest, mac};
+use peerage_services::guests::NodeGuests;
+use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use crate::api::Agent;
 
 impl Agent {
-    /// Returns a warning for each chosen address that a guest other than `own` has. It is no error,
-    /// because that guest may be on another network, or about to be replaced.
+    /// Returns a warning for each chosen address that a guest other than `changed_vm` has. It is no
+    /// error, because that guest may be on another network, or about to be replaced.
     pub(super) async fn duplicate_mac_warnings(
         &self,
         caller: &Caller,
         nics: Vec<&NicOptions>,
-        own: Option<&VmId>,
+        changed_vm: Option<&VmId>,
     ) -> Vec<String> {
-        let chosen = Vec::from_iter(nics.iter().filter_map(|it| mac(it.mac.as_deref()?)));
-        if chosen.is_empty() {
+        let addresses: Vec<String> =
+            nics.iter().filter_map(|nic| nic.mac.as_deref()).filter_map(mac).collect();
+        if addresses.is_empty() {
             return Vec::new();
         }
+
         let nodes = self.matching_nodes(&Selector::default());
-        let ids = Vec::from_iter(nodes.iter().map(|it| it.id));
-        let all = self.guests.fetch_guests(&ids).await;
-        let own = own.map(VmId::to_string);
-        let warning = |address: &String| {
-            let (node, guest) = all.iter().find_map(|(node, it)| {
-                let mut others =
-                    it.inventory.guests.iter().filter(|it| Some(&it.id) != own.as_ref());
-                Some((node, others.find(|it| it.macs.contains(address))?))
-            })?;
-            let id = node.to_string();
+        let node_ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        let guests_by_node = self.guests.fetch_guests(&node_ids).await;
+
+        let mut warnings = Vec::new();
+        for address in &addresses {
+            let Some((node_id, guest)) = find_owner(&guests_by_node, address, changed_vm) else {
+                continue;
+            };
             let key = guest.full_key();
-            let resource =
-                Resource::Guest { node: &id, engine: key.engine.as_str(), key: &key.key };
+            let resource = Resource::Guest {
+                node: &node_id.to_string(),
+                engine: key.engine.as_str(),
+                key: &key.key,
+            };
             let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(resource)).is_ok();
-            Some(match nodes.iter().find(|it| is_visible && it.id == *node) {
-                Some(node) => format!(
+            let warning = match nodes.iter().find(|node| node.id == node_id) {
+                Some(node) if is_visible => format!(
                     "{}/{} also has the MAC address {address}: do not run both on one network",
                     node.name, guest.name
                 ),
-                None => format!(
-                    "the MAC address {address} is already in use: do not run both guests on one network"
+                _ => format!(
+                    "the MAC address {address} is already in use: do not run both guests on one \
+                     network"
                 ),
-            })
-        };
-        chosen.iter().filter_map(warning).collect()
+            };
+            warnings.push(warning);
+        }
+        warnings
     }
+}
+
+/// Returns the first guest other than `ignored_vm` that has a MAC address, with the guest's node.
+fn find_owner<'a>(
+    guests_by_node: &'a BTreeMap<NodeId, NodeGuests>,
+    address: &str,
+    ignored_vm: Option<&VmId>,
+) -> Option<(NodeId, &'a Guest)> {
+    let ignored_id = ignored_vm.map(VmId::to_string);
+    for (node_id, node_guests) in guests_by_node {
+        for guest in &node_guests.inventory.guests {
+            let is_ignored = ignored_id.as_ref() == Some(&guest.id);
+            if !is_ignored && guest.macs.iter().any(|guest_mac| guest_mac == address) {
+                return Some((*node_id, guest));
+            }
+        }
+    }
+    None
 }

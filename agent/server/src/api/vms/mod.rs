@@ -1,7 +1,7 @@
 //! Handlers for the VMs that peerage manages.
 //!
-//! Any node passes a request on to the VM's node. That node authorizes it, fills in the defaults, has
-//! a worker check it in a dry run, and only then starts its job.
+//! Any node passes a request on to the VM's node. That node authorizes it, fills in the defaults,
+//! has a worker check it in a dry run, and only then starts its job.
 
 mod backup_jobs;
 mod backups;
@@ -27,21 +27,10 @@ impl Serve<GetVmHost> for Agent {
             let request = GetVmHost { node: other.id.to_string() };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        let visibility = self.visibility_filter(caller);
-        let node = &self.id();
-        let inventory = self.guests.inventory();
-        // Whoever may change one VM needs to know the choices.
-        let may_change_vm =
-            inventory.guests.iter().filter(|it| it.engine == Engine::Libvirt).any(|vm| {
-                let vm = Resource::Guest { node, engine: vm.engine.as_str(), key: vm.key() };
-                visibility.authorize(Verb::GUEST_MODIFY.on(vm)).is_ok()
-            });
-        if !may_change_vm
-            && visibility.authorize(Verb::GUEST_CREATE.on(Resource::ThisNode)).is_err()
-        {
-            visibility.authorize(AUDIT.on(Resource::Node(&self.node.name())))?;
-        }
-        Planner::new(self, caller, &[]).await?.offer().await.cloned()
+
+        self.authorize_vm_host(caller)?;
+        let planner = Planner::new(self, caller, &[]).await?;
+        planner.offer().await.cloned()
     }
 }
 
@@ -51,6 +40,28 @@ impl Serve<GetVm> for Agent {
             let request = GetVm { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
         }
-        self.vms.query_vm(VmRequest::Show(request.uuid), self.vms.settings().await?.context()).await
+
+        let context = self.vms.settings().await?.context();
+        self.vms.query_vm(VmRequest::Show(request.uuid), context).await
+    }
+}
+
+impl Agent {
+    /// Checks that the caller may see what this node offers to VMs. Whoever may change or create a
+    /// VM here needs to know the choices. Anyone else needs `guest.audit` on the node.
+    fn authorize_vm_host(&self, caller: &Caller) -> ApiResult<()> {
+        let visibility = self.visibility_filter(caller);
+        let node = &self.id();
+        let inventory = self.guests.inventory();
+        for vm in inventory.guests.iter().filter(|guest| guest.engine == Engine::Libvirt) {
+            let resource = Resource::Guest { node, engine: vm.engine.as_str(), key: vm.key() };
+            if visibility.authorize(Verb::GUEST_MODIFY.on(resource)).is_ok() {
+                return Ok(());
+            }
+        }
+        if visibility.authorize(Verb::GUEST_CREATE.on(Resource::ThisNode)).is_ok() {
+            return Ok(());
+        }
+        visibility.authorize(AUDIT.on(Resource::Node(&self.node.name())))
     }
 }

@@ -19,45 +19,59 @@ use super::planner::storage_path;
 use crate::api::members::list_members;
 use crate::api::{Agent, ApiResult, Serve as _};
 
-/// Maximum numbers of nodes that are asked at once for their free memory, and for a dry run.
+/// Maximum number of nodes that are asked for their free memory at once.
 const BATCH_NODES_MAX: usize = 32;
+
+/// Maximum number of concurrent dry runs.
 const DRY_RUNS_MAX: usize = 4;
 
-/// Timeouts for one request to a node, and for the whole search.
+/// Timeout for one request to a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for the whole search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Maximum number of nodes whose reasons an error lists.
 const REASONS_MAX: usize = 3;
 
+/// The node that was chosen for a new VM.
+pub(super) struct NodeChoice {
+    pub(super) node_id: String,
+    /// Explains the choice to the user.
+    pub(super) note: String,
+}
+
 /// The names of the nodes that were passed over, each with the reason.
 #[derive(Default)]
 struct Rejections {
-    /// Those that run VMs, whose reasons matter most.
+    /// Nodes that run VMs, but on which the dry run failed. Their reasons matter most.
     by_dry_run: Vec<(String, ApiError)>,
+    /// Nodes on which `GetVmHost` failed.
     unavailable: Vec<(String, ApiError)>,
+    /// Nodes that lack a storage, are in maintenance, or are not alive.
     not_asked: Vec<(String, ApiError)>,
 }
 
 impl Agent {
-    /// Returns the ID of the chosen node, and a note that explains the choice.
+    /// Chooses the node for a new VM. If no node can run the VM, the error gives the reasons.
     pub(super) async fn choose_node(
         &self,
         caller: &Caller,
         request: &CreateVm,
-    ) -> ApiResult<(String, String)> {
+    ) -> ApiResult<NodeChoice> {
         let mut rejections = Rejections::default();
         let candidates = self.candidate_nodes(caller, request, &mut rejections).await?;
         self.check_vm_name(caller, &request.name).await?;
+
         let mut probe = CreateVm { dry_run: true, ..request.clone() };
         // Only the chosen node gets the secrets.
         probe.options.cloud_init = CloudInitOptions::default();
+
         let search = async {
             let _permit = self.fan_out_permits.acquire().await;
             for batch in candidates.chunks(BATCH_NODES_MAX) {
-                if let Some(choice) =
-                    self.choose_among(caller, batch, &probe, &mut rejections).await?
-                {
+                let choice = self.choose_among(caller, batch, &probe, &mut rejections).await?;
+                if let Some(choice) = choice {
                     return Ok(choice);
                 }
             }
@@ -69,7 +83,7 @@ impl Agent {
         })
     }
 
-    /// Returns the nodes that the settings do not rule out, the one with the most free memory first.
+    /// Returns the nodes that the settings do not rule out, by descending free memory.
     async fn candidate_nodes(
         &self,
         caller: &Caller,
@@ -84,53 +98,57 @@ impl Agent {
             visibility.authorize_use(&storage_path(id))?;
             settings.defined_storage(id)?;
         }
+
+        let starts = options.start || options.onboot;
         let mut candidates = Vec::new();
         let mut denial = None;
-        for member in list_members(&self.node).into_iter().filter(|it| !it.state.is_gone()) {
-            let (node, Ok(id)) = (&member.name, member.id.parse()) else { continue };
-            if let Err(error) =
-                visibility.authorize_new_vm(&member.id, options.start || options.onboot)
-            {
+        for member in list_members(&self.node) {
+            if member.state.is_gone() {
+                continue;
+            }
+            let Ok(node_id) = member.id.parse() else { continue };
+            if let Err(error) = visibility.authorize_new_vm(&member.id, starts) {
                 denial = Some(error);
                 continue;
             }
-            let reason =
-                match storages.iter().find(|it| !settings.is_storage_enabled(it, roster, &id)) {
-                    Some(id) => format!("the storage {id} is not enabled on {node}"),
-                    None if member.maintenance.is_some() => format!("{node} is in maintenance"),
-                    None if member.state != MemberState::Alive => format!("{node} does not answer"),
-                    None => {
-                        candidates.push(member);
-                        continue;
-                    }
-                };
+
+            let node = &member.name;
+            let missing_storage =
+                storages.iter().find(|id| !settings.is_storage_enabled(id, roster, &node_id));
+            let reason = if let Some(id) = missing_storage {
+                format!("the storage {id} is not enabled on {node}")
+            } else if member.maintenance.is_some() {
+                format!("{node} is in maintenance")
+            } else if member.state != MemberState::Alive {
+                format!("{node} does not answer")
+            } else {
+                candidates.push(member);
+                continue;
+            };
             rejections.not_asked.push((member.name, ApiError::new(ErrorCode::Refused, reason)));
         }
-        candidates.sort_by_key(|it| {
-            Reverse(
-                it.memory_bytes
-                    .zip(it.memory_used_bytes)
-                    .map(|(all, used)| all.saturating_sub(used)),
-            )
-        });
+        candidates.sort_by_key(|member| Reverse(free_memory_bytes(member)));
+
+        // A missing privilege is the error only if it rules out every node.
         match denial {
             Some(error) if candidates.is_empty() && rejections.not_asked.is_empty() => Err(error),
             _ => Ok(candidates),
         }
     }
 
+    /// Returns the best node of a batch on which `probe`, a dry run of the request, passes.
     async fn choose_among(
         &self,
         caller: &Caller,
         batch: &[Member],
         probe: &CreateVm,
         rejections: &mut Rejections,
-    ) -> ApiResult<Option<(String, String)>> {
-        let offers = Vec::from_iter(
-            batch
-                .iter()
-                .map(|it| with_timeout(it, self.serve(caller, GetVmHost { node: it.id.clone() }))),
-        );
+    ) -> ApiResult<Option<NodeChoice>> {
+        let mut offers = Vec::new();
+        for member in batch {
+            let request = GetVmHost { node: member.id.clone() };
+            offers.push(with_timeout(member, self.serve(caller, request)));
+        }
         let mut hosts = Vec::new();
         for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
             match offer {
@@ -138,31 +156,42 @@ impl Agent {
                 Err(error) => rejections.unavailable.push((member.name.clone(), error)),
             }
         }
-        // A VM without a network card is the last resort.
-        hosts.sort_by_key(|(_, it)| {
-            (probe.options.nets.is_none() && it.networks.is_empty(), Reverse(it.free_memory))
+
+        hosts.sort_by_key(|(_, offer)| {
+            // A node on which the VM would get no network card is the last resort.
+            let lacks_network = probe.options.nets.is_none() && offer.networks.is_empty();
+            (lacks_network, Reverse(offer.free_memory))
         });
-        let dry_runs = Vec::from_iter(
-            hosts
-                .iter()
-                .map(|(it, _)| with_timeout(it, self.create_vm_on(caller, &it.id, probe.clone()))),
-        );
-        let mut dry_runs = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
+
+        let mut dry_runs = Vec::new();
+        for (member, _) in &hosts {
+            let dry_run = self.create_vm_on(caller, &member.id, probe.clone());
+            dry_runs.push(with_timeout(member, dry_run));
+        }
+        // `buffered` yields the results in the order of `hosts`.
+        let mut results = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
         for (member, offer) in &hosts {
             let node = &member.name;
-            let free = offer.free_memory;
-            match dry_runs.next().await.transpose() {
-                Ok(_) => {
-                    let note = format!(
-                        "{node} was chosen, because it has the most free memory ({free}) of the nodes that can run this VM"
-                    );
-                    return Ok(Some((member.id.clone(), note)));
-                }
-                Err(error) => rejections.by_dry_run.push((node.clone(), error)),
+            if let Some(Err(error)) = results.next().await {
+                rejections.by_dry_run.push((node.clone(), error));
+                continue;
             }
+            let free = offer.free_memory;
+            let note = format!(
+                "{node} was chosen, because it has the most free memory ({free}) of the nodes \
+                 that can run this VM"
+            );
+            return Ok(Some(NodeChoice { node_id: member.id.clone(), note }));
         }
         Ok(None)
     }
+}
+
+/// Returns a member's free memory according to gossip.
+fn free_memory_bytes(member: &Member) -> Option<u64> {
+    let total = member.memory_bytes?;
+    let used = member.memory_used_bytes?;
+    Some(total.saturating_sub(used))
 }
 
 async fn with_timeout<T>(
@@ -175,22 +204,32 @@ async fn with_timeout<T>(
 }
 
 impl Rejections {
+    /// Returns the error that all nodes have in common, or else an error that lists the first few
+    /// reasons, with the code and the hint of the first.
     fn into_error(self) -> ApiError {
-        let all = [self.by_dry_run, self.unavailable, self.not_asked].concat();
-        let first = all.first().map(|(_, error)| error);
-        if let Some(common) = first.filter(|first| all.iter().all(|(_, error)| error == *first)) {
-            return common.clone();
+        let rejections = [self.by_dry_run, self.unavailable, self.not_asked].concat();
+        let first_error = rejections.first().map(|(_, error)| error);
+        if let Some(first) = first_error
+            && rejections.iter().all(|(_, error)| error == first)
+        {
+            return first.clone();
         }
-        let reasons =
-            all.iter().take(REASONS_MAX).map(|(node, error)| match error.message.contains(node) {
-                true => error.message.clone(),
-                false => format!("{node}: {error}"),
-            });
-        let reasons = Vec::from_iter(reasons).join("; ");
-        let error = ApiError::new(
-            first.map_or(ErrorCode::Refused, |it| it.code),
-            format!("no node can run this VM: {reasons}"),
-        );
-        ApiError { hint: first.and_then(|it| it.hint.clone()), ..error }
+
+        let mut reasons = Vec::new();
+        for (node, error) in rejections.iter().take(REASONS_MAX) {
+            if error.message.contains(node) {
+                reasons.push(error.message.clone());
+            } else {
+                reasons.push(format!("{node}: {error}"));
+            }
+        }
+        let reasons = reasons.join("; ");
+        let message = format!("no node can run this VM: {reasons}");
+        match first_error {
+            Some(first) => {
+                ApiError { hint: first.hint.clone(), ..ApiError::new(first.code, message) }
+            }
+            None => ApiError::new(ErrorCode::Refused, message),
+        }
     }
 }

@@ -14,14 +14,22 @@ use crate::api::{Agent, ApiResult, VisibilityFilter};
 /// Maximum number of alternatives that an error names.
 const ALTERNATIVES_MAX: usize = 12;
 
+/// The path of the settings section that has all storages.
+pub(super) const ALL_STORAGES: &str = "storage/";
+
+/// The path of the settings section that has all networks.
+pub(super) const ALL_NETWORKS: &str = "network/";
+
 /// The state of one request, until its job starts.
 pub(super) struct Planner<'a> {
     agent: &'a Agent,
     visibility: VisibilityFilter,
     settings: VmSettings,
     context: VmContext,
-    /// It costs a worker, so it is read only for a default, an error or a bridge of the host.
+    /// What the host offers to VMs. Reading it takes a worker, so it is read only when needed: to
+    /// choose a default, to list alternatives in an error, or to check a bridge of the host.
     offer: OnceCell<VmHost>,
+    /// Remarks for the user, such as why a default was chosen.
     pub(super) notes: Vec<String>,
 }
 
@@ -53,22 +61,26 @@ impl<'a> Planner<'a> {
         vm: &VmDetails,
         mut paths: Vec<String>,
     ) -> ApiResult<Self> {
-        let iso = vm.iso.as_ref().and_then(|it| it.parse::<ImageRef>().ok());
-        let disks = vm.disks.iter().filter_map(|it| it.storage.as_deref());
-        let own = Vec::from_iter(disks.chain(iso.as_ref().map(ImageRef::storage)));
-        paths.extend(own.iter().copied().map(storage_path));
+        let mut used_storages: Vec<&str> =
+            vm.disks.iter().filter_map(|disk| disk.storage.as_deref()).collect();
+        let iso = vm.iso.as_deref().map(str::parse::<ImageRef>);
+        if let Some(Ok(image)) = &iso {
+            used_storages.push(image.storage());
+        }
+        paths.extend(used_storages.iter().copied().map(storage_path));
+
         let mut planner = Self::new(agent, caller, &paths).await?;
-        planner.context = planner.settings.context_with(|id| own.contains(&id));
+        planner.context = planner.settings.context_with(|id| used_storages.contains(&id));
         Ok(planner)
     }
 
-    /// Gives the worker a storage that it only reads, even if that is full or read-only.
-    pub(super) fn reading(self, storage: &str) -> Self {
+    /// Gives the worker a storage that it only reads, even if the storage is full or read-only.
+    pub(super) fn with_source_storage(self, storage: &str) -> Self {
         Self { context: self.settings.context_with(|id| id == storage), ..self }
     }
 
-    /// Returns what root allows, as far as it is active and the caller may use it. The storage with
-    /// the most free space is first.
+    /// Returns what the host offers to VMs, with only the storages and networks that root allows,
+    /// that are active, and that the caller may use. The storage with the most free space is first.
     pub(super) async fn offer(&self) -> ApiResult<&VmHost> {
         let describe = async {
             let mut host = self.agent.vms.describe_host(self.settings.context()).await?;
@@ -87,58 +99,72 @@ impl<'a> Planner<'a> {
 
     /// Returns the bridge of a network, or `None` if no document describes it on this node.
     fn find_bridge(&self, name: &str) -> ApiResult<Option<&str>> {
-        let network = self.settings.network(name);
-        self.visibility.authorize_use(&network_path(network.map_or(name, |it| &it.id)))?;
-        network.map(|it| self.settings.check_network(it).map(|()| it.bridge.as_str())).transpose()
+        let Some(network) = self.settings.network(name) else {
+            self.visibility.authorize_use(&network_path(name))?;
+            return Ok(None);
+        };
+        self.visibility.authorize_use(&network_path(&network.id))?;
+        self.settings.check_network(network)?;
+        Ok(Some(network.bridge.as_str()))
     }
 
     pub(super) fn check_image(&self, image: &ImageRef) -> ApiResult<()> {
         self.check_storage(image.storage(), StorageUse::of(&image.name()))
     }
 
+    /// Checks that a storage can hold disks, and that the caller may use it. Unless a privilege is
+    /// missing, the error lists the alternatives.
     pub(super) async fn check_disk_storage(&self, id: &str) -> ApiResult<()> {
-        match self.check_storage(id, StorageUse::Disks) {
-            Err(error) if error.code != ErrorCode::Forbidden => {
-                Err(match join_names(&self.offer().await?.storages) {
-                    Some(names) => {
-                        error.hint(format!("these storages can hold disks there: {names}"))
-                    }
-                    None => error,
-                })
-            }
-            checked => checked,
+        let Err(error) = self.check_storage(id, StorageUse::Disks) else { return Ok(()) };
+        if error.code == ErrorCode::Forbidden {
+            return Err(error);
+        }
+        match join_names(&self.offer().await?.storages) {
+            Some(names) => Err(error.hint(format!("these storages can hold disks there: {names}"))),
+            None => Err(error),
         }
     }
 
-    /// Checks the storages of new disks, and chooses those that are missing.
+    /// Checks the storages of new disks, and chooses a storage for the disks that name none.
     pub(super) async fn place_disks(
         &mut self,
         disks: &mut [DiskOptions],
         preferred: Option<&str>,
     ) -> ApiResult<()> {
-        for id in disks.iter().flat_map(|it| &it.storage) {
-            self.check_disk_storage(id).await?;
+        for disk in disks.iter() {
+            if let Some(id) = &disk.storage {
+                self.check_disk_storage(id).await?;
+            }
         }
-        if disks.iter().any(|it| it.storage.is_none()) {
-            let default = self.default_storage(preferred).await?;
-            disks
-                .iter_mut()
-                .filter(|it| it.storage.is_none())
-                .for_each(|it| it.storage = Some(default.clone()));
+        if disks.iter().all(|disk| disk.storage.is_some()) {
+            return Ok(());
+        }
+
+        let default = self.default_storage(preferred).await?;
+        for disk in disks {
+            if disk.storage.is_none() {
+                disk.storage = Some(default.clone());
+            }
         }
         Ok(())
     }
 
+    /// Returns `preferred` if it is usable for disks, or else the storage with the most free space.
     async fn default_storage(&mut self, preferred: Option<&str>) -> ApiResult<String> {
-        if let Some(id) = preferred.filter(|id| self.check_storage(id, StorageUse::Disks).is_ok()) {
+        if let Some(id) = preferred
+            && self.check_storage(id, StorageUse::Disks).is_ok()
+        {
             return Ok(id.to_owned());
         }
-        let node = &self.context.node;
-        let id = self.offer().await?.storages.first().cloned().ok_or_else(|| {
-            ApiError::new(ErrorCode::Refused, format!("{node} has no active storage for disks that you may use")).hint(
-                "a storage needs the content type images, and you need settings.use on it: see `peerage guide vms`",
-            )
-        })?;
+
+        let Some(id) = self.offer().await?.storages.first().cloned() else {
+            let node = &self.context.node;
+            let message = format!("{node} has no active storage for disks that you may use");
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(
+                "a storage needs the content type images, and you need settings.use on it: see \
+                 `peerage guide vms`",
+            ));
+        };
         self.notes.push(format!("the storage {id} was chosen, because it has the most free space"));
         Ok(id)
     }
@@ -149,23 +175,27 @@ impl<'a> Planner<'a> {
             Ok(Some(bridge)) => return Ok(bridge.to_owned()),
             Err(error) if error.code == ErrorCode::Forbidden => return Err(error),
             Err(error) => error,
-            Ok(None) if self.offer().await?.networks.iter().any(|it| it == name) => {
-                return Ok(name.to_owned());
-            }
             Ok(None) => {
+                // No document describes the network, but it may be a bridge that root allows.
+                let offer = self.offer().await?;
+                if offer.networks.iter().any(|network| network == name) {
+                    return Ok(name.to_owned());
+                }
                 let node = &self.context.node;
                 let name = format!("{name:.80}");
                 let message = format!(
-                    "{node} has no network {name:?}: it must be a vnet or bridge that is enabled there, \
-                     or be among the `bridges` in [vms] of the helper's allowlist"
+                    "{node} has no network {name:?}: it must be a vnet or bridge that is enabled \
+                     there, or be among the `bridges` in [vms] of the helper's allowlist"
                 );
                 ApiError::new(ErrorCode::NotFound, message)
             }
         };
-        Err(error.hint(match join_names(&self.offer().await?.networks) {
+
+        let hint = match join_names(&self.offer().await?.networks) {
             Some(names) => format!("these networks are active there: {names}"),
             None => "`peerage network list` shows the state of each network".to_owned(),
-        }))
+        };
+        Err(error.hint(hint))
     }
 
     /// Checks the networks and VLANs of a plan that are not among those of the VM.
@@ -174,28 +204,33 @@ impl<'a> Planner<'a> {
         plan: &VmDetails,
         vm: Option<&VmDetails>,
     ) -> ApiResult<()> {
-        let own = vm.iter().flat_map(|it| &it.nets);
-        let own = Vec::from_iter(own.map(|it| (&it.network, it.tag)));
         for nic in &plan.nets {
-            if !own.contains(&(&nic.network, nic.tag)) {
+            let is_already_used = match vm {
+                Some(vm) => {
+                    vm.nets.iter().any(|old| old.network == nic.network && old.tag == nic.tag)
+                }
+                None => false,
+            };
+            if !is_already_used {
                 self.resolve_network(&nic.network).await?;
             }
         }
         Ok(())
     }
 
+    /// Returns one card on the first network that the caller may use, or no card if there is none.
     pub(super) async fn default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
-        let network = self.offer().await?.networks.first().cloned();
-        let node = &self.context.node;
-        self.notes.push(match &network {
-            Some(name) => {
-                format!("the network {name} was chosen, because it is the first that you may use")
-            }
-            None => format!(
+        let Some(name) = self.offer().await?.networks.first().cloned() else {
+            let node = &self.context.node;
+            self.notes.push(format!(
                 "the VM has no network card, because {node} has no active network that you may use"
-            ),
-        });
-        Ok(Vec::from_iter(network.map(|network| NicOptions { network, ..NicOptions::default() })))
+            ));
+            return Ok(Vec::new());
+        };
+        self.notes.push(format!(
+            "the network {name} was chosen, because it is the first that you may use"
+        ));
+        Ok(vec![NicOptions { network: name, ..NicOptions::default() }])
     }
 
     /// Has a worker check the request, and returns its plan.
@@ -213,14 +248,20 @@ impl<'a> Planner<'a> {
         let Self { agent, visibility, context, notes, .. } = self;
         let node = context.node.clone();
         let user = agent.caller_label(&visibility.caller);
-        let task = match is_dry_run {
-            true => None,
-            false => Some(agent.vms.start_job(request, context, &plan, &user).await),
+        let task = if is_dry_run {
+            None
+        } else {
+            Some(agent.vms.start_job(request, context, &plan, &user).await)
         };
         VmTask { node, task, plan, notes }
     }
 }
 
+/// Joins the first few names for a hint. Returns `None` if there are no names.
 fn join_names(names: &[String]) -> Option<String> {
-    names.chunks(ALTERNATIVES_MAX).next().map(|first| first.join(", "))
+    if names.is_empty() {
+        return None;
+    }
+    let count = names.len().min(ALTERNATIVES_MAX);
+    Some(names[..count].join(", "))
 }
