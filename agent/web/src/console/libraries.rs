@@ -17,7 +17,7 @@ use peerage_server::api::Agent;
 /// The route of a library's files. The version only keeps a browser from using an outdated copy.
 pub(super) const ROUTE: &str = "/libraries/{library}/{version}/{*file}";
 
-/// The directory can be on a share that hangs.
+/// How long a read may take. The directory can be on a share that hangs.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A JavaScript library.
@@ -25,8 +25,10 @@ pub(super) struct Library {
     pub(super) title: &'static str,
     /// Its directory in the packages, and its name in URLs.
     name: &'static str,
-    /// Its npm package, and the version that `deploy/console` pins.
-    package: (&'static str, &'static str),
+    /// The name of its npm package.
+    package: &'static str,
+    /// The version that `deploy/console` pins.
+    version: &'static str,
     /// Where distributions install it.
     system_directories: &'static [&'static str],
     /// The files that a page loads: a script, and a stylesheet if it has one.
@@ -36,7 +38,8 @@ pub(super) struct Library {
 const XTERM: Library = Library {
     title: "xterm.js",
     name: "xterm",
-    package: ("@xterm/xterm", "6.0.0"),
+    package: "@xterm/xterm",
+    version: "6.0.0",
     system_directories: &["/usr/share/javascript/xterm", "/usr/share/nodejs/xterm"],
     entries: &["lib/xterm.js", "css/xterm.css"],
 };
@@ -44,7 +47,8 @@ const XTERM: Library = Library {
 const NOVNC: Library = Library {
     title: "noVNC",
     name: "novnc",
-    package: ("@novnc/novnc", "1.7.0"),
+    package: "@novnc/novnc",
+    version: "1.7.0",
     system_directories: &["/usr/share/novnc", "/usr/share/webapps/novnc"],
     entries: &["core/rfb.js"],
 };
@@ -59,19 +63,20 @@ impl Library {
 
     /// Returns the URLs of its script and its stylesheet, or `None` if it is not installed.
     pub(super) async fn entry_urls(&'static self, agent: &Agent) -> Option<Vec<String>> {
-        let script = self
-            .read(agent, |directory| {
-                fs::metadata(locate(&directory, self.entries[0].as_ref())?).ok()
-            })
+        let script = Path::new(self.entries[0]);
+        let metadata = self
+            .read(agent, move |directory| fs::metadata(locate(&directory, script)?).ok())
             .await?;
-        let version = BuildHasherDefault::<DefaultHasher>::default()
-            .hash_one((script.len(), script.modified().ok()));
-        Some(
-            self.entries
-                .iter()
-                .map(|entry| format!("/libraries/{}/{version:x}/{entry}", self.name))
-                .collect(),
-        )
+
+        // The URLs change when the script does, so that browsers do not use a cached copy.
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let version = hasher.hash_one((metadata.len(), metadata.modified().ok()));
+        let urls = self
+            .entries
+            .iter()
+            .map(|entry| format!("/libraries/{}/{version:x}/{entry}", self.name))
+            .collect();
+        Some(urls)
     }
 
     /// Calls `read` with the first directory that has the library.
@@ -81,29 +86,33 @@ impl Library {
         read: impl FnOnce(PathBuf) -> Option<T> + Send + 'static,
     ) -> Option<T> {
         let configured = agent.console_library_dir();
-        let own =
-            [configured.join(self.name), configured.join("node_modules").join(self.package.0)];
-        let mut directories =
-            own.into_iter().chain(self.system_directories.iter().map(PathBuf::from));
-        let find =
-            move || {
-                read(directories.find(|it| {
-                    self.entries.iter().all(|entry| locate(it, entry.as_ref()).is_some())
-                })?)
-            };
-        run_isolated("web_libraries", READ_TIMEOUT, find).await.ok()?
+        let mut candidates =
+            vec![configured.join(self.name), configured.join("node_modules").join(self.package)];
+        candidates.extend(self.system_directories.iter().map(PathBuf::from));
+
+        let find_and_read = move || {
+            let directory = candidates.into_iter().find(|path| self.is_installed_in(path))?;
+            read(directory)
+        };
+        run_isolated("web_libraries", READ_TIMEOUT, find_and_read).await.ok()?
+    }
+
+    fn is_installed_in(&self, directory: &Path) -> bool {
+        self.entries.iter().all(|entry| locate(directory, entry.as_ref()).is_some())
     }
 }
 
 /// Finds a library's file. Debian's libjs-xterm has no subdirectories.
 fn locate(directory: &Path, file: &Path) -> Option<PathBuf> {
-    [directory.join(file), directory.join(file.file_name()?)].into_iter().find(|it| it.is_file())
+    let nested = directory.join(file);
+    let flat = directory.join(file.file_name()?);
+    [nested, flat].into_iter().find(|path| path.is_file())
 }
 
 /// Returns the command that installs both libraries into a directory.
 pub(super) fn install_command(directory: &Path) -> String {
     let packages =
-        LIBRARIES.map(|Library { package: (name, version), .. }| format!("{name}@{version}"));
+        LIBRARIES.map(|Library { package: name, version, .. }| format!("{name}@{version}"));
     format!(r"npm install --prefix {directory:?} {}", packages.join(" "))
 }
 
@@ -111,24 +120,28 @@ pub(super) async fn serve_file(
     State(agent): State<Agent>,
     extract::Path((name, _, file)): extract::Path<(String, String, PathBuf)>,
 ) -> Response {
-    let response = async {
-        let library = LIBRARIES.into_iter().find(|it| it.name == name)?;
-        let headers =
-            [(CONTENT_TYPE, content_type(&file)?), (CACHE_CONTROL, "private,max-age=86400")];
-        Some((
-            headers,
-            library
-                .read(&agent, move |directory| fs::read(locate(&directory, &file)?).ok())
-                .await?,
-        ))
+    let Some(library) = LIBRARIES.into_iter().find(|library| library.name == name) else {
+        return StatusCode::NOT_FOUND.into_response();
     };
-    response.await.ok_or(StatusCode::NOT_FOUND).into_response()
+    let Some(media_type) = content_type(&file) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+
+    let read_file = move |directory: PathBuf| fs::read(locate(&directory, &file)?).ok();
+    let Some(bytes) = library.read(&agent, read_file).await else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let headers = [(CONTENT_TYPE, media_type), (CACHE_CONTROL, "private,max-age=86400")];
+    (headers, bytes).into_response()
 }
 
 /// Returns the type of a file that may be served: a script or a stylesheet inside the library.
 fn content_type(file: &Path) -> Option<&'static str> {
+    let stays_inside = file.components().all(|part| matches!(part, Component::Normal(_)));
+    if !stays_inside {
+        return None;
+    }
     match file.extension()?.to_str()? {
-        _ if !file.components().all(|it| matches!(it, Component::Normal(_))) => None,
         "js" => Some("text/javascript"),
         "css" => Some("text/css"),
         _ => None,
@@ -154,7 +167,7 @@ mod tests {
             "/../../deploy/console/package.json"
         ))
         .unwrap();
-        for Library { package: (name, version), .. } in LIBRARIES {
+        for Library { package: name, version, .. } in LIBRARIES {
             assert!(manifest.contains(&format!("{name:?}: {version:?}")), "{name}");
         }
     }

@@ -41,22 +41,32 @@ async fn show_guest_console(
     if let Err(error) = require(&view, Verb::GUEST_CONSOLE.on(guest.resource())) {
         return view.render_error_page(&error);
     }
+
     let labels = &view.messages().console;
     let url = format!("{}/console", guest_url(&guest));
     let offered = ConsoleKind::offered_by(guest.engine, guest.kind);
     let url_of = |kind: ConsoleKind| format!("{url}?kind={}", kind.as_str());
-    let chosen =
-        offered.iter().find(|kind| view.query_value("kind").is_some_and(|it| it == kind.as_str()));
-    let panel = match (chosen, offered) {
-        (_, []) => view.render_error(&console_error(UnsupportedError::Engine(engine))),
-        (Some(kind), _) | (None, [kind]) => render_console(&view, *kind, &url[1..]).await,
-        (None, [first, ..]) => {
-            let kind = first_available(&view, &guest).await.unwrap_or(*first);
-            return Redirect::to(&url_of(kind)).into_response();
-        }
+    let requested = view.query_value("kind");
+    let chosen = offered.iter().find(|kind| requested.as_deref() == Some(kind.as_str()));
+
+    // Below the API's root, the WebSocket has the same path as this page.
+    let socket_path = &url[1..];
+    let panel = if offered.is_empty() {
+        view.render_error(&console_error(UnsupportedError::Engine(engine)))
+    } else if let Some(kind) = chosen {
+        render_console(&view, *kind, socket_path).await
+    } else if let [only_kind] = offered {
+        render_console(&view, *only_kind, socket_path).await
+    } else {
+        let kind = first_available(&view, &guest).await.unwrap_or(offered[0]);
+        return Redirect::to(&url_of(kind)).into_response();
     };
-    // The script connects again when this changes, as after a start.
-    let run = (guest.state == State::Running).then(|| guest.since.as_deref().unwrap_or("running"));
+
+    // Identifies the guest's current run. The script reconnects when it changes, as after a start.
+    let run = match guest.state {
+        State::Running => Some(guest.since.as_deref().unwrap_or("running")),
+        _ => None,
+    };
     let content = html! {
         header.head #console-head data-run=[run] {
             div { h1 { (labels.console) } ul.facts { li { (guest.name) } li { (guest.node) } } }
@@ -64,7 +74,9 @@ async fn show_guest_console(
         @if offered.len() > 1 {
             nav.tabs #console-kinds aria-label=(labels.console) {
                 @for kind in offered {
-                    a href=(url_of(*kind)) aria-current=[(chosen == Some(kind)).then_some("page")] { (kind_label(&view, *kind)) }
+                    a href=(url_of(*kind)) aria-current=[(chosen == Some(kind)).then_some("page")] {
+                        (kind_label(&view, *kind))
+                    }
                 }
             }
         }
@@ -74,8 +86,10 @@ async fn show_guest_console(
 }
 
 async fn show_node_shell(view: View, Path(node): Path<String>) -> Response {
-    let permitted = require(&view, Verb::NODE_SHELL.on(Resource::Node(&node)));
-    let node = match permitted.and_then(|()| view.find_node(&node)) {
+    if let Err(error) = require(&view, Verb::NODE_SHELL.on(Resource::Node(&node))) {
+        return view.render_error_page(&error);
+    }
+    let node = match view.find_node(&node) {
         Ok(node) => node,
         Err(error) => return view.render_error_page(&error),
     };
@@ -83,7 +97,9 @@ async fn show_node_shell(view: View, Path(node): Path<String>) -> Response {
     let panel =
         render_console(&view, ConsoleKind::Shell, &format!("hosts/{}/shell", node.id)).await;
     let content = html! {
-        header.head #console-head { div { h1 { (labels.shell) } ul.facts { li { "root@" (node.name) } } } }
+        header.head #console-head {
+            div { h1 { (labels.shell) } ul.facts { li { "root@" (node.name) } } }
+        }
         (panel)
     };
     with_console_policy(view.page_with_sidebar(labels.shell, "consoles", Some(&node.id), &content))
@@ -94,12 +110,11 @@ async fn render_console_error(view: View, Form(error): Form<ApiError>) -> Html<S
     Html(view.render_error(&error).into_string())
 }
 
+/// Fails unless the user has `right`.
 fn require(view: &View, right: Right<'_>) -> ApiResult<()> {
-    authorize(
-        &view.agent.sign_in().rights().policy(),
-        &*require_caller(&view.request_context)?,
-        right,
-    )
+    let policy = view.agent.sign_in().rights().policy();
+    let caller = require_caller(&view.request_context)?;
+    authorize(&policy, &caller, right)
 }
 
 fn with_console_policy(mut page: Response) -> Response {
@@ -107,13 +122,17 @@ fn with_console_policy(mut page: Response) -> Response {
     page
 }
 
-/// Returns the first console for which the guest has a device. Opening a console reports any error.
+/// Returns the first console for which the guest has a device. Errors are ignored here, because
+/// opening the console reports them.
 async fn first_available(view: &View, guest: &Guest) -> Option<ConsoleKind> {
     let request =
         ListConsoles { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
     let consoles: Vec<GuestConsole> = view.call(request).await.ok()?;
-    let is_offered = |kind: &ConsoleKind| kind.check_offered(guest.engine, guest.kind).is_ok();
-    consoles.iter().filter(|it| it.unavailable.is_none()).map(|it| it.console).find(is_offered)
+    consoles
+        .iter()
+        .filter(|device| device.unavailable.is_none())
+        .map(|device| device.console)
+        .find(|kind| kind.check_offered(guest.engine, guest.kind).is_ok())
 }
 
 fn kind_label(view: &View, kind: ConsoleKind) -> &'static str {
@@ -132,26 +151,16 @@ async fn render_console(view: &View, kind: ConsoleKind, path: &str) -> Markup {
     let Some(urls) = library.entry_urls(&view.agent).await else {
         return render_missing_library(view, library);
     };
-    let button = |action: &str, label: &str| html! { button.btn type="button" data-action=(action) disabled { (label) } };
+    let script_url = &urls[0];
+    let stylesheet_urls = &urls[1..];
     html! {
-        section.panel #console data-keep data-kind=(kind.as_str()) data-url={ (ROOT) (path) } data-library=(urls[0]) aria-label=(kind_label(view, kind)) {
-            @for url in &urls[1..] { link rel="stylesheet" href=(url); }
+        section.panel #console data-keep data-kind=(kind.as_str()) data-url={ (ROOT) (path) }
+            data-library=(script_url) aria-label=(kind_label(view, kind))
+        {
+            @for url in stylesheet_urls { link rel="stylesheet" href=(url); }
             script type="module" src=(CONSOLE_SCRIPT.path()) {}
             p.body.no-js { (with_inline_code(labels.needs_script)) }
-            div.tools.js-only {
-                span #console-status role="status" data-connecting=(labels.connecting) data-connected=(labels.connected)
-                    data-retrying=(labels.retrying) data-closed=(labels.closed) data-exited=(labels.exited)
-                    data-in-use=(labels.in_use) data-unloaded=(labels.unloaded) data-idle=(labels.idle) {}
-                button.btn.primary type="button" data-action="connect" hidden { (labels.connect) }
-                button.btn type="button" data-action="force" hidden { (labels.take_over) }
-                @if kind == ConsoleKind::Screen {
-                    label.check { input #console-scale type="checkbox" checked; span { (labels.scale) } }
-                    (button("ctrl-alt-del", "Ctrl-Alt-Del"))
-                }
-                (button("paste", labels.paste))
-                (button("fullscreen", labels.full_screen))
-                (button("disconnect", labels.disconnect))
-            }
+            (render_toolbar(view, kind))
             div #console-error {}
             div.js-only #console-display {}
             p.foot.small.soft.js-only {
@@ -163,6 +172,35 @@ async fn render_console(view: &View, kind: ConsoleKind, path: &str) -> Markup {
     }
 }
 
+/// Renders the status and the buttons. The `data-` attributes give the script its translated texts.
+fn render_toolbar(view: &View, kind: ConsoleKind) -> Markup {
+    let labels = &view.messages().console;
+    let button = |action: &str, label: &str| {
+        html! { button.btn type="button" data-action=(action) disabled { (label) } }
+    };
+    html! {
+        div.tools.js-only {
+            span #console-status role="status"
+                data-connecting=(labels.connecting) data-connected=(labels.connected)
+                data-retrying=(labels.retrying) data-closed=(labels.closed)
+                data-exited=(labels.exited) data-in-use=(labels.in_use)
+                data-unloaded=(labels.unloaded) data-idle=(labels.idle) {}
+            button.btn.primary type="button" data-action="connect" hidden { (labels.connect) }
+            button.btn type="button" data-action="force" hidden { (labels.take_over) }
+            @if kind == ConsoleKind::Screen {
+                label.check {
+                    input #console-scale type="checkbox" checked;
+                    span { (labels.scale) }
+                }
+                (button("ctrl-alt-del", "Ctrl-Alt-Del"))
+            }
+            (button("paste", labels.paste))
+            (button("fullscreen", labels.full_screen))
+            (button("disconnect", labels.disconnect))
+        }
+    }
+}
+
 fn render_paste_dialog(view: &View, kind: ConsoleKind) -> Markup {
     let labels = &view.messages().console;
     html! {
@@ -170,7 +208,8 @@ fn render_paste_dialog(view: &View, kind: ConsoleKind) -> Markup {
             form method="dialog" {
                 div.body.field {
                     label for="console-text" { (labels.paste_text) }
-                    textarea #console-text rows="5" spellcheck="false" autocomplete="off" data-invalid=(labels.ascii_only) {}
+                    textarea #console-text rows="5" spellcheck="false" autocomplete="off"
+                        data-invalid=(labels.ascii_only) {}
                     @if kind == ConsoleKind::Screen { p.help { (labels.paste_help) } }
                 }
                 div.foot {
