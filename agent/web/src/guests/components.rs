@@ -40,9 +40,16 @@ pub(super) fn kind_label(view: &View, kind: Kind) -> &'static str {
 }
 
 pub(super) fn render_state_badge(view: &View, guest: &Guest) -> Markup {
-    html! { span.s.(guest_state_class(guest.state)) data-mark { (view.guest_state_label(guest.state)) }
-        @if guest.engine_state == MIGRATING_STATUS { " " a.s.turning href=(MIGRATIONS_PATH) { (view.messages().migration.migrating) } }
-        @if guest.engine_state == IN_DOUBT_STATUS { " " a.s.warn href=(MIGRATIONS_PATH) { (view.messages().migration.doubted) } }
+    html! {
+        span.s.(guest_state_class(guest.state)) data-mark { (view.guest_state_label(guest.state)) }
+        @if guest.engine_state == MIGRATING_STATUS {
+            " "
+            a.s.turning href=(MIGRATIONS_PATH) { (view.messages().migration.migrating) }
+        }
+        @if guest.engine_state == IN_DOUBT_STATUS {
+            " "
+            a.s.warn href=(MIGRATIONS_PATH) { (view.messages().migration.doubted) }
+        }
     }
 }
 
@@ -54,47 +61,72 @@ pub(super) fn guest_form_value(guest: &Guest) -> String {
 /// Renders the reasons why guests may be missing or stale.
 pub(super) fn render_problems_notice(view: &View, branches: &[Branch]) -> Markup {
     let labels = &view.messages().guests;
-    let mut all = Vec::new();
-    for branch in branches {
-        if !branch.known {
-            all.push(html! { b { ((labels.not_known)(&branch.name)) } });
-        }
-        for engine in branch.engines.iter().filter(|it| it.is_reportable()) {
-            let Some(problem) =
-                engine.error_message(&branch.name).filter(|_| branch.age_s.is_none())
-            else {
-                continue;
-            };
-            all.push(html! {
-                span { (view.render_message(&problem)) }
-                @if let Some(age_s) = engine.age_s { " " (labels.as_they_were) (view.render_age(age_s)) (view.messages().shell.ago) }
-            });
-        }
-    }
+    let problems = collect_problems(view, branches);
     html! {
-        @if !all.is_empty() {
+        @if !problems.is_empty() {
             div.notice.warned #troubles {
                 i.g.slow aria-hidden="true" {}
                 div {
-                    @for problem in all.iter().take(PROBLEMS_MAX) { p.break { (problem) } }
-                    @if all.len() > PROBLEMS_MAX { p.soft { ((labels.more_problems)(all.len() - PROBLEMS_MAX)) } }
+                    @for problem in problems.iter().take(PROBLEMS_MAX) { p.break { (problem) } }
+                    @if problems.len() > PROBLEMS_MAX {
+                        p.soft { ((labels.more_problems)(problems.len() - PROBLEMS_MAX)) }
+                    }
                 }
             }
         }
     }
 }
 
-/// Renders the guests in search results.
-pub(crate) fn render_guest_search_results(view: &View, guests: &[Guest]) -> Markup {
-    html! { section.panel { header { h2 { (view.messages().guests.guests) } } (render_guest_table(view, sorted_guests(view, guests.iter()).into_iter(), false)) } }
+/// Returns a message for each node whose guests are unknown, and for each failing engine.
+fn collect_problems(view: &View, branches: &[Branch]) -> Vec<Markup> {
+    let labels = &view.messages().guests;
+    let mut problems = Vec::new();
+    for branch in branches {
+        if !branch.known {
+            problems.push(html! { b { ((labels.not_known)(&branch.name)) } });
+        }
+        let is_stale = branch.age_s.is_some();
+        if is_stale {
+            continue;
+        }
+        for engine in branch.engines.iter().filter(|engine| engine.is_reportable()) {
+            let Some(problem) = engine.error_message(&branch.name) else { continue };
+            problems.push(html! {
+                span { (view.render_message(&problem)) }
+                @if let Some(age_s) = engine.age_s {
+                    " " (labels.as_they_were) (view.render_age(age_s)) (view.messages().shell.ago)
+                }
+            });
+        }
+    }
+    problems
 }
 
-/// Renders a table of guests. If `selectable` is set, each row has a checkbox.
+/// Renders the guests in search results.
+pub(crate) fn render_guest_search_results(view: &View, guests: &[Guest]) -> Markup {
+    let sorted = sorted_guests(view, guests.iter());
+    html! {
+        section.panel {
+            header { h2 { (view.messages().guests.guests) } }
+            (render_guest_table(view, sorted.into_iter(), Rows::Plain))
+        }
+    }
+}
+
+/// Whether the rows of a guest table have checkboxes, for bulk actions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rows {
+    Plain,
+    Selectable,
+}
+
+/// Renders a table of guests, in the given order.
 pub(super) fn render_guest_table<'g>(
     view: &View,
     guests: impl Iterator<Item = &'g Guest>,
-    selectable: bool,
+    rows: Rows,
 ) -> Markup {
+    let selectable = rows == Rows::Selectable;
     let labels = &view.messages().guests;
     let columns = [
         Column::new("guest", labels.guest),
@@ -111,7 +143,12 @@ pub(super) fn render_guest_table<'g>(
         table.cards.rows {
             thead {
                 tr {
-                    @if selectable { th.pick { input.js-only type="checkbox" data-all="guest" aria-label=(labels.select_page); } }
+                    @if selectable {
+                        th.pick {
+                            input.js-only type="checkbox" data-all="guest"
+                                aria-label=(labels.select_page);
+                        }
+                    }
                     (view.render_headings(&columns))
                 }
             }
@@ -127,7 +164,8 @@ fn render_guest_row(view: &View, guest: &Guest, selectable: bool) -> Markup {
         tr data-key=(value) {
             @if selectable {
                 td.pick {
-                    input type="checkbox" name="guest" value=(value) aria-label=((view.messages().nodes.select)(&guest.name));
+                    input type="checkbox" name="guest" value=(value)
+                        aria-label=((view.messages().nodes.select)(&guest.name));
                 }
             }
             td.lead-c {
@@ -136,15 +174,33 @@ fn render_guest_row(view: &View, guest: &Guest, selectable: bool) -> Markup {
             }
             td {
                 (render_state_badge(view, guest))
-                @if let Some(age_s) = guest.age_s { " " small.aged { (view.render_age(age_s)) (view.messages().shell.ago) } }
+                @if let Some(age_s) = guest.age_s {
+                    " "
+                    small.aged { (view.render_age(age_s)) (view.messages().shell.ago) }
+                }
             }
-            td.wide data-th=(labels.engine_word) { span.aged[guest.age_s.is_some()] { (guest.engine_state) } }
-            td data-th=(labels.engine) { (guest.engine) " " span.soft { (kind_label(view, guest.kind)) } }
+            td.wide data-th=(labels.engine_word) {
+                span.aged[guest.age_s.is_some()] { (guest.engine_state) }
+            }
+            td data-th=(labels.engine) {
+                (guest.engine) " "
+                span.soft { (kind_label(view, guest.kind)) }
+            }
             td data-th=(labels.node) { (render_node_link(&guest.node_id, &guest.node)) }
-            td.num data-th=(labels.cpu) { @if let Some(cpu) = guest.cpu_percent { (format!("{cpu:.0}\u{a0}%")) } }
-            td.num data-th=(labels.memory) { @if let Some(bytes) = guest.memory_bytes { (ByteSize(bytes).to_binary_units()) } }
-            td data-th=(labels.address) { @if let Some(address) = guest.addresses.first() { code { (address) } } }
-            td.wide data-th=(labels.managed_by) { @if let Some(manager) = &guest.managed_by { (view.render_phrase(&manager.to_string())) } }
+            td.num data-th=(labels.cpu) {
+                @if let Some(cpu) = guest.cpu_percent { (format!("{cpu:.0}\u{a0}%")) }
+            }
+            td.num data-th=(labels.memory) {
+                @if let Some(bytes) = guest.memory_bytes { (ByteSize(bytes).to_binary_units()) }
+            }
+            td data-th=(labels.address) {
+                @if let Some(address) = guest.addresses.first() { code { (address) } }
+            }
+            td.wide data-th=(labels.managed_by) {
+                @if let Some(manager) = &guest.managed_by {
+                    (view.render_phrase(&manager.to_string()))
+                }
+            }
         }
     }
 }
@@ -154,7 +210,7 @@ pub(super) fn sorted_guests<'g>(
     view: &View,
     guests: impl Iterator<Item = &'g Guest>,
 ) -> Vec<&'g Guest> {
-    let mut guests = Vec::from_iter(guests);
+    let mut guests: Vec<&Guest> = guests.collect();
     view.sort_rows(&mut guests, |guest, column| {
         Some(match column {
             "guest" => SortKey::text(&guest.name),

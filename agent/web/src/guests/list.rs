@@ -8,10 +8,12 @@ use peerage_api::guests::{Action, GetTree, Guest, Kind, State};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Resource, Verb};
-use peerage_server::api::{ApiResult, NodeOutline};
+use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
-use super::components::{action_label, render_guest_table, render_problems_notice, sorted_guests};
+use super::components::{
+    Rows, action_label, render_guest_table, render_problems_notice, sorted_guests,
+};
 use super::power;
 use super::vms::render_create_button;
 use crate::menu::Page;
@@ -34,7 +36,9 @@ pub(super) struct GuestListQuery {
 pub(super) async fn show_guest_list(view: View, Query(query): Query<GuestListQuery>) -> Response {
     match view.call(GetTree::default()).await {
         Ok(tree) => {
-            render_guest_list(&view, &query, view.branches.get_or_init(|| tree.all()), None)
+            // Cache the tree, which the sidebar needs too.
+            let branches = view.branches.get_or_init(|| tree.all());
+            render_guest_list(&view, &query, branches, None)
         }
         Err(error) => view.render_error_page(&error),
     }
@@ -45,15 +49,13 @@ pub(super) async fn show_node_guests(
     Path(node): Path<String>,
     Query(query): Query<GuestListQuery>,
 ) -> Response {
-    let found = async {
-        let node = view.find_node(&node)?;
-        ApiResult::Ok((
-            node,
-            view.call(GetTree { target: format!("node:{}", node.id), bare: false }).await?.all(),
-        ))
+    let node = match view.find_node(&node) {
+        Ok(node) => node,
+        Err(error) => return view.render_error_page(&error),
     };
-    match found.await {
-        Ok((node, tree)) => render_guest_list(&view, &query, &tree, Some(node)),
+    let request = GetTree { target: format!("node:{}", node.id), bare: false };
+    match view.call(request).await {
+        Ok(tree) => render_guest_list(&view, &query, &tree.all(), Some(node)),
         Err(error) => view.render_error_page(&error),
     }
 }
@@ -69,26 +71,26 @@ fn render_guest_list(
     let nodes = &view.messages().nodes;
     let target =
         Target::of_guests(&query.q).map_err(|why| ApiError::new(ErrorCode::BadRequest, why));
-    let all = || tree.iter().flat_map(|branch| &branch.guests);
-    let matching = sorted_guests(
-        view,
-        all().filter(|guest| target.as_ref().is_ok_and(|it| it.matches(*guest))),
-    );
-    let unknown = all().filter(|guest| guest.state == State::Unknown).count();
-    // The bulk actions select from the whole cluster.
-    let filter =
-        node.map_or_else(|| query.q.clone(), |node| format!("node:{} {}", node.id, query.q));
-    let count = all().count();
-    let vms = all().filter(|guest| guest.kind == Kind::Vm).count();
-    let facts = html! {
-        li { ((labels.count)(count)) @if unknown > 0 { ((labels.of_which_unknown)(unknown)) } }
-        li { ((labels.count_running)(all().filter(|guest| guest.state == State::Running).count())) }
-        li { ((labels.kinds)(vms, count - vms)) }
+    let guests: Vec<&Guest> = tree.iter().flat_map(|branch| &branch.guests).collect();
+    let count = guests.len();
+    let matching = match &target {
+        Ok(target) => {
+            sorted_guests(view, guests.iter().copied().filter(|guest| target.matches(*guest)))
+        }
+        Err(_) => Vec::new(),
     };
-    let list_url = node.map_or_else(
-        || Page::Guests.path().to_owned(),
-        |node| format!("/nodes/{}/guests", node.id),
-    );
+
+    // The bulk actions select from the whole cluster, so their filter must name the node.
+    let filter = match node {
+        Some(node) => format!("node:{} {}", node.id, query.q),
+        None => query.q.clone(),
+    };
+    let list_url = match node {
+        Some(node) => format!("/nodes/{}/guests", node.id),
+        None => Page::Guests.path().to_owned(),
+    };
+
+    let facts = render_counts(view, &guests);
     let content = html! {
         div.stack {
             @if let Err(error) = &target { (view.render_error(error)) }
@@ -112,11 +114,18 @@ fn render_guest_list(
             }
         }
     };
+
     let create = render_create_button(view, node.map(|node| node.id.as_str()));
     let page = match node {
         None => view.render_section_page(Page::Guests, &facts, &create, &content),
         Some(node) => {
-            let content = html! { header.head { div { h1 { (labels.guests) } ul.facts { (facts) } } div.acts { (create) } } (content) };
+            let content = html! {
+                header.head {
+                    div { h1 { (labels.guests) } ul.facts { (facts) } }
+                    div.acts { (create) }
+                }
+                (content)
+            };
             view.page_with_sidebar(
                 labels.guests,
                 Page::Guests.guide_topic(),
@@ -128,6 +137,21 @@ fn render_guest_list(
     with_error_status(target.as_ref().err(), page)
 }
 
+/// Renders the numbers of guests by state and by kind, as list items.
+fn render_counts(view: &View, guests: &[&Guest]) -> Markup {
+    let labels = &view.messages().guests;
+    let count = guests.len();
+    let unknown = guests.iter().filter(|guest| guest.state == State::Unknown).count();
+    let running = guests.iter().filter(|guest| guest.state == State::Running).count();
+    let vms = guests.iter().filter(|guest| guest.kind == Kind::Vm).count();
+    html! {
+        li { ((labels.count)(count)) @if unknown > 0 { ((labels.of_which_unknown)(unknown)) } }
+        li { ((labels.count_running)(running)) }
+        li { ((labels.kinds)(vms, count - vms)) }
+    }
+}
+
+/// Renders one page of `matching`, which must not be empty.
 fn render_paginated_guests(
     view: &View,
     query: &GuestListQuery,
@@ -135,13 +159,16 @@ fn render_paginated_guests(
     matching: &[&Guest],
 ) -> Markup {
     let labels = &view.messages().guests;
-    let from = query.from.min(matching.len() - 1) / PAGE_SIZE * PAGE_SIZE;
+    // An offset beyond the end selects the last page.
+    let page_index = query.from.min(matching.len() - 1) / PAGE_SIZE;
+    let from = page_index * PAGE_SIZE;
     let to = (from + PAGE_SIZE).min(matching.len());
-    let picks = view.denial_reason(Verb::POWER.on(Resource::Anywhere)).is_none();
+    let may_power = view.denial_reason(Verb::POWER.on(Resource::Anywhere)).is_none();
+    let rows = if may_power { Rows::Selectable } else { Rows::Plain };
     let link = |from: usize| view.url_with(&["from"], Some(("from", &from.to_string())));
     html! {
         form method="post" action=(power::PATH) {
-            (render_guest_table(view, matching[from..to].iter().copied(), picks))
+            (render_guest_table(view, matching[from..to].iter().copied(), rows))
             @if matching.len() > PAGE_SIZE {
                 div.foot {
                     span.soft { ((labels.shown)(from + 1, to, matching.len())) }
@@ -149,21 +176,33 @@ fn render_paginated_guests(
                     @if to < matching.len() { a href=(link(to)) rel="next" { (labels.later) } }
                 }
             }
-            @if picks {
-                div.bulk {
-                    input type="hidden" name="q" value=(filter);
-                    b.js-only { span data-count="guest" { "0" } " " (view.messages().nodes.selected) }
-                    @if matching.len() > PAGE_SIZE {
-                        label.check { input type="checkbox" name="all" value="1"; span { ((labels.all_matching)(matching.len())) } }
-                    }
-                    span.acts.push {
-                        @for action in Action::ALL {
-                            button.btn.danger[action == Action::Kill] name="action" value=(action) { (action_label(view, action)) "…" }
-                        }
-                    }
-                    span.why { (labels.bulk_why) }
+            @if may_power {
+                (render_bulk_actions(view, filter, matching))
+            }
+        }
+    }
+}
+
+fn render_bulk_actions(view: &View, filter: &str, matching: &[&Guest]) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        div.bulk {
+            input type="hidden" name="q" value=(filter);
+            b.js-only { span data-count="guest" { "0" } " " (view.messages().nodes.selected) }
+            @if matching.len() > PAGE_SIZE {
+                label.check {
+                    input type="checkbox" name="all" value="1";
+                    span { ((labels.all_matching)(matching.len())) }
                 }
             }
+            span.acts.push {
+                @for action in Action::ALL {
+                    button.btn.danger[action == Action::Kill] name="action" value=(action) {
+                        (action_label(view, action)) "…"
+                    }
+                }
+            }
+            span.why { (labels.bulk_why) }
         }
     }
 }

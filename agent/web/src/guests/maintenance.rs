@@ -3,8 +3,10 @@
 
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
-use peerage_api::guests::{DrainDetails, EndMaintenance, Engine, StartDrain, StepOutcome};
+use maud::{Markup, html};
+use peerage_api::guests::{
+    DrainDetails, DrainReport, EndMaintenance, Engine, StartDrain, StepOutcome,
+};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Resource, Verb};
 use peerage_server::api::ApiResult;
@@ -13,6 +15,13 @@ use serde::Deserialize;
 use super::components::TOPIC;
 use crate::page::{render_checkbox, render_field};
 use crate::view::View;
+
+/// Whether a plan starts or ends the maintenance of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PlanKind {
+    Drain,
+    Resume,
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -26,17 +35,16 @@ pub(super) async fn show_drain_plan(view: View, Path(node): Path<String>) -> Res
     let migrate = view.query_value("migrate").is_some();
     // Each refresh would check the migrations again.
     let view = if migrate { view.without_live_updates() } else { view };
-    let plan = view
-        .call(StartDrain { node: node.clone(), migrate, dry_run: true, ..StartDrain::default() })
-        .await;
-    render_plan_page(&view, &node, true, &plan)
+    let request =
+        StartDrain { node: node.clone(), migrate, dry_run: true, ..StartDrain::default() };
+    let plan = view.call(request).await;
+    render_plan_page(&view, &node, PlanKind::Drain, &plan)
 }
 
 pub(super) async fn show_resume_plan(view: View, Path(node): Path<String>) -> Response {
-    let plan = view
-        .call(EndMaintenance { node: node.clone(), dry_run: true, ..EndMaintenance::default() })
-        .await;
-    render_plan_page(&view, &node, false, &plan)
+    let request = EndMaintenance { node: node.clone(), dry_run: true, ..EndMaintenance::default() };
+    let plan = view.call(request).await;
+    render_plan_page(&view, &node, PlanKind::Resume, &plan)
 }
 
 pub(super) async fn drain_node(
@@ -60,19 +68,14 @@ pub(super) async fn resume_node(
     Path(node): Path<String>,
     Form(MaintenanceForm { mark_only, migrate, .. }): Form<MaintenanceForm>,
 ) -> Response {
-    redirect_to_node(
-        &view,
-        &node,
-        &view
-            .call(EndMaintenance {
-                node: node.clone(),
-                migrate: migrate && !mark_only,
-                mark_only,
-                detach: true,
-                dry_run: false,
-            })
-            .await,
-    )
+    let request = EndMaintenance {
+        node: node.clone(),
+        migrate: migrate && !mark_only,
+        mark_only,
+        detach: true,
+        dry_run: false,
+    };
+    redirect_to_node(&view, &node, &view.call(request).await)
 }
 
 fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainDetails>) -> Response {
@@ -87,7 +90,7 @@ fn redirect_to_node(view: &View, node: &str, answer: &ApiResult<DrainDetails>) -
 fn render_plan_page(
     view: &View,
     node: &str,
-    is_drain: bool,
+    kind: PlanKind,
     details: &ApiResult<DrainDetails>,
 ) -> Response {
     let member = match view.find_member(node) {
@@ -95,54 +98,33 @@ fn render_plan_page(
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().guests;
-    let migration = &view.messages().migration;
-    let plan = details.as_ref().map(|it| &it.report);
-    let may_migrate = view.denial_reason(Verb::GUEST_MIGRATE.on(Resource::Root)).is_none();
-    let is_preview = view.query_value("migrate").is_some();
-    let has_migrated = details.as_ref().is_ok_and(|it| !it.migrated.is_empty());
-    let has_vms = plan.is_ok_and(|it| {
-        it.steps.iter().any(|it| [Engine::Libvirt, Engine::Pve, Engine::Incus].contains(&it.engine))
-    });
-    let (title, means) = if is_drain {
-        (labels.drain_named, labels.drain_means)
-    } else {
-        (labels.end_named, labels.end_means)
+    let plan = details.as_ref().map(|details| &details.report);
+    let (title, explanation) = match kind {
+        PlanKind::Drain => ((labels.drain_named)(&member.name), labels.drain_means),
+        PlanKind::Resume => ((labels.end_named)(&member.name), labels.end_means),
     };
-    let title = title(&member.name);
+
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
             @if let Err(error) = plan { (view.render_error(error)) }
             @for engine in plan.iter().flat_map(|plan| &plan.unseen) {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { p { (view.render_message(engine)) } } }
+                div.notice.warned {
+                    i.g.warn aria-hidden="true" {}
+                    div { p { (view.render_message(engine)) } }
+                }
             }
             form.panel #plan method="post" action=(view.current_url) {
-                div.body { p { (means) } @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) { p.soft { (labels.no_steps) } } }
-                @if let Ok(plan) = plan {
-                    table.cards {
-                        tbody {
-                            @for step in &plan.steps {
-                                tr {
-                                    td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
-                                    td {
-                                        @if step.outcome == StepOutcome::Left { span.tag { (labels.left_out) } " " }
-                                        span { (view.render_message(&step.message)) }
-                                    }
-                                }
-                            }
-                        }
-                    }
-                }
                 div.body {
-                    @if is_drain { (render_field("reason", labels.reason, "", &html! { input #reason name="reason" maxlength="200"; })) }
-                    @if is_drain && may_migrate && has_vms {
-                        (render_checkbox("migrate", migration.evacuate, migration.evacuate_help, is_preview))
-                        @if !is_preview { p { a #preview href={ (view.current_path()) "?migrate=true" } { (migration.evacuate_preview) } } }
-                    } @else if may_migrate && has_migrated {
-                        (render_checkbox("migrate", migration.bring_back, "", true))
+                    p { (explanation) }
+                    @if plan.as_ref().is_ok_and(|plan| plan.steps.is_empty()) {
+                        p.soft { (labels.no_steps) }
                     }
-                    (render_checkbox("mark_only", labels.mark_only, labels.mark_only_help, plan.is_err()))
                 }
+                @if let Ok(plan) = plan {
+                    (render_steps(view, plan))
+                }
+                (render_options(view, kind, details))
                 div.foot {
                     button.btn.primary { (title) }
                     a.btn href={ "/nodes/" (member.id) } { (view.messages().shell.cancel) }
@@ -151,4 +133,64 @@ fn render_plan_page(
         }
     };
     view.page_with_sidebar(&title, TOPIC, Some(&member.id), &content)
+}
+
+fn render_steps(view: &View, plan: &DrainReport) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        table.cards {
+            tbody {
+                @for step in &plan.steps {
+                    tr {
+                        td.lead-c { b { (step.name) } " " span.soft { (step.engine) } }
+                        td {
+                            @if step.outcome == StepOutcome::Left {
+                                span.tag { (labels.left_out) }
+                                " "
+                            }
+                            span { (view.render_message(&step.message)) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders the form's fields. Migration is offered only if the plan has guests that it applies to.
+fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainDetails>) -> Markup {
+    let labels = &view.messages().guests;
+    let migration = &view.messages().migration;
+    let is_drain = kind == PlanKind::Drain;
+    let may_migrate = view.denial_reason(Verb::GUEST_MIGRATE.on(Resource::Root)).is_none();
+    let is_preview = view.query_value("migrate").is_some();
+    let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
+    let has_vms = details.as_ref().is_ok_and(|details| has_migratable_guests(&details.report));
+    let has_no_plan = details.is_err();
+    let reason_input = html! { input #reason name="reason" maxlength="200"; };
+    html! {
+        div.body {
+            @if is_drain { (render_field("reason", labels.reason, "", &reason_input)) }
+            @if is_drain && may_migrate && has_vms {
+                @let help = migration.evacuate_help;
+                (render_checkbox("migrate", migration.evacuate, help, is_preview))
+                @if !is_preview {
+                    p {
+                        a #preview href={ (view.current_path()) "?migrate=true" } {
+                            (migration.evacuate_preview)
+                        }
+                    }
+                }
+            } @else if may_migrate && has_migrated {
+                (render_checkbox("migrate", migration.bring_back, "", true))
+            }
+            (render_checkbox("mark_only", labels.mark_only, labels.mark_only_help, has_no_plan))
+        }
+    }
+}
+
+fn has_migratable_guests(plan: &DrainReport) -> bool {
+    plan.steps
+        .iter()
+        .any(|step| matches!(step.engine, Engine::Libvirt | Engine::Pve | Engine::Incus))
 }

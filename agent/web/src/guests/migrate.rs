@@ -28,6 +28,13 @@ pub(super) struct MigrateForm {
     bwlimit: String,
 }
 
+/// Whether a request only runs the checks, or starts the migration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Check,
+    Migrate,
+}
+
 type GuestPath = Path<(String, Engine, String)>;
 
 pub(super) async fn show_checks(
@@ -51,14 +58,15 @@ pub(super) async fn migrate_guest(
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
-    let start = async {
-        follow_job(&view, &submit(&view, &guest, &form, false).await?.task.unwrap_or_default())
-            .await
-    };
-    match start.await {
+    match start_migration(&view, &guest, &form).await {
         Ok(response) => response,
         Err(error) => render_page(&view.without_live_updates(), &guest, &form, Some(&error)).await,
     }
+}
+
+async fn start_migration(view: &View, guest: &Guest, form: &MigrateForm) -> ApiResult<Response> {
+    let accepted = submit(view, guest, form, Mode::Migrate).await?;
+    follow_job(view, &accepted.task.unwrap_or_default()).await
 }
 
 /// Returns whether peerage or its engine can migrate a guest at all.
@@ -70,34 +78,45 @@ async fn submit(
     view: &View,
     guest: &Guest,
     form: &MigrateForm,
-    dry_run: bool,
+    mode: Mode,
 ) -> ApiResult<MigrationTask> {
-    let given = |text: &str| Some(text.trim().to_owned()).filter(|it| !it.is_empty());
-    let bwlimit =
-        given(&form.bwlimit).map(|it| it.parse::<u32>().map(|it| u64::from(it) * 1024)).transpose();
-    let bwlimit = bwlimit.map_err(|_| {
-        ApiError::new(ErrorCode::BadRequest, view.messages().migration.wrong_bwlimit)
-    })?;
-    let target = given(if dry_run { &form.target } else { &form.chosen });
+    let dry_run = mode == Mode::Check;
+    let bwlimit = parse_bandwidth_limit(view, &form.bwlimit)?;
+    let target = non_empty(if dry_run { &form.target } else { &form.chosen });
     if !dry_run && target.is_none() {
         return Err(ApiError::new(
             ErrorCode::BadRequest,
             "choose the node to migrate the guest to",
         ));
     }
-    let node = guest.node_id.clone();
-    let engine = guest.engine;
-    let key = guest.key.clone();
-    view.call(MigrateGuest {
-        node,
-        engine,
-        key,
+
+    let request = MigrateGuest {
+        node: guest.node_id.clone(),
+        engine: guest.engine,
+        key: guest.key.clone(),
         target,
-        storage: given(&form.storage),
+        storage: non_empty(&form.storage),
         bwlimit,
         dry_run,
-    })
-    .await
+    };
+    view.call(request).await
+}
+
+/// Parses a limit in MiB/s, and returns it in the API's unit, KiB/s.
+fn parse_bandwidth_limit(view: &View, input: &str) -> ApiResult<Option<u64>> {
+    let Some(text) = non_empty(input) else { return Ok(None) };
+    match text.parse::<u32>() {
+        Ok(mib_per_s) => Ok(Some(u64::from(mib_per_s) * 1024)),
+        Err(_) => {
+            Err(ApiError::new(ErrorCode::BadRequest, view.messages().migration.wrong_bwlimit))
+        }
+    }
+}
+
+/// Returns the trimmed text, unless it is empty.
+fn non_empty(text: &str) -> Option<String> {
+    let text = text.trim();
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 async fn render_page(
@@ -108,49 +127,80 @@ async fn render_page(
 ) -> Response {
     let labels = &view.messages().migration;
     let url = format!("{}/migrate", guest_url(guest));
-    let heading = html! { header.head { div { h1 { (labels.migrate) } ul.facts { li.break { (guest.name) } li { (guest.node) } } } } };
+    let heading = html! {
+        header.head {
+            div {
+                h1 { (labels.migrate) }
+                ul.facts { li.break { (guest.name) } li { (guest.node) } }
+            }
+        }
+    };
     if let Some(denied) = view.render_denied_notice(Verb::GUEST_MIGRATE.on(guest.resource())) {
         return with_error_status(
             error,
             view.render_guest_layout(guest, &html! { (heading) (denied) }),
         );
     }
-    let mut plan = submit(view, guest, form, true).await;
-    plan.iter_mut().for_each(|it| it.candidates.sort_by_key(|it| it.checks.failure().is_some()));
-    let targets = html! {
-        select #target name="target" {
-            option value="" { (labels.any_target) }
-            @for node in view.permitted_nodes().iter().filter(|it| it.id != guest.node_id) {
-                option value=(node.id) selected[form.target == node.id] { (node.name) }
-            }
-        }
-    };
+
+    let mut plan = submit(view, guest, form, Mode::Check).await;
+    if let Ok(plan) = &mut plan {
+        // List the nodes that can take the guest first.
+        plan.candidates.sort_by_key(|candidate| candidate.checks.failure().is_some());
+    }
+
     let content = html! {
         (heading)
         div.stack.page-form {
             @if let Some(error) = error.or(plan.as_ref().err()) { (view.render_error(error)) }
-            form.panel #options method="get" action=(url) {
-                div.body.fields {
-                    p { (labels.means) }
-                    (render_field("target", labels.target, "", &targets))
-                    (render_field("storage", labels.storage, labels.storage_help, &html! { input #storage name="storage" value=(form.storage) maxlength="64" spellcheck="false"; }))
-                    (render_field("bwlimit", labels.bwlimit, labels.bwlimit_help, &html! { input #bwlimit name="bwlimit" value=(form.bwlimit) inputmode="numeric" maxlength="9"; }))
-                }
-                div.foot {
-                    button.btn { (labels.check_again) }
-                    a.btn href=(guest_url(guest)) { (view.messages().shell.cancel) }
-                }
-            }
+            (render_options(view, guest, form, &url))
             @if let Ok(plan) = &plan {
-                @if plan.candidates.is_empty() { section.panel { div.nil { p { (labels.no_candidates) } } } }
-                @for candidate in &plan.candidates { (render_candidate(view, candidate, plan.target.as_ref() == Some(&candidate.node), &url)) }
+                @if plan.candidates.is_empty() {
+                    section.panel { div.nil { p { (labels.no_candidates) } } }
+                }
+                @for candidate in &plan.candidates {
+                    @let is_proposed = plan.target.as_ref() == Some(&candidate.node);
+                    (render_candidate(view, candidate, is_proposed, &url))
+                }
             }
         }
     };
     with_error_status(error, view.render_guest_layout(guest, &content))
 }
 
-/// Its button submits the form of the options, so that what the user has typed there counts.
+fn render_options(view: &View, guest: &Guest, form: &MigrateForm, url: &str) -> Markup {
+    let labels = &view.messages().migration;
+    let targets = html! {
+        select #target name="target" {
+            option value="" { (labels.any_target) }
+            @for node in view.permitted_nodes().iter().filter(|node| node.id != guest.node_id) {
+                option value=(node.id) selected[form.target == node.id] { (node.name) }
+            }
+        }
+    };
+    let storage_input = html! {
+        input #storage name="storage" value=(form.storage) maxlength="64" spellcheck="false";
+    };
+    let bwlimit_input = html! {
+        input #bwlimit name="bwlimit" value=(form.bwlimit) inputmode="numeric" maxlength="9";
+    };
+    html! {
+        form.panel #options method="get" action=(url) {
+            div.body.fields {
+                p { (labels.means) }
+                (render_field("target", labels.target, "", &targets))
+                (render_field("storage", labels.storage, labels.storage_help, &storage_input))
+                (render_field("bwlimit", labels.bwlimit, labels.bwlimit_help, &bwlimit_input))
+            }
+            div.foot {
+                button.btn { (labels.check_again) }
+                a.btn href=(guest_url(guest)) { (view.messages().shell.cancel) }
+            }
+        }
+    }
+}
+
+/// Renders the checks for one target node. The Migrate button submits the options form, so that the
+/// migration uses what the user has typed there.
 fn render_candidate(
     view: &View,
     candidate: &MigrationCandidate,
@@ -160,27 +210,39 @@ fn render_candidate(
     let labels = &view.messages().migration;
     let is_possible = candidate.checks.failure().is_none();
     let (passed, others): (Vec<_>, Vec<_>) =
-        candidate.checks.checks.iter().partition(|it| it.result == CheckResult::Ok);
-    let list = |checks: &[&MigrationCheck]| html! { ul.checks { @for check in checks { (render_check(view, check)) } } };
+        candidate.checks.checks.iter().partition(|check| check.result == CheckResult::Ok);
     html! {
         section.panel.candidate data-node=(candidate.node) {
             header.ruled {
                 h2 { (candidate.node) }
-                @if is_proposed { span.s.pass { (labels.proposed) } } @else if !is_possible { span.s.fail { (labels.impossible) } }
+                @if is_proposed {
+                    span.s.pass { (labels.proposed) }
+                } @else if !is_possible {
+                    span.s.fail { (labels.impossible) }
+                }
             }
-            @if !others.is_empty() { (list(&others)) }
+            @if !others.is_empty() { (render_checks(view, &others)) }
             @if !passed.is_empty() {
-                details open[is_proposed] { summary.body { ((labels.passed)(passed.len())) } (list(&passed)) }
+                details open[is_proposed] {
+                    summary.body { ((labels.passed)(passed.len())) }
+                    (render_checks(view, &passed))
+                }
             }
             @if is_possible {
                 div.foot {
-                    button.btn.primary[is_proposed] form="options" formmethod="post" formaction=(url) name="chosen" value=(candidate.id) {
+                    button.btn.primary[is_proposed] form="options" formmethod="post"
+                        formaction=(url) name="chosen" value=(candidate.id)
+                    {
                         ((labels.migrate_to)(&candidate.node))
                     }
                 }
             }
         }
     }
+}
+
+fn render_checks(view: &View, checks: &[&MigrationCheck]) -> Markup {
+    html! { ul.checks { @for check in checks { (render_check(view, check)) } } }
 }
 
 fn render_check(

@@ -38,7 +38,10 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
         div.stack data-live[!list.migrations.is_empty()] {
             @if let Some(error) = error { (view.render_error(error)) }
             @if !list.missing.is_empty() {
-                div.notice.warned { i.g.warn aria-hidden="true" {} div { p { ((labels.missing)(&list.missing.join(", "))) } } }
+                div.notice.warned {
+                    i.g.warn aria-hidden="true" {}
+                    div { p { ((labels.missing)(&list.missing.join(", "))) } }
+                }
             }
             @if list.migrations.is_empty() { section.panel { div.nil { p { (labels.none) } } } }
             @for migration in &list.migrations { (render_migration(view, migration)) }
@@ -53,34 +56,59 @@ fn render_migration(view: &View, migration: &Migration) -> Markup {
     let may_resolve = [Verb::GUEST_MIGRATE, Verb::GUEST_MODIFY]
         .iter()
         .all(|verb| view.denial_reason(verb.on(vm_resource(node_id, uuid))).is_none());
-    let choices = [
-        (Resolution::Keep, "keep", labels.keep, (labels.keep_means)(node, peer)),
-        (Resolution::Discard, "discard", labels.discard, (labels.discard_means)(node)),
-    ];
     html! {
         section.panel data-key={ (node_id) "/" (id) } {
             header.ruled {
-                h2.break { (name) (view.messages().guests.on_node) (render_node_link(node_id, node)) }
-                @if migration.in_doubt { span.s.warn { (labels.in_doubt) } } @else { span.s.turning { (labels.in_progress) } }
+                h2.break {
+                    (name) (view.messages().guests.on_node) (render_node_link(node_id, node))
+                }
+                @if migration.in_doubt {
+                    span.s.warn { (labels.in_doubt) }
+                } @else {
+                    span.s.turning { (labels.in_progress) }
+                }
             }
             div.body {
                 p.break { (view.render_message(&migration.message)) }
                 @if migration.resolvable { p.soft { ((labels.advice)(peer)) } }
             }
             @if migration.resolvable && may_resolve {
-                div.foot {
-                    @for (resolution, value, label, means) in choices {
-                        @let dialog = format!("{value}-{id}-{node_id}");
-                        @let body = html! {
-                            p { (means) }
-                            input type="hidden" name="node" value=(node_id);
-                            input type="hidden" name="uuid" value=(uuid);
-                            input type="hidden" name="resolution" value=(value);
-                        };
-                        button.btn.danger[resolution == Resolution::Discard] popovertarget=(dialog) { (label) }
-                        (Confirmation { id: &dialog, title: label, action: MIGRATIONS_PATH, body, button: label, is_destructive: true }.render(view))
-                    }
+                (render_resolution_buttons(view, migration))
+            }
+        }
+    }
+}
+
+/// Renders the buttons Keep and Discard of a migration in doubt, each with its confirmation.
+fn render_resolution_buttons(view: &View, migration: &Migration) -> Markup {
+    let labels = &view.messages().migration;
+    let Migration { id, node, node_id, peer, uuid, .. } = migration;
+    let choices = [
+        (Resolution::Keep, "keep", labels.keep, (labels.keep_means)(node, peer)),
+        (Resolution::Discard, "discard", labels.discard, (labels.discard_means)(node)),
+    ];
+    html! {
+        div.foot {
+            @for (resolution, value, label, consequence) in choices {
+                @let dialog = format!("{value}-{id}-{node_id}");
+                @let body = html! {
+                    p { (consequence) }
+                    input type="hidden" name="node" value=(node_id);
+                    input type="hidden" name="uuid" value=(uuid);
+                    input type="hidden" name="resolution" value=(value);
+                };
+                button.btn.danger[resolution == Resolution::Discard] popovertarget=(dialog) {
+                    (label)
                 }
+                @let confirmation = Confirmation {
+                    id: &dialog,
+                    title: label,
+                    action: MIGRATIONS_PATH,
+                    body,
+                    button: label,
+                    is_destructive: true,
+                };
+                (confirmation.render(view))
             }
         }
     }

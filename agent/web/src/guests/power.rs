@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Form;
 use axum::response::Response;
 use futures_util::{StreamExt as _, stream};
-use maud::html;
+use maud::{Markup, html};
 use peerage_api::guests::{
     Action, Guest, ListGuests, PowerGuest, PowerRequirement, Powered, StartPowerTask,
 };
@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::components::{
-    TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
+    Rows, TOPIC, action_label, guest_form_value, guest_list_url, render_guest_table,
 };
 use crate::page::render_validation_error;
 use crate::state::guest_url;
@@ -29,9 +29,10 @@ use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/power";
 
-/// Maximum number of guests per bulk action. [`CONCURRENCY`] is the number of them that are handled
-/// at the same time, unless `max_workers` in the `options` setting is lower.
+/// Maximum number of guests per bulk action.
 const GUESTS_MAX: usize = 500;
+
+/// How many guests are handled at once, unless `max_workers` in the `options` setting is lower.
 const CONCURRENCY: usize = 8;
 
 /// How long the page waits for outcomes. The actions continue afterwards.
@@ -44,82 +45,113 @@ pub(super) async fn preview_or_run_bulk_action(
     view: View,
     Form(fields): Form<Vec<(String, String)>>,
 ) -> Response {
-    let value =
-        |name: &str| fields.iter().find(|field| field.0 == name).map(|field| field.1.as_str());
-    let Some(action) =
-        Action::ALL.into_iter().find(|action| Some(action.as_str()) == value("action"))
+    let action_name = field_value(&fields, "action");
+    let Some(action) = Action::ALL.into_iter().find(|action| Some(action.as_str()) == action_name)
     else {
-        return view
-            .render_error_page(&ApiError::new(ErrorCode::BadRequest, "there is no such action"));
+        let error = ApiError::new(ErrorCode::BadRequest, "there is no such action");
+        return view.render_error_page(&error);
     };
-    let filter = value("q").unwrap_or_default();
-    let ticked: BTreeSet<&str> =
-        fields.iter().filter(|field| field.0 == "guest").map(|field| &*field.1).collect();
+    let filter = field_value(&fields, "q").unwrap_or_default();
+    let ticked: BTreeSet<&str> = fields
+        .iter()
+        .filter(|(name, _)| name == "guest")
+        .map(|(_, value)| value.as_str())
+        .collect();
+
     // A form with an operation ID comes from the preview, which lists each guest explicitly. The
     // filter is then ignored, so a guest that has started to match it since is not affected.
-    let operation = value("operation");
-    let target =
-        Target::of_guests(filter).ok().filter(|_| value("all").is_some() && operation.is_none());
+    let operation = field_value(&fields, "operation");
+    let selects_by_filter = field_value(&fields, "all").is_some() && operation.is_none();
+    let target = if selects_by_filter { Target::of_guests(filter).ok() } else { None };
     let mut guests = view.visible_items(ListGuests::default()).await;
-    guests.retain(|guest| {
-        target
-            .as_ref()
-            .map_or_else(|| ticked.contains(&*guest_form_value(guest)), |it| it.matches(guest))
+    guests.retain(|guest| match &target {
+        Some(target) => target.matches(guest),
+        None => ticked.contains(guest_form_value(guest).as_str()),
     });
+
     let back = guest_list_url(filter);
     match operation {
         Some(operation) if guests.len() <= GUESTS_MAX => {
             let missing = ticked.len().saturating_sub(guests.len());
-            run_and_render_outcomes(&view, action, (&guests, missing), operation, &back).await
+            run_and_render_outcomes(&view, action, &guests, missing, operation, &back).await
         }
         _ => render_bulk_preview(&view, action, guests, filter),
+    }
+}
+
+/// Returns the value of the first form field with this name.
+fn field_value<'f>(fields: &'f [(String, String)], name: &str) -> Option<&'f str> {
+    let (_, value) = fields.iter().find(|(key, _)| key == name)?;
+    Some(value.as_str())
+}
+
+/// Returns why a bulk action leaves a guest out, or `None` if the action applies to the guest.
+fn reason_to_skip(view: &View, action: Action, guest: &Guest) -> Option<Markup> {
+    if let Some(why) = view.denial_reason(Verb::POWER.on(guest.resource())) {
+        return Some(html! { span { (view.render_message(&why)) } });
+    }
+    // A stale state does not show whether the action is needed, so the action is tried.
+    if guest.age_s.is_some() {
+        return None;
+    }
+    match action.requirement(guest.engine, guest.kind, guest.state) {
+        PowerRequirement::Engine => None,
+        PowerRequirement::Nothing => Some(html! { (view.messages().guests.as_wanted) }),
+        PowerRequirement::Impossible(why) => Some(html! { span { (view.render_message(why)) } }),
     }
 }
 
 fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: &str) -> Response {
     let labels = &view.messages().guests;
     let mut chosen = Vec::new();
-    let mut left = Vec::new();
+    let mut skipped = Vec::new();
     for guest in guests {
-        let need = if guest.age_s.is_some() {
-            PowerRequirement::Engine
-        } else {
-            action.requirement(guest.engine, guest.kind, guest.state)
-        };
-        match (view.denial_reason(Verb::POWER.on(guest.resource())), need) {
-            (None, PowerRequirement::Engine) => chosen.push(guest),
-            (None, PowerRequirement::Nothing) => left.push((guest, html! { (labels.as_wanted) })),
-            (None, PowerRequirement::Impossible(why)) => {
-                left.push((guest, html! { span { (view.render_message(why)) } }))
-            }
-            (Some(why), _) => left.push((guest, html! { span { (view.render_message(&why)) } })),
+        match reason_to_skip(view, action, &guest) {
+            Some(why) => skipped.push((guest, why)),
+            None => chosen.push(guest),
         }
     }
+
     let title = (labels.do_to)(action_label(view, action), chosen.len());
     let content = html! {
         header.head { h1 { (title) } }
         div.stack {
-            @if chosen.len() > GUESTS_MAX { (render_validation_error(&(labels.too_many)(GUESTS_MAX))) }
-            @else if chosen.is_empty() && left.is_empty() { (render_validation_error(labels.none_chosen)) }
+            @if chosen.len() > GUESTS_MAX {
+                (render_validation_error(&(labels.too_many)(GUESTS_MAX)))
+            } @else if chosen.is_empty() && skipped.is_empty() {
+                (render_validation_error(labels.none_chosen))
+            }
             form.panel method="post" action=(PATH) {
                 @let is_ready = (1..=GUESTS_MAX).contains(&chosen.len());
                 @if is_ready {
-                    (render_guest_table(view, chosen.iter(), false))
-                    @for guest in &chosen { input type="hidden" name="guest" value=(guest_form_value(guest)); }
+                    (render_guest_table(view, chosen.iter(), Rows::Plain))
+                    @for guest in &chosen {
+                        input type="hidden" name="guest" value=(guest_form_value(guest));
+                    }
                     input type="hidden" name="q" value=(filter);
                     input type="hidden" name="operation" value=(new_operation_id());
                 }
                 div.foot {
                     @if is_ready {
-                        button.btn.primary.danger[action == Action::Kill] name="action" value=(action) { (title) }
+                        button.btn.primary.danger[action == Action::Kill] name="action"
+                            value=(action)
+                        {
+                            (title)
+                        }
                     }
                     a.btn href=(guest_list_url(filter)) autofocus { (view.messages().shell.cancel) }
                 }
             }
-            @if !left.is_empty() {
+            @if !skipped.is_empty() {
                 section.panel {
-                    header { h2 { (labels.left_out) } span.age { ((labels.count)(left.len())) } }
-                    table.cards { tbody { @for (guest, why) in left.iter().take(GUESTS_MAX) { tr { td.lead-c { (guest.full_name()) } td { (why) } } } } }
+                    header { h2 { (labels.left_out) } span.age { ((labels.count)(skipped.len())) } }
+                    table.cards {
+                        tbody {
+                            @for (guest, why) in skipped.iter().take(GUESTS_MAX) {
+                                tr { td.lead-c { (guest.full_name()) } td { (why) } }
+                            }
+                        }
+                    }
                 }
             }
         }
@@ -127,10 +159,13 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
     view.page_with_sidebar(&title, TOPIC, None, &content)
 }
 
+/// Runs the action and renders its outcomes. `missing` counts the selected guests that are no
+/// longer listed, and `back` is the URL of the list.
 async fn run_and_render_outcomes(
     view: &View,
     action: Action,
-    (guests, missing): (&[Guest], usize),
+    guests: &[Guest],
+    missing: usize,
     operation: &str,
     back: &str,
 ) -> Response {
@@ -144,17 +179,10 @@ async fn run_and_render_outcomes(
             table.cards {
                 thead { tr { th { (labels.guest) } th colspan="2" { (labels.outcome) } } }
                 tbody {
-                    @for (at, guest) in guests.iter().enumerate() {
+                    @for (index, guest) in guests.iter().enumerate() {
                         tr {
                             td.lead-c { a href=(guest_url(guest)) { b { (guest.full_name()) } } }
-                            @match outcomes.get(&at) {
-                                Some(Ok(powered)) => { td { span.s.pass { (labels.done) } } td { (view.render_message(&powered.message)) } }
-                                Some(Err(error)) => {
-                                    td { span.s.fail { (labels.failed) } }
-                                    td { (view.render_message(&error.message)) " " (view.render_message(error.hint.as_deref().unwrap_or_default())) }
-                                }
-                                None => td colspan="2" { span.s.wrap.turning { (labels.goes_on) } },
-                            }
+                            (render_outcome_cells(view, outcomes.get(&index)))
                         }
                     }
                 }
@@ -162,6 +190,28 @@ async fn run_and_render_outcomes(
         }
     };
     view.page_with_sidebar(&title, TOPIC, None, &content)
+}
+
+/// Renders the result for one guest. `None` means that the action is still running.
+fn render_outcome_cells(view: &View, outcome: Option<&ApiResult<Powered>>) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        @match outcome {
+            Some(Ok(powered)) => {
+                td { span.s.pass { (labels.done) } }
+                td { (view.render_message(&powered.message)) }
+            }
+            Some(Err(error)) => {
+                td { span.s.fail { (labels.failed) } }
+                td {
+                    (view.render_message(&error.message))
+                    " "
+                    (view.render_message(error.hint.as_deref().unwrap_or_default()))
+                }
+            }
+            None => td colspan="2" { span.s.wrap.turning { (labels.goes_on) } },
+        }
+    }
 }
 
 /// Returns a random operation ID, which makes resubmitting a form idempotent.
@@ -178,50 +228,68 @@ pub(super) async fn run_power_action(
     operation: &str,
     wait_max: Duration,
 ) -> BTreeMap<usize, ApiResult<Powered>> {
-    let ask = |(at, guest): (usize, &Guest)| {
-        let node = guest.node_id.clone();
-        let engine = guest.engine;
-        let key = guest.key.clone();
-        let operation = Some(operation.to_owned());
-        let request = PowerGuest { node, engine, key, action, timeout: None, operation };
+    let mut pending = Vec::new();
+    for (index, guest) in guests.iter().enumerate() {
+        let request = PowerGuest {
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            action,
+            timeout: None,
+            operation: Some(operation.to_owned()),
+        };
         let agent = view.agent.clone();
         let caller = view.authorized_caller(false);
-        let pending = async move { run_as_task(&agent, &*caller?, request).await };
-        async move { (at, pending.await) }
-    };
-    let pending: Vec<_> = guests.iter().enumerate().map(ask).collect();
+        pending.push(async move {
+            let outcome = match caller {
+                Ok(caller) => run_as_task(&agent, &caller, request).await,
+                Err(error) => Err(error),
+            };
+            (index, outcome)
+        });
+    }
+
+    // The actions run in a task of their own, so that they continue after the deadline.
     let (sender, mut ended) = mpsc::channel(guests.len().max(1));
     let report = move |outcome| {
         // Sending fails if the page stopped waiting for outcomes, which is harmless.
         let _ = sender.try_send(outcome);
         async {}
     };
-    let limit = view.options.get("max_workers").and_then(serde_json::Value::as_u64);
-    let concurrency = limit.map_or(CONCURRENCY, |it| it.clamp(1, CONCURRENCY as u64) as usize);
-    spawn(stream::iter(pending).buffer_unordered(concurrency).for_each(report));
+    spawn(stream::iter(pending).buffer_unordered(concurrency(view)).for_each(report));
+
     let deadline = Instant::now() + wait_max;
     let mut outcomes = BTreeMap::new();
-    while let Ok(Some((at, outcome))) = timeout_at(deadline, ended.recv()).await {
-        outcomes.insert(at, outcome);
+    while let Ok(Some((index, outcome))) = timeout_at(deadline, ended.recv()).await {
+        outcomes.insert(index, outcome);
     }
     outcomes
 }
 
-/// Starts an action as a task, and follows it. If its node is too old for that, or the task cannot be
-/// followed, one request waits instead. The operation ID keeps the action from running twice.
+/// Returns how many guests are handled at once.
+fn concurrency(view: &View) -> usize {
+    match view.options.get("max_workers").and_then(serde_json::Value::as_u64) {
+        Some(limit) => limit.clamp(1, CONCURRENCY as u64) as usize,
+        None => CONCURRENCY,
+    }
+}
+
+/// Starts an action as a task, and waits for its outcome. If the node is too old for tasks, or the
+/// task cannot be followed, this falls back to a plain request that waits for the action. The
+/// operation ID keeps the action from running twice.
 async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
     match agent.serve_form(caller, StartPowerTask::from(request.clone())).await {
         Ok(started) => {
             while let Ok(details) =
                 agent.serve_form(caller, FollowTask::until_end(&started.task)).await
             {
-                match details.outcome() {
-                    Some(outcome) => return outcome,
-                    None if details.task.record.status == TaskStatus::Running => {
-                        sleep(FOLLOW_DELAY).await
-                    }
-                    None => break,
+                if let Some(outcome) = details.outcome() {
+                    return outcome;
                 }
+                if details.task.record.status != TaskStatus::Running {
+                    break;
+                }
+                sleep(FOLLOW_DELAY).await;
             }
         }
         Err(error) if error.code == ErrorCode::NotFound => {}

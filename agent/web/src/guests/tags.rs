@@ -17,22 +17,24 @@ use crate::view::View;
 #[derive(Deserialize)]
 pub(super) struct TagsForm {
     tags: String,
+    /// The tags when the form was rendered.
     was: String,
 }
 
 impl TagsForm {
     /// Returns the tags to add and those to remove.
     fn added_and_removed_tags(&self) -> (Vec<String>, Vec<String>) {
-        let list = |text: &str| {
-            text.replace(',', " ").split_whitespace().map(str::to_owned).collect::<Vec<_>>()
-        };
-        let now = list(&self.tags);
-        let was = list(&self.was);
-        let only = |these: &[String], not: &[String]| {
-            these.iter().filter(|it| !not.contains(it)).cloned().collect()
-        };
-        (only(&now, &was), only(&was, &now))
+        let new_tags = split_tags(&self.tags);
+        let old_tags = split_tags(&self.was);
+        let added = new_tags.iter().filter(|tag| !old_tags.contains(tag)).cloned().collect();
+        let removed = old_tags.iter().filter(|tag| !new_tags.contains(tag)).cloned().collect();
+        (added, removed)
     }
+}
+
+/// Splits a list of tags at commas and whitespace.
+fn split_tags(text: &str) -> Vec<String> {
+    text.replace(',', " ").split_whitespace().map(str::to_owned).collect()
 }
 
 /// Renders the tags form, which posts to `{path}/tags`. A user who is not allowed to change the
@@ -45,7 +47,11 @@ pub(super) fn render_tags_form(
 ) -> Markup {
     let labels = &view.messages().guests;
     if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_some() {
-        return html! { @if !tags.is_empty() { (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } })) } };
+        return html! {
+            @if !tags.is_empty() {
+                (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } }))
+            }
+        };
     }
     html! {
         form.panel #tagging method="post" action={ (path) "/tags" } {
@@ -73,7 +79,9 @@ pub(super) fn render_tags_dialog(
     };
     html! {
         @if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_none() {
-            button.btn.quiet.s-btn #edit-tags popovertarget=(dialog.id) { (view.messages().lists.edit) }
+            button.btn.quiet.s-btn #edit-tags popovertarget=(dialog.id) {
+                (view.messages().lists.edit)
+            }
             (dialog.render(view))
         }
     }
@@ -82,10 +90,11 @@ pub(super) fn render_tags_dialog(
 fn render_tags_input(view: &View, tags: &[String]) -> Markup {
     let labels = &view.messages().guests;
     let text = tags.join(" ");
+    let control = html! { input #tags name="tags" value=(text) spellcheck="false"; };
     html! {
         div data-whole {
             input type="hidden" name="was" value=(text);
-            (render_field("tags", labels.tags, labels.tags_help, &html! { input #tags name="tags" value=(text) spellcheck="false"; }))
+            (render_field("tags", labels.tags, labels.tags_help, &control))
         }
     }
 }
@@ -97,10 +106,10 @@ pub(super) async fn save_node_tags(
 ) -> Response {
     let (add, remove) = submitted.added_and_removed_tags();
     let back = format!("/nodes/{}", url_encoded(&node, false));
-    view.call(TagNode { node, add, remove }).await.map_or_else(
-        |error| view.render_error_page(&error),
-        |_| Redirect::to(&back).into_response(),
-    )
+    match view.call(TagNode { node, add, remove }).await {
+        Ok(_) => Redirect::to(&back).into_response(),
+        Err(error) => view.render_error_page(&error),
+    }
 }
 
 pub(super) async fn save_guest_tags(
@@ -111,9 +120,8 @@ pub(super) async fn save_guest_tags(
     let back =
         format!("/guests/{}/{engine}/{}", url_encoded(&node, false), url_encoded(&key, false));
     let (add, remove) = submitted.added_and_removed_tags();
-    let tagged = view.call(TagGuest { node, engine, key, add, remove }).await;
-    tagged.map_or_else(
-        |error| view.render_error_page(&error),
-        |_| Redirect::to(&back).into_response(),
-    )
+    match view.call(TagGuest { node, engine, key, add, remove }).await {
+        Ok(_) => Redirect::to(&back).into_response(),
+        Err(error) => view.render_error_page(&error),
+    }
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::{Form, Query};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use maud::html;
+use maud::{Markup, html};
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, JobOptions, ListBackupJobs, RemoveBackupJob, RunBackupJob,
     SetBackupJob,
@@ -17,7 +17,7 @@ use crate::form::field_named_in;
 use crate::menu::Page;
 use crate::view::View;
 
-/// With the parameter `job`, it edits that job.
+/// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(super) const PATH: &str = "/backup/job";
 
 /// The words of the API's errors, and the fields that they are about.
@@ -27,35 +27,35 @@ const KEYWORDS: &[(&str, &str)] =
 pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Response {
     let view = view.without_live_updates();
     let Some(id) = query.text("job") else { return render_form(&view, &Entries::default(), None) };
-    let missing = || {
-        ApiError::new(
-            ErrorCode::NotFound,
-            format!(
-                "there is no backup job {shown:?}: see `peerage guest backup-job list`",
-                shown = id
-            ),
-        )
+    let jobs = match view.call(ListBackupJobs {}).await {
+        Ok(jobs) => jobs,
+        Err(error) => return view.render_error_page(&error),
     };
-    match view
-        .call(ListBackupJobs {})
-        .await
-        .and_then(|all| all.into_iter().find(|it| it.job == id).ok_or_else(missing))
-    {
-        Ok(job) => render_form(&view, &to_entries(job), None),
-        Err(error) => view.render_error_page(&error),
-    }
+    let Some(job) = jobs.into_iter().find(|details| details.job == id) else {
+        let message = format!(
+            "there is no backup job {shown:?}: see `peerage guest backup-job list`",
+            shown = id
+        );
+        return view.render_error_page(&ApiError::new(ErrorCode::NotFound, message));
+    };
+    render_form(&view, &to_entries(job), None)
 }
 
+/// Runs, removes or saves a job, as the field `do` says.
 pub(super) async fn change_job(view: View, Form(entries): Form<Entries>) -> Response {
     let job = entries.raw("job").to_owned();
-    let changed = match entries.raw("do") {
-        "run" => view.call(RunBackupJob { job }).await.map_err(|it| view.render_error_page(&it)),
-        "remove" => {
-            view.call(RemoveBackupJob { job }).await.map_err(|it| view.render_error_page(&it))
-        }
-        _ => save(&view, &entries).await.map_err(|it| render_form(&view, &entries, Some(&it))),
+    let outcome = match entries.raw("do") {
+        "run" => view.call(RunBackupJob { job }).await,
+        "remove" => view.call(RemoveBackupJob { job }).await,
+        _ => match save(&view, &entries).await {
+            Ok(saved) => Ok(saved),
+            Err(error) => return render_form(&view, &entries, Some(&error)),
+        },
     };
-    changed.map(|_| Redirect::to(Page::Backup.path())).into_response()
+    match outcome {
+        Ok(_) => Redirect::to(Page::Backup.path()).into_response(),
+        Err(error) => view.render_error_page(&error),
+    }
 }
 
 async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryError> {
@@ -63,18 +63,21 @@ async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryE
     let days = entries
         .parse("verify_days")
         .map_err(|_| EntryError::at("verify_days", view.messages().vm_backups.wrong_days))?;
-    let text = |name, default: &str| entries.text(name).or(Some(default.to_owned()));
+
+    // Every option is sent, so that an emptied field resets the option to its default.
+    let text_or = |name, default: &str| entries.text(name).or(Some(default.to_owned()));
     let options = JobOptions {
-        schedule: text("schedule", "02:00"),
-        target: text("target", "all"),
-        exclude: text("exclude", ""),
+        schedule: text_or("schedule", "02:00"),
+        target: text_or("target", "all"),
+        exclude: text_or("exclude", ""),
         storage: Some(entries.require("storage", missing)?),
-        retention: text("retention", ""),
-        verify_days: days.or(Some(0)),
+        retention: text_or("retention", ""),
+        verify_days: Some(days.unwrap_or(0)),
         freeze: Some(!entries.is_on("no_freeze")),
         enabled: Some(!entries.is_on("disabled")),
-        comment: text("comment", ""),
+        comment: text_or("comment", ""),
     };
+
     let saved = match entries.text("job") {
         Some(job) => view.call(SetBackupJob { job, options }).await,
         None => view.call(AddBackupJob { job: entries.require("name", missing)?, options }).await,
@@ -105,18 +108,7 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {
                 input type="hidden" name="job" value=(job);
-                div.body.fields.two {
-                    @if job.is_empty() { (widgets.input("name", view.messages().guests.id, "", labels.snapshot_name_help)) }
-                    (widgets.input("storage", labels.storage, "", view.messages().backup_schedule.storage_help))
-                    (widgets.input("target", labels.target, "all", labels.target_help))
-                    (widgets.input("exclude", labels.exclude, "", ""))
-                    (widgets.input("schedule", labels.schedule, "02:00", labels.schedule_help))
-                    (widgets.input("retention", labels.retention, "keep-all", labels.retention_help))
-                    (widgets.input("verify_days", labels.verify_days, "0", labels.verify_days_help))
-                    (widgets.input("comment", labels.comment, "", ""))
-                    div.wide { (widgets.checkbox("no_freeze", labels.no_freeze, labels.no_freeze_help)) }
-                    div.wide { (widgets.checkbox("disabled", labels.disabled, "")) }
-                }
+                (render_fields(widgets, job))
                 div.foot {
                     button.btn.primary { (labels.save) }
                     a.btn href=(Page::Backup.path()) { (view.messages().shell.cancel) }
@@ -127,4 +119,26 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
     });
     let form = view.render_denied_notice(Verb::GUEST_BACKUP.on(Resource::Root)).unwrap_or(form);
     render_page(view, format!("{} {job}", labels.job).trim_end(), &form, error)
+}
+
+/// Renders the fields of the job with this ID. The ID of a new job is empty.
+fn render_fields(widgets: &Widgets<'_>, job: &str) -> Markup {
+    let messages = widgets.view.messages();
+    let labels = &messages.vm_backups;
+    let id_label = messages.guests.id;
+    let storage_help = messages.backup_schedule.storage_help;
+    html! {
+        div.body.fields.two {
+            @if job.is_empty() { (widgets.input("name", id_label, "", labels.snapshot_name_help)) }
+            (widgets.input("storage", labels.storage, "", storage_help))
+            (widgets.input("target", labels.target, "all", labels.target_help))
+            (widgets.input("exclude", labels.exclude, "", ""))
+            (widgets.input("schedule", labels.schedule, "02:00", labels.schedule_help))
+            (widgets.input("retention", labels.retention, "keep-all", labels.retention_help))
+            (widgets.input("verify_days", labels.verify_days, "0", labels.verify_days_help))
+            (widgets.input("comment", labels.comment, "", ""))
+            div.wide { (widgets.checkbox("no_freeze", labels.no_freeze, labels.no_freeze_help)) }
+            div.wide { (widgets.checkbox("disabled", labels.disabled, "")) }
+        }
+    }
 }

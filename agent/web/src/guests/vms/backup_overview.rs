@@ -20,55 +20,99 @@ const ROWS_MAX: usize = 200;
 pub(crate) async fn render_backup_panels(view: &View) -> Markup {
     let (jobs, coverage) =
         tokio::join!(view.call(ListBackupJobs {}), view.call(GetBackupCoverage {}));
-    let failure = |error: ApiError| html! { @if error.code != ErrorCode::Forbidden { (view.render_error(&error)) } };
-    coverage.map_or_else(failure, |coverage| {
-        html! {
-            (jobs.map_or_else(failure, |jobs| render_jobs(view, &jobs, &coverage)))
-            (render_coverage(view, &coverage))
-        }
-    })
+    let coverage = match coverage {
+        Ok(coverage) => coverage,
+        Err(error) => return render_unless_forbidden(view, &error),
+    };
+    let jobs_panel = match jobs {
+        Ok(jobs) => render_jobs(view, &jobs, &coverage),
+        Err(error) => render_unless_forbidden(view, &error),
+    };
+    html! {
+        (jobs_panel)
+        (render_coverage(view, &coverage))
+    }
+}
+
+/// Renders an error in place of a panel. A panel that the user may not see is just left out.
+fn render_unless_forbidden(view: &View, error: &ApiError) -> Markup {
+    html! { @if error.code != ErrorCode::Forbidden { (view.render_error(error)) } }
 }
 
 fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage) -> Markup {
     let labels = &view.messages().vm_backups;
     let may_write = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Root)).is_none();
     let columns = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention]
-        .map(|it| Column::new("", it));
+        .map(|label| Column::new("", label));
     html! {
         section.panel #backup-jobs {
-            header { h2 { (labels.jobs) } @if may_write { a.btn #add-job href=(backup_job::PATH) { (labels.add_job) } } }
-            @if jobs.is_empty() { div.body { p.soft { (labels.no_jobs) } } } @else {
+            header {
+                h2 { (labels.jobs) }
+                @if may_write { a.btn #add-job href=(backup_job::PATH) { (labels.add_job) } }
+            }
+            @if jobs.is_empty() {
+                div.body { p.soft { (labels.no_jobs) } }
+            } @else {
                 table.list.cards {
-                    thead { tr { (view.render_headings(&columns)) (view.render_headings(&[Column::actions(view)])) } }
-                    tbody { @for job in jobs {
-                        @let row = RowAction { view, url: backup_job::PATH, fields: &[("job", &job.job)] };
-                        tr data-key=(job.job) {
-                            td.lead-c.break { b { (job.job) } span.sub2 { (job.comment) } }
-                            td data-th=(labels.schedule) {
-                                code { (job.schedule) }
-                                span.sub2 { @match &job.next { Some(next) => (view.render_time(next)), None => (labels.disabled) } }
-                            }
-                            td.break data-th=(labels.target) {
-                                code { (job.target) }
-                                @if !job.exclude.is_empty() { span.sub2 { (labels.exclude) " " code { (job.exclude) } } }
-                                @if !coverage.vms.iter().any(|it| it.jobs.contains(&job.job)) { span.sub2 { (labels.selects_none) } }
-                            }
-                            td.break data-th=(labels.storage) {
-                                @match &job.problem {
-                                    Some(why) => { span.s.warn { (job.storage) } span.sub2 { (view.render_message(why)) } }
-                                    None => (job.storage),
-                                }
-                            }
-                            td.break data-th=(labels.retention) { code { (job.retention) } }
-                            td.do { @if may_write {
-                                (row.immediate("run", labels.run))
-                                a.btn.quiet.s-btn href={ (backup_job::PATH) "?job=" (job.job) } { (labels.edit) }
-                                (row.confirmed("remove", view.messages().lists.remove, &(labels.remove_job_means)(&job.job)))
-                            } }
+                    thead {
+                        tr {
+                            (view.render_headings(&columns))
+                            (view.render_headings(&[Column::actions(view)]))
                         }
+                    }
+                    tbody { @for job in jobs {
+                        (render_job(view, job, coverage, may_write))
                     } }
                 }
             }
+        }
+    }
+}
+
+fn render_job(
+    view: &View,
+    job: &BackupJobDetails,
+    coverage: &BackupCoverage,
+    may_write: bool,
+) -> Markup {
+    let labels = &view.messages().vm_backups;
+    let row = RowAction { view, url: backup_job::PATH, fields: &[("job", &job.job)] };
+    let selects_any_vm = coverage.vms.iter().any(|vm| vm.jobs.contains(&job.job));
+    html! {
+        tr data-key=(job.job) {
+            td.lead-c.break { b { (job.job) } span.sub2 { (job.comment) } }
+            td data-th=(labels.schedule) {
+                code { (job.schedule) }
+                span.sub2 {
+                    @match &job.next {
+                        Some(next) => (view.render_time(next)),
+                        None => (labels.disabled)
+                    }
+                }
+            }
+            td.break data-th=(labels.target) {
+                code { (job.target) }
+                @if !job.exclude.is_empty() {
+                    span.sub2 { (labels.exclude) " " code { (job.exclude) } }
+                }
+                @if !selects_any_vm { span.sub2 { (labels.selects_none) } }
+            }
+            td.break data-th=(labels.storage) {
+                @match &job.problem {
+                    Some(why) => {
+                        span.s.warn { (job.storage) }
+                        span.sub2 { (view.render_message(why)) }
+                    }
+                    None => (job.storage),
+                }
+            }
+            td.break data-th=(labels.retention) { code { (job.retention) } }
+            td.do { @if may_write {
+                (row.immediate("run", labels.run))
+                a.btn.quiet.s-btn href={ (backup_job::PATH) "?job=" (job.job) } { (labels.edit) }
+                @let consequence = (labels.remove_job_means)(&job.job);
+                (row.confirmed("remove", view.messages().lists.remove, &consequence))
+            } }
         }
     }
 }
@@ -77,18 +121,29 @@ fn render_coverage(view: &View, BackupCoverage { vms, missing }: &BackupCoverage
     let labels = &view.messages().vm_backups;
     let may_browse = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Anywhere)).is_none();
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
-        .map(|it| Column::new("", it));
+        .map(|label| Column::new("", label));
     html! {
-        @if !missing.is_empty() { (render_warning(&html! { ((labels.unknown_nodes)(&missing.join(", "))) })) }
-        section.panel #vm-backups data-live[vms.iter().any(|it| it.state == BackupState::Due)] {
-            header { h2 { (labels.vm_backups) } @if may_browse { a.btn #browse-backups href=(backup_list_url::PATH) { (labels.browse) } } }
-            @if vms.is_empty() { div.body { p.soft { (labels.no_vms) } } } @else {
+        @if !missing.is_empty() {
+            (render_warning(&html! { ((labels.unknown_nodes)(&missing.join(", "))) }))
+        }
+        section.panel #vm-backups data-live[vms.iter().any(|vm| vm.state == BackupState::Due)] {
+            header {
+                h2 { (labels.vm_backups) }
+                @if may_browse {
+                    a.btn #browse-backups href=(backup_list_url::PATH) { (labels.browse) }
+                }
+            }
+            @if vms.is_empty() {
+                div.body { p.soft { (labels.no_vms) } }
+            } @else {
                 table.list.cards {
                     thead { tr { (view.render_headings(&columns)) } }
                     tbody { @for vm in vms.iter().take(ROWS_MAX) { (render_vm(view, vm)) } }
                 }
             }
-            @if vms.len() > ROWS_MAX { div.body { p.soft { (with_inline_code(&(labels.more)(vms.len() - ROWS_MAX))) } } }
+            @if vms.len() > ROWS_MAX {
+                div.body { p.soft { (with_inline_code(&(labels.more)(vms.len() - ROWS_MAX))) } }
+            }
         }
     }
 }
@@ -105,13 +160,21 @@ fn render_vm(view: &View, vm: &VmCoverage) -> Markup {
     };
     html! {
         tr data-key={ (vm.node_id) "/" (vm.uuid) } {
-            td.lead-c.break { a href={ "/guests/" (vm.node_id) "/libvirt/" (vm.uuid) "/backups" } { (vm.name) } }
+            td.lead-c.break {
+                a href={ "/guests/" (vm.node_id) "/libvirt/" (vm.uuid) "/backups" } { (vm.name) }
+            }
             td data-th=(labels.node) { (render_node_link(&vm.node_id, &vm.node)) }
-            td.break { span class=(class) { (state) } @if let Some(why) = &vm.problem { span.sub2 { (view.render_message(why)) } } }
+            td.break {
+                span class=(class) { (state) }
+                @if let Some(why) = &vm.problem { span.sub2 { (view.render_message(why)) } }
+            }
             td.break data-th=(labels.jobs) { (vm.jobs.join(", ")) }
             td data-th=(labels.last_good) {
                 @match &vm.last {
-                    Some(last) => { (view.render_relative_time(&last.time)) span.sub2 { (last.storage) } }
+                    Some(last) => {
+                        (view.render_relative_time(&last.time))
+                        span.sub2 { (last.storage) }
+                    }
                     None => (labels.none),
                 }
             }

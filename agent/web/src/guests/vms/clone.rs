@@ -7,7 +7,7 @@ use peerage_api::vms::{CloneOptions, CloneVm, VmDetails, VmHost};
 use peerage_model::access::Verb;
 
 use super::cloud_init;
-use super::entries::{Entries, EntryError};
+use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::review::{Step, render_draft, render_review};
 use super::target::VmView;
@@ -23,7 +23,8 @@ pub(super) async fn show_form(page: VmView) -> Response {
 pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entries>) -> Response {
     match submit(&page, &mut entries).await {
         Ok(Some(next)) => next,
-        other => render_form(&page, &entries, other.err().as_ref()).await,
+        Ok(None) => render_form(&page, &entries, None).await,
+        Err(error) => render_form(&page, &entries, Some(&error)).await,
     }
 }
 
@@ -34,6 +35,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>
     if entries.step() == Step::Edit {
         return Ok(None);
     }
+
     let request = CloneVm {
         node: guest.node_id.clone(),
         uuid: vm.id.clone(),
@@ -47,23 +49,29 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>
         dry_run: entries.step() == Step::Review,
     };
     let accepted = view.call(request).await?;
-    Ok(Some(match accepted.task {
+
+    // A dry run starts no task.
+    let next = match accepted.task {
         Some(task) => follow_job(view, &task).await?,
-        None => render_page(page, true, &render_review(view, entries, &accepted)),
-    }))
+        None => render_page(page, Step::Review, &render_review(view, entries, &accepted)),
+    };
+    Ok(Some(next))
 }
 
 async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
     let host = match page.host().await {
         Ok(host) => host,
-        Err(problem) => return view.render_error_page(error.map_or(&problem, |it| &it.error)),
+        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
-        html! { (page.render_stop_advice()) (render_draft(view, &render_fields(widgets, vm, &host), &guest_url(guest))) }
+        html! {
+            (page.render_stop_advice())
+            (render_draft(view, &render_fields(widgets, vm, &host), &guest_url(guest)))
+        }
     });
-    let response = render_page(page, false, &page.if_permitted(Verb::GUEST_CLONE, form));
-    with_error_status(error.map(|it| &it.error), response)
+    let response = render_page(page, Step::Edit, &page.if_permitted(Verb::GUEST_CLONE, form));
+    with_error_status(error.map(|rejection| &rejection.error), response)
 }
 
 fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup {
@@ -71,12 +79,14 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
     let forms = &widgets.view.messages().forms;
     let default = widgets.default_label(labels.linked_if_possible);
     let full = ("false", labels.full_clone);
-    let modes = match vm.template {
-        true => choices(&[("", &default), ("true", labels.linked_clone), full], &[]),
-        false => choices(&[full], &[]),
+    let modes = if vm.template {
+        choices(&[("", &default), ("true", labels.linked_clone), full], &[])
+    } else {
+        choices(&[full], &[])
     };
     let user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
     let advanced = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
+    let is_advanced_open = widgets.is_any_used(&cloud_init::ADVANCED);
     html! {
         div.body.fields.two {
             (widgets.input("name", labels.name, "", labels.name_help))
@@ -85,11 +95,12 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
             div.wide { (widgets.checkbox("start", labels.start, "")) }
         }
         (widgets.cloud_init(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
-        (render_group(forms.advanced, &advanced, widgets.is_any_used(&cloud_init::ADVANCED), &widgets.advanced_cloud_init()))
+        (render_group(forms.advanced, &advanced, is_advanced_open, &widgets.advanced_cloud_init()))
     }
 }
 
-fn render_page(page: &VmView, is_review: bool, panels: &Markup) -> Response {
+fn render_page(page: &VmView, step: Step, panels: &Markup) -> Response {
+    let is_review = step == Step::Review;
     let title = format!("{} {}", page.view.messages().vms.clone, page.vm.name);
     let content = html! { div.stack.page-form { (panels) } };
     page.render_page(&title, &render_stages(&page.view, is_review), &content)

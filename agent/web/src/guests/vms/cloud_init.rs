@@ -25,23 +25,38 @@ impl Entries {
     }
 
     pub(super) fn cloud_init(&self, view: &View) -> Result<CloudInitOptions, EntryError> {
-        let parse_addresses = |name| {
-            let parsed: Result<Vec<IpAddr>, _> = self.items(name).map(str::parse).collect();
-            parsed.map_err(|_| EntryError::at(name, view.messages().vms.enter_addresses))
+        let password = match self.raw("password") {
+            "" => None,
+            password => Some(password.to_owned()),
         };
-        // Browsers send every line break as CR LF.
-        let file = |name| self.text(name).map(|_| strip_bom(self.raw(name)).replace("\r\n", "\n"));
         let is_dhcp = self.raw("ip").trim().eq_ignore_ascii_case("dhcp");
+        let addresses =
+            if is_dhcp { Vec::new() } else { self.items("ip").map(str::to_owned).collect() };
         Ok(CloudInitOptions {
             hostname: self.parse("hostname")?,
             user: self.text("user"),
-            ssh_keys: Vec::from_iter(file("keys")),
-            password: Some(self.raw("password").to_owned()).filter(|it| !it.is_empty()),
-            addresses: self.items("ip").filter(|_| !is_dhcp).map(str::to_owned).collect(),
-            gateways: parse_addresses("gateway")?,
-            dns: parse_addresses("dns")?,
-            user_data: file("user_data"),
+            ssh_keys: self.file_contents("keys").into_iter().collect(),
+            password,
+            addresses,
+            gateways: self.ip_addresses(view, "gateway")?,
+            dns: self.ip_addresses(view, "dns")?,
+            user_data: self.file_contents("user_data"),
         })
+    }
+
+    fn ip_addresses(&self, view: &View, name: &'static str) -> Result<Vec<IpAddr>, EntryError> {
+        let parsed: Result<Vec<IpAddr>, _> = self.items(name).map(str::parse).collect();
+        parsed.map_err(|_| EntryError::at(name, view.messages().vms.enter_addresses))
+    }
+
+    /// Returns the untrimmed contents of a text area with Unix line breaks, unless it is blank.
+    fn file_contents(&self, name: &str) -> Option<String> {
+        let text = self.raw(name);
+        if text.trim().is_empty() {
+            return None;
+        }
+        // Browsers send every line break as CR LF.
+        Some(strip_bom(text).replace("\r\n", "\n"))
     }
 }
 
@@ -52,7 +67,9 @@ impl Widgets<'_> {
             (self.input("user", labels.user, &self.default_label(default_user), ""))
             div {
                 (self.input("password", labels.password, "", ""))
-                @if !self.entries.raw("password").is_empty() { p.s.warn.wrap role="status" { (labels.password_again) } }
+                @if !self.entries.raw("password").is_empty() {
+                    p.s.warn.wrap role="status" { (labels.password_again) }
+                }
             }
             (self.textarea("keys", labels.ssh_keys, labels.ssh_keys_help))
             (self.input("ip", labels.ip, &self.default_label("DHCP"), labels.ip_help))

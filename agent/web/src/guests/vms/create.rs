@@ -1,4 +1,4 @@
-//! The wizard Create VM.
+//! The Create VM wizard: a form, a review of the plan from a dry run, and then the creation.
 
 use axum::extract::{Form, Query};
 use axum::response::Response;
@@ -35,7 +35,8 @@ const SYSTEMS: [(&str, OsType); 2] = [("linux", OsType::Linux), ("windows", OsTy
 const FIRMWARES: [(&str, Firmware); 3] =
     [("bios", Firmware::Bios), ("uefi", Firmware::Uefi), ("uefi-secure", Firmware::UefiSecure)];
 
-/// What a link may preselect. Nothing else, or it could slip its own SSH key into the form.
+/// The fields that a link may preselect. If a link could fill in any field, its author could slip
+/// their own SSH key into the form.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Preselection {
@@ -45,9 +46,12 @@ pub(super) struct Preselection {
 
 /// Renders the button that opens the wizard, for the node with this ID or for any.
 pub(crate) fn render_create_button(view: &View, node: Option<&str>) -> Markup {
+    let may_create = eligible_nodes(view).any(|eligible| node.is_none_or(|id| id == eligible.id));
     html! {
-        @if eligible_nodes(view).any(|it| node.is_none_or(|id| id == it.id)) {
-            a.btn.primary #create-vm href={ (PATH) @if let Some(id) = node { "?node=" (id) } } { (Icon::PLUS) (view.messages().vms.create_vm) }
+        @if may_create {
+            a.btn.primary #create-vm href={ (PATH) @if let Some(id) = node { "?node=" (id) } } {
+                (Icon::PLUS) (view.messages().vms.create_vm)
+            }
         }
     }
 }
@@ -63,7 +67,8 @@ pub(super) async fn show_form(view: View, Query(query): Query<Preselection>) -> 
 pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries>) -> Response {
     match submit(&view, &mut entries).await {
         Ok(Some(page)) => page,
-        other => render_form(&view, &entries, other.err().as_ref()).await,
+        Ok(None) => render_form(&view, &entries, None).await,
+        Err(error) => render_form(&view, &entries, Some(&error)).await,
     }
 }
 
@@ -74,24 +79,31 @@ async fn submit(view: &View, entries: &mut Entries) -> Result<Option<Response>, 
         return Ok(None);
     }
     let accepted = view.call(parse_request(view, entries)?).await?;
-    Ok(Some(match accepted.task {
+    // A dry run starts no task.
+    let next = match accepted.task {
         Some(task) => follow_job(view, &task).await?,
-        None => render_page(view, true, &render_review(view, entries, &accepted)),
-    }))
+        None => render_page(view, Step::Review, &render_review(view, entries, &accepted)),
+    };
+    Ok(Some(next))
 }
 
 fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError> {
     let labels = &view.messages().vms;
     let name = entries.require("name", labels.enter_value)?;
-    let mut image = (entries.raw("image") != NONE)
-        .then(|| entries.require::<ImageRef>("image", view.messages().forms.choose_one))
-        .transpose()?;
-    let iso = match (image.take_if(|it| it.name().is_iso()), entries.parse("iso")?) {
-        (Some(first), Some(second)) if first != second => {
+
+    let mut image: Option<ImageRef> = match entries.raw("image") {
+        NONE => None,
+        _ => Some(entries.require("image", view.messages().forms.choose_one)?),
+    };
+    let mut iso: Option<ImageRef> = entries.parse("iso")?;
+    // An ISO that was chosen as the image goes into the VM's only CD drive instead.
+    if let Some(installer) = image.take_if(|image| image.name().is_iso()) {
+        if iso.is_some_and(|other| other != installer) {
             return Err(EntryError::at("iso", labels.one_cd));
         }
-        (first, second) => first.or(second),
-    };
+        iso = Some(installer);
+    }
+
     let options = VmOptions {
         image,
         iso,
@@ -105,8 +117,8 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
             _ => Some(vec![entries.card(view)?]),
         },
         cpu: entries.text("cpu"),
-        os: SYSTEMS.iter().find(|it| it.0 == entries.raw("os")).map_or(OsType::Linux, |it| it.1),
-        firmware: FIRMWARES.iter().find(|it| it.0 == entries.raw("firmware")).map(|it| it.1),
+        os: find_option(&SYSTEMS, entries.raw("os")).unwrap_or(OsType::Linux),
+        firmware: find_option(&FIRMWARES, entries.raw("firmware")),
         cloud_init: entries.cloud_init(view)?,
         onboot: entries.is_on("onboot"),
         start: entries.is_on("start"),
@@ -115,51 +127,74 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
     Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
 }
 
+/// Returns what the submitted value of a `select` stands for.
+fn find_option<T: Copy>(options: &[(&str, T)], submitted: &str) -> Option<T> {
+    let (_, option) = options.iter().find(|(value, _)| *value == submitted)?;
+    Some(*option)
+}
+
 async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
-    let respond = |content: &Markup| {
-        with_error_status(error.map(|it| &it.error), render_page(view, false, content))
-    };
+    let panels = render_panels(view, entries, error).await;
+    let page = render_page(view, Step::Edit, &panels);
+    with_error_status(error.map(|rejection| &rejection.error), page)
+}
+
+/// Renders the form for the chosen or preselected node, or the reason why there is no form.
+async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError>) -> Markup {
     if let Some(denied) = view.render_denied_notice(Verb::GUEST_CREATE.on(Resource::Anywhere)) {
-        return respond(&denied);
+        return denied;
     }
     let node = match view.find_node(entries.raw("node")) {
         Ok(node) => Some(node),
         Err(_) => preselect_node(view).await,
     };
     let Some(node) = node else {
-        return respond(&render_warning(&html! { (view.messages().vms.no_node) }));
+        return render_warning(&html! { (view.messages().vms.no_node) });
     };
+
     let (host, images) = tokio::join!(
         view.call(GetVmHost { node: node.id.clone() }),
         ImageOffers::load(view, &node.name)
     );
-    respond(&Widgets::render_form(view, entries, error, |widgets| match &host {
+    let has_no_images = images.disks.is_empty() && images.isos.is_empty();
+    Widgets::render_form(view, entries, error, |widgets| match &host {
         Ok(host) => html! {
             (render_storage_advice(view, host))
             (images.problems)
-            @if images.disks.is_empty() && images.isos.is_empty() && images.problems.0.is_empty() { (images.render_advice(view)) }
+            @if has_no_images && images.problems.0.is_empty() { (images.render_advice(view)) }
             (render_network_advice(view, host))
             (render_draft(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
         },
+        // Let the user choose another node, and keep the other entries in hidden inputs.
         Err(problem) => html! {
-            @if error.is_none_or(|it| it.error.message != problem.message) { (view.render_error(problem)) }
+            @if error.is_none_or(|rejection| rejection.error.message != problem.message) {
+                (view.render_error(problem))
+            }
             form.panel.form method="post" action=(PATH) {
                 div.body.fields.two { (render_node_field(widgets, node, "")) }
                 (entries.render_hidden(|name| !matches!(name, "node" | "password")))
             }
         },
-    }))
+    })
 }
 
-/// Renders the choice of the node. With the script, a change clicks the button beside it.
+/// Renders the choice of the node. When the choice changes, the script clicks the button beside it,
+/// which reloads the form for the new node.
 fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, help: &str) -> Markup {
     let view = widgets.view;
-    let mut nodes = Vec::from_iter(eligible_nodes(view).filter(|node| node.id != chosen.id));
-    nodes.insert(nodes.partition_point(|node| node.name < chosen.name), chosen);
+    // The chosen node is listed even if it is not eligible. The list is sorted by name.
+    let mut nodes: Vec<_> = eligible_nodes(view).filter(|node| node.id != chosen.id).collect();
+    let position = nodes.partition_point(|node| node.name < chosen.name);
+    nodes.insert(position, chosen);
+
     let control = html! {
         div.with-button {
-            select #vm-node name="node" data-clicks="reload-node" aria-describedby="help-node" autofocus[widgets.entries.raw(STEP) == "reload"] {
-                @for node in nodes { option value=(node.id) selected[node.id == chosen.id] { (node.name) } }
+            select #vm-node name="node" data-clicks="reload-node" aria-describedby="help-node"
+                autofocus[widgets.entries.raw(STEP) == "reload"]
+            {
+                @for node in nodes {
+                    option value=(node.id) selected[node.id == chosen.id] { (node.name) }
+                }
             }
             button.btn #reload-node name=(STEP) value="reload" { (view.messages().vms.reload_node) }
         }
@@ -176,16 +211,22 @@ fn render_fields(
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let mut sources = choices(&[("", forms.choose)], &[&images.disks[..], &images.isos].concat());
+
+    let image_names = [images.disks.as_slice(), images.isos.as_slice()].concat();
+    let mut sources = choices(&[("", forms.choose)], &image_names);
     sources.push((NONE.to_owned(), labels.no_image.to_owned()));
+
     let mut networks = choices(&[], &host.networks);
-    // Where there is no choice, none is recorded, so that another node's default applies.
+    // On a node without networks, "no card" is not the user's choice. Its value is then empty, so
+    // that the default applies if the user switches to another node.
     let no_card = if networks.is_empty() { "" } else { NONE };
     networks.push((no_card.to_owned(), labels.no_card.to_owned()));
+
+    let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     let systems = choices(&SYSTEMS.map(|(value, os)| (value, os_label(view, os))), &[]);
     html! {
         div.body.fields.two {
-            (render_node_field(widgets, node, &(labels.node_help)(&format_rounded(host.free_memory))))
+            (render_node_field(widgets, node, &node_help))
             (widgets.input("name", labels.name, "", labels.name_help))
             div {
                 (widgets.select("image", view.messages().guests.image, &sources, labels.image_help))
@@ -209,7 +250,9 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let mut firmwares = choices(&FIRMWARES.map(|it| (it.0, firmware_label(view, it.1))), &[]);
+    let firmware_labels =
+        FIRMWARES.map(|(value, firmware)| (value, firmware_label(view, firmware)));
+    let mut firmwares = choices(&firmware_labels, &[]);
     firmwares.insert(0, (String::new(), widgets.default_label(labels.default_firmware)));
     let fields = html! {
         (widgets.cpu(host, &widgets.default_label("Westmere")))
@@ -225,12 +268,16 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     render_group(forms.advanced, &(about + "…"), is_open, &fields)
 }
 
-fn render_page(view: &View, is_review: bool, panels: &Markup) -> Response {
+fn render_page(view: &View, step: Step, panels: &Markup) -> Response {
+    let is_review = step == Step::Review;
     let labels = &view.messages().vms;
     let content = html! {
         p.crumb { a href=(Page::Guests.path()) { (Page::Guests.label(view.language)) } }
         header.head {
-            div { h1 { (labels.create_vm) } @if !is_review { ul.facts { li { (labels.create_fact) } } } }
+            div {
+                h1 { (labels.create_vm) }
+                @if !is_review { ul.facts { li { (labels.create_fact) } } }
+            }
             (render_stages(view, is_review))
         }
         div.stack.page-form { (panels) }

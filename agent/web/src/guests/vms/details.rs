@@ -6,6 +6,13 @@ use peerage_api::vms::{CloudInitDetails, DiskDetails, Firmware, NicDetails, OsTy
 use super::widgets::render_warning;
 use crate::view::View;
 
+/// Whether a VM exists, or is only the result of a dry run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum VmStage {
+    Planned,
+    Existing,
+}
+
 /// A part of a VM.
 pub(super) struct Row<'r> {
     /// Its name in pending changes, such as `memory` or `disk0`.
@@ -19,7 +26,7 @@ fn row<'r>(item: &'r str, label: &str, value: Markup) -> Row<'r> {
 }
 
 /// Returns the hardware. A plan leaves out paths and MAC addresses, which are only examples.
-pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, is_plan: bool) -> Vec<Row<'r>> {
+pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, stage: VmStage) -> Vec<Row<'r>> {
     let labels = &view.messages().vms;
     let comma = view.messages().forms.separator;
     let mut rows = vec![
@@ -38,7 +45,7 @@ pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, is_plan: bool) -
     ];
     for disk in &vm.disks {
         let label = format!("{} ({})", labels.disk, disk.name);
-        rows.push(row(&disk.name, &label, render_disk(view, disk, is_plan)));
+        rows.push(row(&disk.name, &label, render_disk(view, disk, stage)));
     }
     rows.push(row("cdrom", labels.cdrom, html! { (vm.iso.as_deref().unwrap_or(labels.no_cd)) }));
     if vm.nets.is_empty() {
@@ -46,7 +53,7 @@ pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, is_plan: bool) -
     }
     for card in &vm.nets {
         let label = format!("{} ({})", labels.card, card.name);
-        rows.push(row(&card.name, &label, render_card(view, card, is_plan)));
+        rows.push(row(&card.name, &label, render_card(view, card, stage)));
     }
     rows
 }
@@ -83,28 +90,32 @@ pub(super) fn cloud_init_rows(view: &View, init: &CloudInitDetails) -> Vec<Row<'
     rows
 }
 
-pub(super) fn render_disk(view: &View, disk: &DiskDetails, is_plan: bool) -> Markup {
+pub(super) fn render_disk(view: &View, disk: &DiskDetails, stage: VmStage) -> Markup {
     let labels = &view.messages().vms;
     html! {
-        (disk.size) @if let Some(storage) = &disk.storage { (view.messages().forms.separator) (storage) }
+        (disk.size)
+        @if let Some(storage) = &disk.storage { (view.messages().forms.separator) (storage) }
         @if disk.detached { " " span.tag { (labels.detached) } }
-        @if !is_plan { div.small.soft { code { (disk.path) } } }
-        @if let Some(base) = &disk.base { div.small.soft { (labels.linked_to) " " code { (base) } } }
+        @if stage == VmStage::Existing { div.small.soft { code { (disk.path) } } }
+        @if let Some(base) = &disk.base {
+            div.small.soft { (labels.linked_to) " " code { (base) } }
+        }
     }
 }
 
-/// Renders a disk that is about to be deleted. Its base stays, so it is left out.
+/// Renders a disk that is about to be deleted. The base of a linked disk is not deleted, so the
+/// base is not shown.
 pub(super) fn render_removed_disk(view: &View, disk: &DiskDetails) -> Markup {
-    render_disk(view, &DiskDetails { base: None, ..disk.clone() }, false)
+    render_disk(view, &DiskDetails { base: None, ..disk.clone() }, VmStage::Existing)
 }
 
-pub(super) fn render_card(view: &View, card: &NicDetails, is_plan: bool) -> Markup {
+pub(super) fn render_card(view: &View, card: &NicDetails, stage: VmStage) -> Markup {
     let comma = view.messages().forms.separator;
     html! {
         (card.network)
         @if let Some(tag) = card.tag { (comma) "VLAN " (tag) }
         @if let Some(mtu) = card.mtu { (comma) "MTU " (mtu) }
-        @if !is_plan { div.small.soft { code { (card.mac) } } }
+        @if stage == VmStage::Existing { div.small.soft { code { (card.mac) } } }
     }
 }
 

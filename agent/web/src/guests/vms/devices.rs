@@ -23,16 +23,16 @@ impl Entries {
 
     pub(super) fn card(&self, view: &View) -> Result<NicOptions, EntryError> {
         let network = self.require("network", view.messages().forms.choose_one)?;
-        match self.parse("tag") {
-            Ok(tag) if tag.is_none_or(|tag: u16| VLAN_TAGS.contains(&tag)) => {
-                Ok(NicOptions { network, tag, mac: self.text("mac") })
-            }
-            _ => Err(EntryError::at("tag", view.messages().vms.enter_tag)),
+        let invalid_tag = || EntryError::at("tag", view.messages().vms.enter_tag);
+        let tag: Option<u16> = self.parse("tag").map_err(|_| invalid_tag())?;
+        if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
+            return Err(invalid_tag());
         }
+        Ok(NicOptions { network, tag, mac: self.text("mac") })
     }
 }
 
-/// Formats a figure of a host, which is rarely a round one.
+/// Formats a size with rounding. A host's memory is rarely a whole number of any unit.
 pub(super) fn format_rounded(size: ByteSize) -> String {
     peerage_api::ByteSize(size.0).to_binary_units()
 }
@@ -52,19 +52,22 @@ impl Widgets<'_> {
         let labels = &self.view.messages().vms;
         let mut models = host.cpus.clone();
         models.retain(|model| model != "host" && model != if_empty);
-        let all = choices(&[("", if_empty), ("host", "host")], &models);
-        self.select("cpu", labels.cpu, &all, labels.cpu_help)
+        let options = choices(&[("", if_empty), ("host", "host")], &models);
+        self.select("cpu", labels.cpu, &options, labels.cpu_help)
     }
 
     pub(super) fn storage(&self, host: &VmHost, default: &str) -> Markup {
-        let all = choices(&[("", &self.default_label(default))], &host.storages);
-        self.select("storage", self.view.messages().vms.storage, &all, "")
+        let options = choices(&[("", &self.default_label(default))], &host.storages);
+        self.select("storage", self.view.messages().vms.storage, &options, "")
     }
 
     pub(super) fn disk(&self, host: &VmHost, storage: &str, size: ByteSize) -> Markup {
         let labels = &self.view.messages().vms;
-        let size = self.default_label(&size.to_string());
-        html! { (self.storage(host, storage)) (self.input("size", labels.disk_size, &size, labels.disk_size_help)) }
+        let placeholder = self.default_label(&size.to_string());
+        html! {
+            (self.storage(host, storage))
+            (self.input("size", labels.disk_size, &placeholder, labels.disk_size_help))
+        }
     }
 
     pub(super) fn tag(&self) -> Markup {

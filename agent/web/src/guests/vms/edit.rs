@@ -7,9 +7,9 @@ use peerage_api::vms::{ByteSize, ChangeVm, OsType, VmChanges, VmHost};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Verb;
 
-use super::details::{render_card, render_disk, render_removed_disk};
+use super::details::{VmStage, render_card, render_disk, render_removed_disk};
 use super::edit_kind::{EditKind, boot_devices, boot_field, removal_state};
-use super::entries::{Entries, EntryError};
+use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
 use super::target::VmView;
@@ -35,9 +35,11 @@ pub(super) async fn change_vm(page: VmView, Form(entries): Form<Entries>) -> Res
     }
 }
 
+/// Returns the change that the URL asks for, by its last segment and its parameter `device`.
 fn requested_edit(VmView { view, vm, .. }: &VmView) -> Result<EditKind<'_>, ApiError> {
     let segment = view.current_path().rsplit('/').next().unwrap_or_default();
-    EditKind::parse(segment, &view.query_value("device").unwrap_or_default(), vm)
+    let device = view.query_value("device").unwrap_or_default();
+    EditKind::parse(segment, &device, vm)
         .ok_or_else(|| ApiError::new(ErrorCode::NotFound, view.messages().vms.no_device))
 }
 
@@ -66,18 +68,20 @@ async fn render_form(
     let VmView { view, guest, vm } = page;
     let host = match page.host().await {
         Ok(host) => host,
-        Err(problem) => return view.render_error_page(error.map_or(&problem, |it| &it.error)),
+        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
     };
     let images = match kind {
         EditKind::Cdrom => ImageOffers::load(view, &guest.node).await,
         _ => ImageOffers::default(),
     };
+
     let labels = &view.messages().vms;
     let (title, button) = kind.labels(view, vm);
     let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
     let is_option = matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
-    let offers_force =
-        entries.is_on("force") || error.is_some_and(|it| it.error.code == ErrorCode::NeedsForce);
+    let offers_force = entries.is_on("force")
+        || error.is_some_and(|rejection| rejection.error.code == ErrorCode::NeedsForce);
+
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #edit method="post" action=(view.current_url) {
@@ -87,7 +91,9 @@ async fn render_form(
                 }
                 div.foot {
                     button.btn.primary.danger[is_removal] { (button) }
-                    a.btn href=(page.hardware_url()) autofocus[is_removal] { (view.messages().shell.cancel) }
+                    a.btn href=(page.hardware_url()) autofocus[is_removal] {
+                        (view.messages().shell.cancel)
+                    }
                     @if vm.running && !is_option { span.why { (labels.may_be_pending) } }
                 }
             }
@@ -95,7 +101,7 @@ async fn render_form(
     });
     let content = html! { div.stack.page-narrow { (page.if_permitted(Verb::GUEST_MODIFY, form)) } };
     let response = page.render_page(&title, &Markup::default(), &content);
-    with_error_status(error.map(|it| &it.error), response)
+    with_error_status(error.map(|rejection| &rejection.error), response)
 }
 
 fn render_fields(
@@ -108,24 +114,25 @@ fn render_fields(
     let view = &page.view;
     let vm = &page.vm;
     let labels = &page.view.messages().vms;
-    let card_fields = |networks: &[String], mac: &str| {
-        html! {
-            (widgets.select("network", labels.network, &choices(&[], networks), ""))
-            (widgets.tag())
-            (widgets.input("mac", labels.mac, &widgets.default_label(mac), ""))
-        }
-    };
     match kind {
         EditKind::Memory => widgets.memory(host, ""),
         EditKind::Processors => html! { (widgets.cores(host, "")) (widgets.cpu(host, &vm.cpu)) },
         EditKind::Cdrom => html! {
             (images.problems)
-            @if images.isos.is_empty() && images.problems.0.is_empty() { (images.render_advice(view)) }
-            (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &with_current(&images.isos, vm.iso.as_ref())), ""))
+            @if images.isos.is_empty() && images.problems.0.is_empty() {
+                (images.render_advice(view))
+            }
+            @let isos = with_current(&images.isos, vm.iso.as_ref());
+            (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &isos), ""))
         },
         EditKind::Boot => {
-            let all = choices(&[("", view.messages().forms.not_set)], &boot_devices(vm));
-            html! { @for place in 1..all.len() { (widgets.select(&boot_field(place), &(labels.boot_device)(place), &all, "")) } }
+            let devices = boot_devices(vm);
+            let options = choices(&[("", view.messages().forms.not_set)], &devices);
+            html! {
+                @for place in 1..=devices.len() {
+                    (widgets.select(&boot_field(place), &(labels.boot_device)(place), &options, ""))
+                }
+            }
         }
         EditKind::Onboot => widgets.checkbox("onboot", labels.onboot, labels.onboot_help),
         EditKind::Protection => {
@@ -137,14 +144,20 @@ fn render_fields(
             input type="hidden" name="template" value=(!vm.template);
         },
         EditKind::AddDisk => {
-            let size = ByteSize::gib(if vm.os == OsType::Windows { 64 } else { 32 });
-            html! { (render_storage_advice(view, host)) (widgets.disk(host, labels.storage_of_first_disk, size)) }
+            let default_size = ByteSize::gib(if vm.os == OsType::Windows { 64 } else { 32 });
+            html! {
+                (render_storage_advice(view, host))
+                (widgets.disk(host, labels.storage_of_first_disk, default_size))
+            }
         }
         EditKind::GrowDisk(disk) => {
             widgets.input("size", labels.new_size, "", &(labels.grow_help)(&disk.size.to_string()))
         }
         EditKind::AttachDisk(disk) => {
-            html! { p { (labels.attach_means) } div.break { (render_disk(view, disk, false)) } }
+            html! {
+                p { (labels.attach_means) }
+                div.break { (render_disk(view, disk, VmStage::Existing)) }
+            }
         }
         EditKind::RemoveDisk(disk) => html! {
             p { b { (labels.delete_disk_means) } @if vm.running { " " (labels.detach_disk_means) } }
@@ -152,18 +165,42 @@ fn render_fields(
             input type="hidden" name="seen" value=(removal_state(vm, disk));
         },
         EditKind::AddCard => {
-            html! { (render_network_advice(view, host)) (card_fields(&host.networks, labels.random)) }
+            html! {
+                (render_network_advice(view, host))
+                (render_card_fields(widgets, &host.networks, labels.random))
+            }
         }
         EditKind::SetCard(card) => {
-            card_fields(&with_current(&host.networks, Some(&card.network)), &card.mac)
+            let networks = with_current(&host.networks, Some(&card.network));
+            render_card_fields(widgets, &networks, &card.mac)
         }
         EditKind::RemoveCard(card) => {
-            html! { p { (labels.remove_card_means) } div { (render_card(view, card, false)) } }
+            html! {
+                p { (labels.remove_card_means) }
+                div { (render_card(view, card, VmStage::Existing)) }
+            }
         }
     }
 }
 
-/// Adds the current value to those on offer, or the form would replace it without being asked to.
+/// Renders the fields of a network card. `default_mac` says what an empty MAC address stands for.
+fn render_card_fields(widgets: &Widgets<'_>, networks: &[String], default_mac: &str) -> Markup {
+    let labels = &widgets.view.messages().vms;
+    html! {
+        (widgets.select("network", labels.network, &choices(&[], networks), ""))
+        (widgets.tag())
+        (widgets.input("mac", labels.mac, &widgets.default_label(default_mac), ""))
+    }
+}
+
+/// Adds the current value to those on offer. Without it, the browser would select another value,
+/// and saving the form would make a change that nobody asked for.
 fn with_current(offered: &[String], current: Option<&String>) -> Vec<String> {
-    offered.iter().chain(current.filter(|it| !offered.contains(it))).cloned().collect()
+    let mut values = offered.to_vec();
+    if let Some(current) = current
+        && !offered.contains(current)
+    {
+        values.push(current.clone());
+    }
+    values
 }

@@ -31,12 +31,14 @@ pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
     disks.chain(["cdrom"]).chain(cards).map(str::to_owned).collect()
 }
 
+/// Returns the name of the field for a place in the boot order, counted from 1.
 pub(super) fn boot_field(place: usize) -> String {
     format!("boot-{place}")
 }
 
-/// Returns what decides the effect of removing a disk. A form that is stale, or is sent twice, must
-/// not delete a disk that it was meant to detach.
+/// Returns a fingerprint of the state that decides the effect of removing a disk. The form sends it
+/// back as `seen`, so that a stale or repeated submission cannot delete a disk that it was meant to
+/// detach.
 pub(super) fn removal_state(vm: &VmDetails, disk: &DiskDetails) -> String {
     format!("{}:{}:{}:{}", vm.running, disk.detached, disk.size.0, disk.path)
 }
@@ -99,7 +101,9 @@ impl<'e> EditKind<'e> {
         entries.set("iso", vm.iso.as_deref().unwrap_or_default());
         entries.set("onboot", vm.onboot);
         entries.set("protection", vm.protection);
-        (1..).zip(&vm.boot).for_each(|(place, device)| entries.set(&boot_field(place), device));
+        for (index, device) in vm.boot.iter().enumerate() {
+            entries.set(&boot_field(index + 1), device);
+        }
         if let Self::SetCard(card) = self {
             entries.set("network", &card.network);
             entries.set("tag", card.tag.map(|tag| tag.to_string()).unwrap_or_default());
@@ -107,6 +111,7 @@ impl<'e> EditKind<'e> {
         entries
     }
 
+    /// Converts the submitted form into the changes for the API.
     pub(super) fn to_changes(
         self,
         view: &View,
@@ -118,7 +123,8 @@ impl<'e> EditKind<'e> {
         match self {
             Self::Memory => changes.memory = Some(entries.require("memory", labels.enter_value)?),
             Self::Processors => {
-                (changes.cores, changes.cpu) = (entries.cores(view)?, entries.text("cpu"));
+                changes.cores = entries.cores(view)?;
+                changes.cpu = entries.text("cpu");
             }
             Self::Cdrom if entries.text("iso") == vm.iso => {}
             Self::Cdrom => {
@@ -127,8 +133,8 @@ impl<'e> EditKind<'e> {
             }
             Self::Boot => {
                 let places = 1..=boot_devices(vm).len();
-                changes.boot =
-                    Some(places.filter_map(|it| entries.text(&boot_field(it))).collect());
+                let order = places.filter_map(|place| entries.text(&boot_field(place))).collect();
+                changes.boot = Some(order);
             }
             Self::Onboot => changes.onboot = Some(entries.is_on("onboot")),
             Self::Protection => changes.protection = Some(entries.is_on("protection")),
@@ -136,12 +142,7 @@ impl<'e> EditKind<'e> {
             Self::AddDisk => changes.add_disks.push(entries.disk()?),
             Self::GrowDisk(disk) => {
                 let text: String = entries.require("size", labels.enter_value)?;
-                let added = text.strip_prefix('+');
-                let size =
-                    added.unwrap_or(&text).parse().map_err(|it| EntryError::at("size", it))?;
-                let disk = disk.name.clone();
-                let relative = added.is_some();
-                changes.grow_disks.push(DiskGrowth { disk, size, relative });
+                changes.grow_disks.push(parse_growth(disk, &text)?);
             }
             Self::AttachDisk(disk) => changes.attach_disks.push(disk.name.clone()),
             Self::RemoveDisk(disk) if entries.raw("seen") != removal_state(vm, disk) => {
@@ -150,12 +151,19 @@ impl<'e> EditKind<'e> {
             Self::RemoveDisk(disk) => changes.remove_disks.push(disk.name.clone()),
             Self::AddCard => changes.add_nets.push(entries.card(view)?),
             Self::SetCard(card) => {
-                changes
-                    .set_nets
-                    .push(NicChange { net: card.name.clone(), to: entries.card(view)? });
+                let change = NicChange { net: card.name.clone(), to: entries.card(view)? };
+                changes.set_nets.push(change);
             }
             Self::RemoveCard(card) => changes.remove_nets.push(card.name.clone()),
         }
         Ok(changes)
     }
+}
+
+/// Parses the new size of a disk. With a leading `+`, the size is the amount to add.
+fn parse_growth(disk: &DiskDetails, text: &str) -> Result<DiskGrowth, EntryError> {
+    let relative = text.starts_with('+');
+    let amount = text.strip_prefix('+').unwrap_or(text);
+    let size = amount.parse().map_err(|why| EntryError::at("size", why))?;
+    Ok(DiskGrowth { disk: disk.name.clone(), size, relative })
 }

@@ -27,7 +27,8 @@ const KEYWORDS: &[(&str, &str)] = &[
     ("DNS", "dns"),
 ];
 
-/// The same for refusals. Those often start with a VM's name, which could be `gateway`.
+/// The keywords for all other errors. Their messages often start with a VM's name, which could be
+/// one of [`KEYWORDS`], such as `gateway`.
 const REFUSAL_KEYWORDS: &[(&str, &str)] =
     &[("named", "name"), ("shrinking", "size"), ("VLAN-aware", "tag")];
 
@@ -52,6 +53,18 @@ impl EntryError {
     }
 }
 
+/// Returns the error to show if a form cannot be loaded. The reason why a submission was rejected
+/// takes precedence over the error from loading the form again.
+pub(super) fn error_to_show<'e>(
+    rejection: Option<&'e EntryError>,
+    load_error: &'e ApiError,
+) -> &'e ApiError {
+    match rejection {
+        Some(rejection) => &rejection.error,
+        None => load_error,
+    }
+}
+
 impl From<ApiError> for EntryError {
     fn from(error: ApiError) -> Self {
         let keywords =
@@ -65,13 +78,15 @@ impl Entries {
         self.0.insert(name.to_owned(), value.to_string());
     }
 
+    /// Returns the text as it was entered. A missing field is empty.
     pub(super) fn raw(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
     /// Returns the trimmed text, unless it is empty.
     pub(super) fn text(&self, name: &str) -> Option<String> {
-        Some(self.raw(name).trim().to_owned()).filter(|text| !text.is_empty())
+        let text = self.raw(name).trim();
+        if text.is_empty() { None } else { Some(text.to_owned()) }
     }
 
     /// Returns the items of a list that is separated by commas or spaces.
@@ -83,13 +98,17 @@ impl Entries {
         self.raw(name) == "true"
     }
 
+    /// Parses an optional field. Returns `None` if the field is blank.
     pub(super) fn parse<T>(&self, name: &'static str) -> Result<Option<T>, EntryError>
     where
         T: FromStr<Err: Display>,
     {
-        self.text(name).map(|it| it.parse().map_err(|why| EntryError::at(name, why))).transpose()
+        let Some(text) = self.text(name) else { return Ok(None) };
+        let value = text.parse::<T>().map_err(|why| EntryError::at(name, why))?;
+        Ok(Some(value))
     }
 
+    /// Parses a required field. `if_empty` is the error message for a blank field.
     pub(super) fn require<T>(&self, name: &'static str, if_empty: &str) -> Result<T, EntryError>
     where
         T: FromStr<Err: Display>,

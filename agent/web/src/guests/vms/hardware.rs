@@ -7,7 +7,7 @@ use peerage_api::text::url_encoded;
 use peerage_api::vms::PendingChange;
 use peerage_model::access::{Resource, Verb};
 
-use super::details::{Row, cloud_init_rows, hardware_rows, option_rows, render_warnings};
+use super::details::{Row, VmStage, cloud_init_rows, hardware_rows, option_rows, render_warnings};
 use super::job::warnings_of_change;
 use super::target::VmView;
 use crate::icons::Icon;
@@ -18,6 +18,7 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     let mut recent = warnings_of_change(&page.view).await.unwrap_or_default();
     recent.retain(|warning| !page.vm.warnings.contains(warning));
     page.vm.warnings.extend(recent);
+
     let VmView { view, guest, vm } = &page;
     let url = page.hardware_url();
     let labels = &view.messages().vms;
@@ -26,21 +27,32 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
         div.acts {
             @if vm.template { span.tag #is-template { (labels.template) } }
             @if denied.is_none() {
-                @if !vm.template { a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) } }
+                @if !vm.template {
+                    a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
+                }
                 a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
             }
             (render_vm_menu(view, guest, vm.template))
         }
     };
+
     let table = |rows: Vec<Row<'_>>| render_table(&page, &rows, denied.is_none());
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
             @if !vm.pending.is_empty() { (render_pending(view, &vm.pending)) }
-            section.panel #hardware aria-label=(labels.hardware) { (table(hardware_rows(view, vm, false))) }
-            section.panel #options { header { h2 { (labels.options) } } (table(option_rows(view, vm))) }
+            section.panel #hardware aria-label=(labels.hardware) {
+                (table(hardware_rows(view, vm, VmStage::Existing)))
+            }
+            section.panel #options {
+                header { h2 { (labels.options) } }
+                (table(option_rows(view, vm)))
+            }
             @if let Some(init) = &vm.cloud_init {
-                section.panel #cloud-init { header { h2 { "cloud-init" } } (table(cloud_init_rows(view, init))) }
+                section.panel #cloud-init {
+                    header { h2 { "cloud-init" } }
+                    (table(cloud_init_rows(view, init)))
+                }
             }
             @if let Some(why) = &denied { (why) }
         }
@@ -63,7 +75,9 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
                 div {
                     @if may_clone { a href={ (url) "/clone" } { (labels.clone) } }
                     @if may_modify {
-                        a href={ (url) "/hardware/template" } { (if is_template { labels.to_vm } else { labels.to_template }) }
+                        a href={ (url) "/hardware/template" } {
+                            (if is_template { labels.to_vm } else { labels.to_template })
+                        }
                         a href={ (url) "/remove" } { (view.messages().lists.remove) }
                     }
                 }
@@ -73,23 +87,40 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
 }
 
 fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
-    let is_pending = |item: &str| {
-        page.vm.pending.iter().any(|it| it.item == item || (it.item == "cpu" && item == "cores"))
-    };
     html! {
         table.list.cards.hardware { tbody {
             @for Row { item, label, value } in rows {
                 tr data-key=(item) {
                     th scope="row" { (label) }
-                    td.break { @if is_pending(item) { span.s.warn { (page.view.messages().vms.pending_badge) } " " } (value) }
-                    td.do {
-                        @for (edit, action) in row_actions(page, item).into_iter().filter(|_| may_modify) {
-                            " " a.btn.s-btn href={ (page.hardware_url()) "/" (edit) } aria-label={ (action) " " (label) } { (action) }
+                    td.break {
+                        @if is_pending(&page.vm.pending, item) {
+                            span.s.warn { (page.view.messages().vms.pending_badge) }
+                            " "
                         }
+                        (value)
                     }
+                    td.do { @if may_modify { (render_row_buttons(page, item, label)) } }
                 }
             }
         } }
+    }
+}
+
+/// Returns whether a row has a pending change. The row `cores` also shows the CPU model.
+fn is_pending(changes: &[PendingChange], item: &str) -> bool {
+    changes.iter().any(|change| change.item == item || (change.item == "cpu" && item == "cores"))
+}
+
+fn render_row_buttons(page: &VmView, item: &str, label: &str) -> Markup {
+    html! {
+        @for (edit, action) in row_actions(page, item) {
+            " "
+            a.btn.s-btn href={ (page.hardware_url()) "/" (edit) }
+                aria-label={ (action) " " (label) }
+            {
+                (action)
+            }
+        }
     }
 }
 
@@ -97,19 +128,19 @@ fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
 fn row_actions(VmView { view, vm, .. }: &VmView, item: &str) -> Vec<(String, &'static str)> {
     let labels = &view.messages().vms;
     let lists = &view.messages().lists;
-    let actions = match (item, vm.disks.iter().find(|disk| disk.name == item)) {
-        ("memory" | "cores" | "cdrom" | "boot" | "onboot" | "protection", _) => {
-            return vec![(item.to_owned(), lists.edit)];
-        }
-        (_, Some(_)) if vm.template => return Vec::new(),
-        (_, Some(disk)) if disk.detached => {
+    if matches!(item, "memory" | "cores" | "cdrom" | "boot" | "onboot" | "protection") {
+        return vec![(item.to_owned(), lists.edit)];
+    }
+
+    let is_card = vm.nets.iter().any(|card| card.name == item);
+    let actions = match vm.disks.iter().find(|disk| disk.name == item) {
+        Some(_) if vm.template => return Vec::new(),
+        Some(disk) if disk.detached => {
             [("attach-disk", labels.attach), ("remove-disk", lists.remove)]
         }
-        (_, Some(_)) => [("grow-disk", labels.grow), ("remove-disk", lists.remove)],
-        _ if vm.nets.iter().any(|card| card.name == item) => {
-            [("set-net", lists.edit), ("remove-net", lists.remove)]
-        }
-        _ => return Vec::new(),
+        Some(_) => [("grow-disk", labels.grow), ("remove-disk", lists.remove)],
+        None if is_card => [("set-net", lists.edit), ("remove-net", lists.remove)],
+        None => return Vec::new(),
     };
     let device = url_encoded(item, false);
     actions.map(|(edit, label)| (format!("{edit}?device={device}"), label)).into()
@@ -123,16 +154,7 @@ fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {
             div.body {
                 dl.diff.labelled {
                     @for PendingChange { item, current, next } in changes {
-                        dt {
-                            (match item.as_str() {
-                                "memory" => view.messages().guests.memory,
-                                "cores" => labels.cores,
-                                "cpu" => labels.cpu,
-                                "boot" => labels.boot,
-                                "cdrom" => labels.cdrom,
-                                device => device,
-                            })
-                        }
+                        dt { (item_label(view, item)) }
                         dd {
                             @if let Some(current) = current { del { (current) } }
                             ins { (next.as_deref().unwrap_or(labels.is_removed)) }
@@ -142,5 +164,18 @@ fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {
                 p.soft { (labels.pending_help) }
             }
         }
+    }
+}
+
+/// Returns the label of an item with a pending change. A device goes by its name.
+fn item_label<'i>(view: &View, item: &'i str) -> &'i str {
+    let labels = &view.messages().vms;
+    match item {
+        "memory" => view.messages().guests.memory,
+        "cores" => labels.cores,
+        "cpu" => labels.cpu,
+        "boot" => labels.boot,
+        "cdrom" => labels.cdrom,
+        device => device,
     }
 }

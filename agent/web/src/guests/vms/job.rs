@@ -1,4 +1,4 @@
-//! The progress of a job on a VM, and where it leads.
+//! The page that shows the progress of a job on a VM, with links to what the job has changed.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::guests::Engine;
-use peerage_api::jobs::FollowTask;
+use peerage_api::jobs::{FollowTask, TaskDetails};
 use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
@@ -28,24 +28,36 @@ const FORM_WAIT: Duration = Duration::from_secs(2);
 /// Minimum time between requests for the state of a job.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A link to what a job has changed.
+struct Link {
+    label: String,
+    url: String,
+}
+
 /// Redirects to the page of a job, unless it fails at once.
 pub(crate) async fn follow_job(view: &View, id: &str) -> ApiResult<Response> {
-    let outcome = async {
-        loop {
-            match view.call(FollowTask::until_end(id)).await.ok()?.outcome::<IgnoredAny>() {
-                None => sleep(POLL_INTERVAL).await,
-                ended => return ended,
-            }
-        }
-    };
-    timeout(FORM_WAIT, outcome).await.ok().flatten().transpose()?;
+    if let Ok(Some(Err(error))) = timeout(FORM_WAIT, wait_for_outcome(view, id)).await {
+        return Err(error);
+    }
     Ok(Redirect::to(&PATH.replace("{id}", &url_encoded(id, false))).into_response())
+}
+
+/// Waits until a job ends. Returns `None` if the job cannot be followed.
+async fn wait_for_outcome(view: &View, id: &str) -> Option<ApiResult<IgnoredAny>> {
+    loop {
+        let details = view.call(FollowTask::until_end(id)).await.ok()?;
+        if let Some(outcome) = details.outcome::<IgnoredAny>() {
+            return Some(outcome);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Returns the warnings of the change that has led to the Hardware page.
 pub(super) async fn warnings_of_change(view: &View) -> Option<Vec<String>> {
-    let details = view.call(FollowTask::after(&view.query_value("task")?, 0)).await.ok()?;
-    let lines = details.task.record.output.lines().filter_map(|it| it.strip_prefix("warning:"));
+    let id = view.query_value("task")?;
+    let details = view.call(FollowTask::after(&id, 0)).await.ok()?;
+    let lines = details.task.record.output.lines().filter_map(|line| line.strip_prefix("warning:"));
     Some(lines.map(|warning| warning.trim().to_owned()).collect())
 }
 
@@ -55,44 +67,41 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
         Err(error) => return view.render_error_page(&error),
     };
     let labels = &view.messages().vms;
-    let Task { node, node_id, record, .. } = &details.task;
+    let Task { node, record, .. } = &details.task;
     let title = action_label(&view, &record.action);
     let outcome = details.outcome::<IgnoredAny>();
-    let vm = match record.action.as_str() {
-        "guest.remove" => None,
-        "guest.migrate" => details.outcome::<MigrationResult>().and_then(Result::ok).map(|it| {
-            (
-                it.name,
-                format!(
-                    "/guests/{}/{}/{}",
-                    url_encoded(&it.node_id, false),
-                    it.engine,
-                    url_encoded(&it.key, false)
-                ),
-            )
-        }),
-        _ => details
-            .outcome::<VmResult>()
-            .and_then(Result::ok)
-            .map(|it| (it.name, format!("/guests/{node_id}/{}/{}", Engine::Libvirt, it.id))),
-    };
-    if let Some((_, url)) = vm.as_ref().filter(|_| record.action == "guest.set") {
-        return Redirect::to(&format!("{url}/hardware?task={}", url_encoded(&id, false)))
-            .into_response();
+
+    // A successful change of the hardware leads straight back to the Hardware page.
+    let vm = link_to_vm(&details);
+    if let Some(Link { url, .. }) = &vm
+        && record.action == "guest.set"
+    {
+        let hardware_url = format!("{url}/hardware?task={}", url_encoded(&id, false));
+        return Redirect::to(&hardware_url).into_response();
     }
-    let list = list_of_task(&view, &details.task);
+
+    let list = link_to_list(&view, &details.task);
     let content = html! {
         header.head { div { h1 { (title) } ul.facts { li { (node) } li { (record.user) } } } }
         div.stack.page-form {
             @if let Some(Err(error)) = &outcome { (view.render_error(error)) }
             section.panel #job data-live[outcome.is_none()] {
-                header.ruled { h2.break { (record.target) } div role="status" { (render_status(&view, &details)) } }
+                header.ruled {
+                    h2.break { (record.target) }
+                    div role="status" { (render_status(&view, &details)) }
+                }
                 @if !record.output.is_empty() {
-                    div.task-output #output { @for line in record.output.lines() { p { (view.render_phrase(line)) } } }
+                    div.task-output #output {
+                        @for line in record.output.lines() { p { (view.render_phrase(line)) } }
+                    }
                 }
                 div.foot {
-                    @if let Some((name, url)) = &vm { a.btn.primary #open-vm href=(url) { ((labels.open)(name)) } }
-                    @if let Some((label, url)) = &list { a.btn.primary #open-list href=(url) { (label) } }
+                    @if let Some(vm) = &vm {
+                        a.btn.primary #open-vm href=(vm.url) { ((labels.open)(&vm.label)) }
+                    }
+                    @if let Some(list) = &list {
+                        a.btn.primary #open-list href=(list.url) { (list.label) }
+                    }
                     a.btn href=(Page::Guests.path()) { (Page::Guests.label(view.language)) }
                     @if outcome.is_none() {
                         a.btn.no-js href=(view.current_url) { (view.messages().shell.reload) }
@@ -105,24 +114,43 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
     view.page_with_sidebar(&title, "vms", None, &content)
 }
 
-/// Returns the label and the address of the snapshots or backups that a task has changed.
-fn list_of_task(
-    view: &View,
-    Task { node, node_id, record, .. }: &Task,
-) -> Option<(&'static str, String)> {
+/// Returns a link to the VM of a job, if the job has succeeded and has not removed the VM.
+fn link_to_vm(details: &TaskDetails) -> Option<Link> {
+    let Task { node_id, record, .. } = &details.task;
+    match record.action.as_str() {
+        "guest.remove" => None,
+        "guest.migrate" => {
+            let migrated = details.outcome::<MigrationResult>()?.ok()?;
+            let new_node = url_encoded(&migrated.node_id, false);
+            let key = url_encoded(&migrated.key, false);
+            let url = format!("/guests/{}/{}/{}", new_node, migrated.engine, key);
+            Some(Link { label: migrated.name, url })
+        }
+        _ => {
+            let vm = details.outcome::<VmResult>()?.ok()?;
+            let url = format!("/guests/{node_id}/{}/{}", Engine::Libvirt, vm.id);
+            Some(Link { label: vm.name, url })
+        }
+    }
+}
+
+/// Returns a link to the snapshots or backups that a task has changed.
+fn link_to_list(view: &View, task: &Task) -> Option<Link> {
+    let Task { node, node_id, record, .. } = task;
     let labels = &view.messages().vm_backups;
     let (engine, key) = record.subject.strip_prefix("guest/")?.split_once('/')?;
-    let of_guest = |page| {
+    let guest_page_url = |page| {
         format!(
             "/guests/{node_id}/{}/{}/{page}",
             url_encoded(engine, false),
             url_encoded(key, false)
         )
     };
-    match record.action.split_once('.')? {
-        ("snapshot", _) => Some((labels.snapshots, of_guest("snapshots"))),
-        ("guest", "backup") => Some((labels.backups, of_guest("backups"))),
-        ("backup", _) => Some((labels.backups, backup_list_url::url(node, key))),
-        _ => None,
-    }
+    let (label, url) = match record.action.split_once('.')? {
+        ("snapshot", _) => (labels.snapshots, guest_page_url("snapshots")),
+        ("guest", "backup") => (labels.backups, guest_page_url("backups")),
+        ("backup", _) => (labels.backups, backup_list_url::url(node, key)),
+        _ => return None,
+    };
+    Some(Link { label: label.to_owned(), url })
 }

@@ -1,4 +1,5 @@
-//! Pages for the VMs that peerage manages: Create VM, Hardware, Clone, Remove, Snapshots and Backups.
+//! Pages for the VMs that peerage manages: Create VM, Hardware, Clone, Remove, Snapshots and
+//! Backups.
 
 mod backup_job;
 mod backup_list_url;
@@ -32,19 +33,19 @@ pub(super) use self::hardware::render_vm_menu;
 pub(super) use self::job::follow_job;
 
 pub(super) fn routes() -> Router<Agent> {
-    let of_vm = |page: &str| format!("/guests/{{node}}/{{engine}}/{{key}}/{page}");
+    let vm_route = |page: &str| format!("/guests/{{node}}/{{engine}}/{{key}}/{page}");
     Router::new()
         .route(create::PATH, get(create::show_form).post(create::review_or_create))
         .route(job::PATH, get(job::show_job))
-        .route(&of_vm("hardware"), get(hardware::show_hardware))
-        .route(&of_vm("hardware/{edit}"), get(edit::show_form).post(edit::change_vm))
-        .route(&of_vm("clone"), get(clone::show_form).post(clone::review_or_clone))
-        .route(&of_vm("remove"), get(remove::show_form).post(remove::remove_vm))
+        .route(&vm_route("hardware"), get(hardware::show_hardware))
+        .route(&vm_route("hardware/{edit}"), get(edit::show_form).post(edit::change_vm))
+        .route(&vm_route("clone"), get(clone::show_form).post(clone::review_or_clone))
+        .route(&vm_route("remove"), get(remove::show_form).post(remove::remove_vm))
         .route(
-            &of_vm("snapshots"),
+            &vm_route("snapshots"),
             get(snapshots::show_snapshots).post(snapshots::change_snapshots),
         )
-        .route(&of_vm("backups"), get(backups::show_vm_backups).post(backups::back_up))
+        .route(&vm_route("backups"), get(backups::show_vm_backups).post(backups::back_up))
         .route(
             backup_list_url::PATH,
             get(backups::show_all_backups).post(backups::verify_or_remove),

@@ -37,24 +37,37 @@ pub(super) fn eligible_nodes(view: &View) -> impl Iterator<Item = &NodeOutline> 
 
 /// Returns the node with the most free memory among those that are best prepared for a VM.
 pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
-    let mut nodes = Vec::from_iter(eligible_nodes(view));
+    let mut nodes: Vec<_> = eligible_nodes(view).collect();
     let fallback = nodes.first().copied();
     if nodes.len() < 2 {
         return fallback;
     }
+
+    // Ask only the nodes that have libvirt and are not in maintenance.
     let mut tree = view.visible_items(GetTree { target: String::new(), bare: true }).await;
-    tree.retain(|it| it.maintenance.is_none());
-    tree.retain(|it| it.engines.iter().any(|status| status.engine == Engine::Libvirt));
+    tree.retain(|branch| branch.maintenance.is_none());
+    tree.retain(|branch| branch.engines.iter().any(|status| status.engine == Engine::Libvirt));
     nodes.retain(|node| tree.iter().any(|branch| branch.id == node.id));
     nodes.truncate(CANDIDATES_MAX);
     let ask = |node: &&NodeOutline| {
         timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone() }))
     };
     let answers = join_all(nodes.iter().map(ask)).await;
-    let hosts =
-        nodes.into_iter().zip(answers).filter_map(|(node, it)| Some((node, it.ok()?.ok()?)));
-    let rank = |it: &VmHost| (!it.storages.is_empty(), !it.networks.is_empty(), it.free_memory);
-    hosts.max_by_key(|(_, host)| rank(host)).map(|(node, _)| node).or(fallback)
+
+    let mut candidates: Vec<(&NodeOutline, VmHost)> = Vec::new();
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        if let Ok(Ok(host)) = answer {
+            candidates.push((node, host));
+        }
+    }
+    // Having a storage counts most, then having a network, then the free memory.
+    let rank =
+        |host: &VmHost| (!host.storages.is_empty(), !host.networks.is_empty(), host.free_memory);
+    let best = candidates.into_iter().max_by_key(|(_, host)| rank(host));
+    match best {
+        Some((node, _)) => Some(node),
+        None => fallback,
+    }
 }
 
 /// The images that the user may use on a node, as STORAGE/NAME.
@@ -72,14 +85,8 @@ impl ImageOffers {
     /// Lists the storages that are active on the node with this name.
     pub(super) async fn load(view: &View, node: &str) -> Self {
         let labels = &view.messages().vms;
-        let mut offers = Self::default();
-        let mut storages = view.visible_items(ListImageStorages {}).await;
-        storages.retain(|storage| {
-            let path = format!("storage/{}", storage.id);
-            storage.nodes.iter().any(|name| name == node)
-                && view.denial_reason(Verb::SETTINGS_USE.on(Resource::Setting(&path))).is_none()
-        });
-        let ids = Vec::from_iter(storages.into_iter().map(|it| it.id));
+        let ids = usable_storages(view, node).await;
+
         let mut answers = Vec::new();
         for batch in ids.chunks(LISTINGS_MAX) {
             let lists = batch.iter().map(|id| {
@@ -88,9 +95,14 @@ impl ImageOffers {
             });
             answers.extend(join_all(lists).await);
         }
+
+        let mut offers = Self::default();
         for (id, answer) in ids.iter().zip(answers) {
             let Ok(Ok(list)) = answer else {
-                let why = html! { ((labels.not_listed)(id)) @if let Ok(Err(error)) = &answer { " " (view.render_message(&error.message)) } };
+                let why = html! {
+                    ((labels.not_listed)(id))
+                    @if let Ok(Err(error)) = &answer { " " (view.render_message(&error.message)) }
+                };
                 offers.problems = html! { (offers.problems) (render_warning(&why)) };
                 continue;
             };
@@ -99,8 +111,14 @@ impl ImageOffers {
                 names.push(format!("{id}/{}", image.name));
             }
         }
+
         offers.storage_links = html! {
-            @for id in &ids { " " a href={ "/storage/" (url_encoded(id, false)) "/content?node=" (url_encoded(node, false)) } { (id) } }
+            @for id in &ids {
+                " "
+                a href={
+                    "/storage/" (url_encoded(id, false)) "/content?node=" (url_encoded(node, false))
+                } { (id) }
+            }
             @if ids.is_empty() { (render_link(view, Page::Storage)) }
         };
         offers
@@ -111,19 +129,36 @@ impl ImageOffers {
     }
 }
 
+/// Returns the IDs of the storages that are active on a node, and that the user may use.
+async fn usable_storages(view: &View, node: &str) -> Vec<String> {
+    let mut storages = view.visible_items(ListImageStorages {}).await;
+    storages.retain(|storage| {
+        let path = format!("storage/{}", storage.id);
+        storage.nodes.iter().any(|name| name == node)
+            && view.denial_reason(Verb::SETTINGS_USE.on(Resource::Setting(&path))).is_none()
+    });
+    storages.into_iter().map(|storage| storage.id).collect()
+}
+
 pub(super) fn render_storage_advice(view: &View, host: &VmHost) -> Markup {
-    let text = html! { (with_inline_code(view.messages().vms.no_storages)) (render_link(view, Page::Storage)) };
+    let text = html! {
+        (with_inline_code(view.messages().vms.no_storages)) (render_link(view, Page::Storage))
+    };
     html! { @if host.storages.is_empty() { (render_warning(&text)) } }
 }
 
 pub(super) fn render_network_advice(view: &View, host: &VmHost) -> Markup {
-    let text = html! { (with_inline_code(view.messages().vms.no_networks)) (render_link(view, Page::Network)) };
+    let text = html! {
+        (with_inline_code(view.messages().vms.no_networks)) (render_link(view, Page::Network))
+    };
     html! { @if host.networks.is_empty() { (render_warning(&text)) } }
 }
 
+/// Renders a link to a page, or to the guide if the user may not open that page.
 fn render_link(view: &View, page: Page) -> Markup {
-    match view.can_open(page) {
-        true => html! { " " a href=(page.path()) { (page.label(view.language)) } },
-        false => html! { " " a href="/guide/vms" { (view.messages().shell.guide) } },
+    if view.can_open(page) {
+        html! { " " a href=(page.path()) { (page.label(view.language)) } }
+    } else {
+        html! { " " a href="/guide/vms" { (view.messages().shell.guide) } }
     }
 }

@@ -19,7 +19,10 @@ pub(super) async fn show_form(page: VmView) -> Response {
 }
 
 pub(super) async fn remove_vm(page: VmView, Form(entries): Form<Entries>) -> Response {
-    submit(&page, &entries).await.unwrap_or_else(|error| render_form(&page, &entries, Some(&error)))
+    match submit(&page, &entries).await {
+        Ok(next) => next,
+        Err(error) => render_form(&page, &entries, Some(&error)),
+    }
 }
 
 async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError> {
@@ -27,11 +30,15 @@ async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError
     if entries.raw("name").trim() != vm.name.trim() {
         return Err(EntryError::at("name", view.messages().vms.wrong_name));
     }
-    let node = guest.node_id.clone();
-    let uuid = vm.id.clone();
-    let name = vm.name.clone();
-    let task =
-        view.call(RemoveVm { node, uuid, name, keep_disks: false, dry_run: false }).await?.task;
+
+    let request = RemoveVm {
+        node: guest.node_id.clone(),
+        uuid: vm.id.clone(),
+        name: vm.name.clone(),
+        keep_disks: false,
+        dry_run: false,
+    };
+    let task = view.call(request).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
@@ -39,7 +46,10 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
     let VmView { view, guest, vm } = page;
     let labels = &view.messages().vms;
     let remove = view.messages().lists.remove;
-    let protected = html! { (labels.unprotect_first) " " a href={ (page.hardware_url()) "/protection" } { (labels.protection) } };
+    let protected = html! {
+        (labels.unprotect_first) " "
+        a href={ (page.hardware_url()) "/protection" } { (labels.protection) }
+    };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             (page.render_stop_advice())
@@ -47,17 +57,24 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
             form.panel.form #remove-vm method="post" action=(view.current_path()) {
                 div.body.fields {
                     p.break { ((labels.remove_means)(&vm.name, &guest.node)) }
-                    dl.kv { @for disk in &vm.disks { dt { (disk.name) } dd { (render_removed_disk(view, disk)) } } }
+                    dl.kv {
+                        @for disk in &vm.disks {
+                            dt { (disk.name) }
+                            dd { (render_removed_disk(view, disk)) }
+                        }
+                    }
                     (widgets.input("name", labels.name, "", &(labels.type_name)(&vm.name)))
                 }
                 div.foot {
                     button.btn.primary.danger { (remove) }
-                    a.btn href=(guest_url(guest)) autofocus[error.is_none()] { (view.messages().shell.cancel) }
+                    a.btn href=(guest_url(guest)) autofocus[error.is_none()] {
+                        (view.messages().shell.cancel)
+                    }
                 }
             }
         }
     });
     let content = html! { div.stack.page-narrow { (page.if_permitted(Verb::GUEST_MODIFY, form)) } };
     let response = page.render_page(&format!("{remove} {}", vm.name), &Markup::default(), &content);
-    with_error_status(error.map(|it| &it.error), response)
+    with_error_status(error.map(|rejection| &rejection.error), response)
 }

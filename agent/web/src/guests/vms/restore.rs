@@ -2,13 +2,13 @@
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm};
-use peerage_api::vms::GetVmHost;
+use peerage_api::vms::{GetVmHost, VmHost};
 
 use super::backup_list_url;
 use super::backups::render_page;
-use super::entries::{Entries, EntryError};
+use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::widgets::{Widgets, choices};
 use crate::view::View;
@@ -37,20 +37,25 @@ async fn submit(
 ) -> Result<Response, EntryError> {
     let in_place = entries.is_on("in_place");
     let labels = &view.messages().vms;
+    let name = if in_place { None } else { Some(entries.require("name", labels.enter_value)?) };
     request.options = RestoreOptions {
         in_place,
-        name: (!in_place).then(|| entries.require("name", labels.enter_value)).transpose()?,
+        name,
         storage: entries.text("storage"),
         network: entries.text("network"),
         start: entries.is_on("start"),
     };
-    if in_place
-        && view.call(RestoreVm { dry_run: true, ..request.clone() }).await?.plan.name.trim()
-            != entries.raw("name").trim()
-    {
-        return Err(EntryError::at("name", labels.wrong_name));
+
+    // To confirm a restore in place, the user types the VM's name. A dry run returns that name.
+    if in_place {
+        let preview = view.call(RestoreVm { dry_run: true, ..request.clone() }).await?;
+        if preview.plan.name.trim() != entries.raw("name").trim() {
+            return Err(EntryError::at("name", labels.wrong_name));
+        }
     }
-    Ok(follow_job(view, &view.call(request).await?.task.unwrap_or_default()).await?)
+
+    let task = view.call(request).await?.task;
+    Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
 async fn render_form(
@@ -61,38 +66,52 @@ async fn render_form(
 ) -> Response {
     let RestoreVm { node, storage, uuid, backup, .. } = request.clone();
     let labels = &view.messages().vm_backups;
-    let list = ListVmBackups {
+    let list_request = ListVmBackups {
         node: Some(node.clone()),
         storage: Some(storage),
         vm: Some(uuid.to_string()),
     };
-    let (list, host) = match tokio::try_join!(view.call(list), view.call(GetVmHost { node })) {
-        Ok(found) => found,
-        Err(problem) => return view.render_error_page(error.map_or(&problem, |it| &it.error)),
+    let answers = tokio::try_join!(view.call(list_request), view.call(GetVmHost { node }));
+    let (list, host) = match answers {
+        Ok(answers) => answers,
+        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
     };
-    let label = list
-        .backups
-        .iter()
-        .find(|it| it.id.backup == backup)
-        .map_or(backup.to_string(), |it| it.label());
-    let same = ("", labels.as_in_backup);
+
+    let label = match list.backups.iter().find(|listed| listed.id.backup == backup) {
+        Some(listed) => listed.label(),
+        None => backup.to_string(),
+    };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
                 header { h2.break { (label) (view.messages().guests.on_node) (list.node) } }
-                div.body.fields.two {
-                    (widgets.select("in_place", labels.mode, &choices(&[("", labels.as_new), ("true", labels.in_place)], &[]), labels.mode_help))
-                    (widgets.input("name", view.messages().vms.name, "", labels.restored_name_help))
-                    (widgets.select("storage", labels.storage, &choices(&[same], &host.storages), ""))
-                    (widgets.select("network", labels.network, &choices(&[same, ("none", labels.no_network)], &host.networks), ""))
-                    div.wide { (widgets.checkbox("start", view.messages().vms.start, "")) }
-                }
+                (render_fields(widgets, &host))
                 div.foot {
                     button.btn.primary { (labels.restore) }
-                    a.btn href=(backup_list_url::url(&list.node, uuid.as_str())) { (view.messages().shell.cancel) }
+                    a.btn href=(backup_list_url::url(&list.node, uuid.as_str())) {
+                        (view.messages().shell.cancel)
+                    }
                 }
             }
         }
     });
     render_page(view, labels.restore, &form, error)
+}
+
+fn render_fields(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
+    let view = widgets.view;
+    let labels = &view.messages().vm_backups;
+    let modes = choices(&[("", labels.as_new), ("true", labels.in_place)], &[]);
+    let as_in_backup = ("", labels.as_in_backup);
+    let storages = choices(&[as_in_backup], &host.storages);
+    let networks = choices(&[as_in_backup, ("none", labels.no_network)], &host.networks);
+    html! {
+        div.body.fields.two {
+            (widgets.select("in_place", labels.mode, &modes, labels.mode_help))
+            (widgets.input("name", view.messages().vms.name, "", labels.restored_name_help))
+            (widgets.select("storage", labels.storage, &storages, ""))
+            (widgets.select("network", labels.network, &networks, ""))
+            div.wide { (widgets.checkbox("start", view.messages().vms.start, "")) }
+        }
+    }
 }

@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 use peerage_api::vms::VmTask;
 
-use super::details::{cloud_init_rows, hardware_rows, option_rows, render_flag, render_warnings};
+use super::details::{
+    VmStage, cloud_init_rows, hardware_rows, option_rows, render_flag, render_warnings,
+};
 use super::entries::Entries;
 use crate::view::View;
 
@@ -50,12 +52,19 @@ pub(super) fn render_draft(view: &View, fields: &Markup, cancel_url: &str) -> Ma
     }
 }
 
+/// Renders the plan from a dry run. Hidden inputs carry the entries on to the next step.
 pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) -> Markup {
     let labels = &view.messages().vms;
     let VmTask { node, plan, notes, .. } = checked;
-    let mut rows = hardware_rows(view, plan, true);
+    let mut rows = hardware_rows(view, plan, VmStage::Planned);
     rows.extend(option_rows(view, plan));
-    rows.extend(plan.cloud_init.iter().flat_map(|init| cloud_init_rows(view, init)));
+    if let Some(init) = &plan.cloud_init {
+        rows.extend(cloud_init_rows(view, init));
+    }
+
+    // The rows lack the following values, so they come from the form. An image is STORAGE/NAME,
+    // unlike the value that stands for no image.
+    let image = entries.raw("image").trim();
     let entered = [("gateway", labels.gateway), ("dns", labels.dns), ("mac", labels.mac)];
     html! {
         (render_warnings(view, plan))
@@ -65,9 +74,11 @@ pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) ->
                 dl.kv {
                     dt { (labels.name) } dd { b { (plan.name) } }
                     dt { (view.messages().guests.node) } dd { (node) }
-                    @if let Some(image) = entries.text("image").filter(|it| it.contains('/')) { dt { (view.messages().guests.image) } dd { (image) } }
+                    @if image.contains('/') { dt { (view.messages().guests.image) } dd { (image) } }
                     @for row in &rows { dt { (row.label) } dd { (row.value) } }
-                    @for (name, label) in entered { @if let Some(text) = entries.text(name) { dt { (label) } dd { (text) } } }
+                    @for (name, label) in entered {
+                        @if let Some(text) = entries.text(name) { dt { (label) } dd { (text) } }
+                    }
                     dt { (labels.start) } dd { (render_flag(view, entries.is_on("start"))) }
                 }
                 @for note in notes { p.soft { (view.render_message(note)) } }

@@ -5,11 +5,12 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::snapshots::{
-    AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotList, format_time_ms,
+    AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, Snapshot, SnapshotList,
+    format_time_ms,
 };
 use peerage_model::access::Verb;
 
-use super::entries::{Entries, EntryError};
+use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::target::{render_title, render_unavailable};
 use super::widgets::{RowAction, Widgets, render_warning};
@@ -38,6 +39,7 @@ pub(super) async fn change_snapshots(
     }
 }
 
+/// Rolls back to, removes or takes a snapshot, as the field `do` says.
 async fn submit(view: &View, guest: GetGuest, entries: &Entries) -> Result<Response, EntryError> {
     let Guest { node_id: node, engine, key, .. } = view.call(guest).await?.guest;
     let snapshot = entries.raw("snapshot").to_owned();
@@ -60,54 +62,73 @@ async fn render_page(
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
-    let (guest, labels) = match view.call(guest).await {
-        Ok(detail) => (detail.guest, &view.messages().vm_backups),
+    let labels = &view.messages().vm_backups;
+    let guest = match view.call(guest).await {
+        Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
-    let list = match view
-        .call(ListSnapshots {
-            node: guest.node_id.clone(),
-            engine: guest.engine,
-            key: guest.key.clone(),
-        })
-        .await
-    {
+    let request =
+        ListSnapshots { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
+    let list = match view.call(request).await {
         Ok(list) => list,
         Err(problem) => {
             return render_unavailable(
                 view,
                 &guest,
                 labels.snapshots,
-                error.map_or(&problem, |it| &it.error),
+                error_to_show(error, &problem),
             );
         }
     };
+
     let denied = view.render_denied_notice(Verb::GUEST_SNAPSHOT.on(guest.resource()));
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             (render_tree(view, &guest, &list, denied.is_none()))
-            @if let Some(why) = &denied { (why) }
-            @else if let Some(why) = &list.unavailable { (render_warning(&view.render_message(why))) }
-            @else {
-                form.panel.form #take-snapshot method="post" action=(view.current_path()) {
-                    header { h2 { (labels.take_snapshot) } }
-                    div.body.fields.two {
-                        (widgets.input("name", view.messages().vms.name, "", labels.snapshot_name_help))
-                        @if guest.engine != Engine::Incus { (widgets.input("description", labels.description, "", "")) }
-                        div.wide {
-                            @match &list.memory_unavailable {
-                                Some(why) => p.soft { (view.render_message(why)) },
-                                None => (widgets.checkbox("memory", labels.with_memory, labels.with_memory_help)),
-                            }
-                        }
-                    }
-                    div.foot { button.btn.primary { (labels.take_snapshot) } span.why { (labels.snapshot_means) } }
-                }
+            @if let Some(why) = &denied {
+                (why)
+            } @else if let Some(why) = &list.unavailable {
+                (render_warning(&view.render_message(why)))
+            } @else {
+                (render_snapshot_form(widgets, &guest, &list))
             }
         }
     });
-    let content = html! { header.head { (render_title(view, &guest, labels.snapshots)) } div.stack { (panels) } };
-    with_error_status(error.map(|it| &it.error), view.render_guest_layout(&guest, &content))
+    let content = html! {
+        header.head { (render_title(view, &guest, labels.snapshots)) }
+        div.stack { (panels) }
+    };
+    with_error_status(
+        error.map(|rejection| &rejection.error),
+        view.render_guest_layout(&guest, &content),
+    )
+}
+
+fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotList) -> Markup {
+    let view = widgets.view;
+    let labels = &view.messages().vm_backups;
+    html! {
+        form.panel.form #take-snapshot method="post" action=(view.current_path()) {
+            header { h2 { (labels.take_snapshot) } }
+            div.body.fields.two {
+                (widgets.input("name", view.messages().vms.name, "", labels.snapshot_name_help))
+                @if guest.engine != Engine::Incus {
+                    (widgets.input("description", labels.description, "", ""))
+                }
+                div.wide {
+                    @if let Some(why) = &list.memory_unavailable {
+                        p.soft { (view.render_message(why)) }
+                    } @else {
+                        (widgets.checkbox("memory", labels.with_memory, labels.with_memory_help))
+                    }
+                }
+            }
+            div.foot {
+                button.btn.primary { (labels.take_snapshot) }
+                span.why { (labels.snapshot_means) }
+            }
+        }
+    }
 }
 
 fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool) -> Markup {
@@ -115,33 +136,74 @@ fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool
     let may_roll_back =
         may_change && view.denial_reason(Verb::POWER.on(guest.resource())).is_none();
     let columns = [view.messages().vms.name, labels.time, labels.contents, labels.description]
-        .map(|it| Column::new("", it));
+        .map(|label| Column::new("", label));
     html! {
         section.panel #snapshots aria-label=(labels.snapshots) {
-            @if list.snapshots.is_empty() { div.body { p.soft { (labels.no_snapshots) } } } @else {
+            @if list.snapshots.is_empty() {
+                div.body { p.soft { (labels.no_snapshots) } }
+            } @else {
                 table.list.cards {
-                    thead { tr { (view.render_headings(&columns)) (view.render_headings(&[Column::actions(view)])) } }
+                    thead {
+                        tr {
+                            (view.render_headings(&columns))
+                            (view.render_headings(&[Column::actions(view)]))
+                        }
+                    }
                     tbody { @for (depth, snapshot) in list.tree() {
-                        @let row = RowAction { view, url: view.current_path(), fields: &[("snapshot", &snapshot.name)] };
                         tr data-key=(snapshot.name) {
-                            td.lead-c.break title=[snapshot.parent.as_deref().map(labels.child_of)] {
-                                @if depth > 0 { span.soft aria-hidden="true" { ("\u{2003}".repeat(depth.min(INDENT_MAX) - 1)) "└ " } }
-                                b { (snapshot.name) }
-                                @if list.current.as_ref() == Some(&snapshot.name) { " " span.s.ok { (labels.current) } }
-                                @if let Some(why) = &snapshot.problem { span.sub2 { (view.render_message(why)) } }
-                            }
-                            td.nowrap data-th=(labels.time) { (view.render_time(&format_time_ms(snapshot.time_ms))) }
-                            td data-th=(labels.contents) { (if snapshot.memory { labels.disks_and_memory } else { labels.disks }) }
-                            td.break { (snapshot.description) }
-                            td.do {
-                                @if may_roll_back && snapshot.problem.is_none() {
-                                    (row.confirmed("rollback", labels.roll_back, &(labels.roll_back_means)(&guest.name, &snapshot.name)))
-                                }
-                                @if may_change { (row.confirmed("remove", view.messages().lists.remove, &(labels.remove_means)(&snapshot.name))) }
-                            }
+                            (render_snapshot_cells(view, list, snapshot, depth))
+                            (render_actions_cell(view, guest, snapshot, may_change, may_roll_back))
                         }
                     } }
                 }
+            }
+        }
+    }
+}
+
+/// Renders the cells that describe a snapshot. The name is indented by the depth in the tree.
+fn render_snapshot_cells(
+    view: &View,
+    list: &SnapshotList,
+    snapshot: &Snapshot,
+    depth: usize,
+) -> Markup {
+    let labels = &view.messages().vm_backups;
+    html! {
+        td.lead-c.break title=[snapshot.parent.as_deref().map(labels.child_of)] {
+            @if depth > 0 {
+                span.soft aria-hidden="true" { ("\u{2003}".repeat(depth.min(INDENT_MAX) - 1)) "└ " }
+            }
+            b { (snapshot.name) }
+            @if list.current.as_ref() == Some(&snapshot.name) { " " span.s.ok { (labels.current) } }
+            @if let Some(why) = &snapshot.problem { span.sub2 { (view.render_message(why)) } }
+        }
+        td.nowrap data-th=(labels.time) { (view.render_time(&format_time_ms(snapshot.time_ms))) }
+        td data-th=(labels.contents) {
+            (if snapshot.memory { labels.disks_and_memory } else { labels.disks })
+        }
+        td.break { (snapshot.description) }
+    }
+}
+
+fn render_actions_cell(
+    view: &View,
+    guest: &Guest,
+    snapshot: &Snapshot,
+    may_change: bool,
+    may_roll_back: bool,
+) -> Markup {
+    let labels = &view.messages().vm_backups;
+    let row = RowAction { view, url: view.current_path(), fields: &[("snapshot", &snapshot.name)] };
+    html! {
+        td.do {
+            @if may_roll_back && snapshot.problem.is_none() {
+                @let consequence = (labels.roll_back_means)(&guest.name, &snapshot.name);
+                (row.confirmed("rollback", labels.roll_back, &consequence))
+            }
+            @if may_change {
+                @let consequence = (labels.remove_means)(&snapshot.name);
+                (row.confirmed("remove", view.messages().lists.remove, &consequence))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The VM that a page is about.
+//! The extractor that loads the VM named in a page's URL, and the parts that such pages share.
 
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
@@ -16,7 +16,8 @@ use crate::page::with_error_status;
 use crate::state::{guest_url, render_node_link};
 use crate::view::View;
 
-/// A request for a page of a managed VM. Its rejection is the page that says why there is none.
+/// A request for a page of a managed VM. If the VM cannot be loaded, the extractor responds with a
+/// page that says why. A guest of another engine is redirected to its own page.
 pub(super) struct VmView {
     pub(super) view: View,
     pub(super) guest: Guest,
@@ -38,8 +39,10 @@ impl FromRequestParts<Agent> for VmView {
             <(View, Path<GuestPath>)>::from_request_parts(parts, agent).await?;
         let detail = view.call(GetGuest { node, engine, key }).await;
         let guest = detail.map_err(|error| view.render_error_page(&error))?.guest;
-        let (Engine::Libvirt, Ok(uuid)) = (engine, guest.key.parse()) else {
-            return Err(Redirect::to(&guest_url(&guest)).into_response());
+
+        let uuid = match guest.key.parse() {
+            Ok(uuid) if engine == Engine::Libvirt => uuid,
+            _ => return Err(Redirect::to(&guest_url(&guest)).into_response()),
         };
         match view.call(GetVm { node: guest.node_id.clone(), uuid }).await {
             Ok(vm) => Ok(Self { view, guest, vm }),
@@ -55,6 +58,8 @@ impl FromRequestParts<Agent> for VmView {
     }
 }
 
+/// Renders a guest's page with an error in place of its content. For a VM that peerage does not
+/// manage, the page says how to adopt the VM.
 pub(super) fn render_unavailable(
     view: &View,
     guest: &Guest,
@@ -62,8 +67,10 @@ pub(super) fn render_unavailable(
     error: &ApiError,
 ) -> Response {
     let labels = &view.messages().vms;
-    // The API has no code of its own for this refusal, but it names the command.
-    let is_unmanaged = error.hint.iter().chain([&error.message]).any(|it| it.contains(" adopt"));
+    // The API has no error code for an unmanaged VM, but the error names the `adopt` command.
+    let mentions_adopt = |text: &str| text.contains(" adopt");
+    let is_unmanaged =
+        error.hint.as_deref().is_some_and(mentions_adopt) || mentions_adopt(&error.message);
     let content = html! {
         header.head { (render_title(view, guest, title)) }
         div.stack {
@@ -77,16 +84,27 @@ pub(super) fn render_unavailable(
             } @else { (view.render_error(error)) }
         }
     };
-    // A host without managed VMs is an ordinary state of this page.
-    let is_failure = view.is_form_response || !(is_unmanaged || error.code == ErrorCode::Refused);
-    with_error_status(is_failure.then_some(error), view.render_guest_layout(guest, &content))
+    let page = view.render_guest_layout(guest, &content);
+
+    // A host without managed VMs is an ordinary state of this page, unless a form was submitted.
+    let is_ordinary = is_unmanaged || error.code == ErrorCode::Refused;
+    if is_ordinary && !view.is_form_response {
+        return page;
+    }
+    with_error_status(Some(error), page)
 }
 
 pub(super) fn render_title(view: &View, guest: &Guest, title: &str) -> Markup {
     html! {
         div {
             h1.break { (title) }
-            ul.facts { li.break { (guest.name) (view.messages().guests.on_node) (render_node_link(&guest.node_id, &guest.node)) } }
+            ul.facts {
+                li.break {
+                    (guest.name)
+                    (view.messages().guests.on_node)
+                    (render_node_link(&guest.node_id, &guest.node))
+                }
+            }
         }
     }
 }
@@ -110,12 +128,19 @@ impl VmView {
     }
 
     pub(super) fn render_stop_advice(&self) -> Markup {
-        let text = html! { (self.view.messages().vms.stop_first) " " a href=(guest_url(&self.guest)) { (self.vm.name) } };
+        let text = html! {
+            (self.view.messages().vms.stop_first) " "
+            a href=(guest_url(&self.guest)) { (self.vm.name) }
+        };
         html! { @if self.vm.running { (render_warning(&text)) } }
     }
 
+    /// Renders a page of the VM. `beside` goes into the header, next to the title.
     pub(super) fn render_page(&self, title: &str, beside: &Markup, content: &Markup) -> Response {
-        let content = html! { header.head { (render_title(&self.view, &self.guest, title)) (beside) } (content) };
+        let content = html! {
+            header.head { (render_title(&self.view, &self.guest, title)) (beside) }
+            (content)
+        };
         self.view.render_guest_layout(&self.guest, &content)
     }
 }

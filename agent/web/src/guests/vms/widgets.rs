@@ -14,10 +14,12 @@ use crate::view::View;
 /// The value and the label of an option.
 pub(super) type Choice = (String, String);
 
+/// Renders the controls of one form.
 pub(super) struct Widgets<'w> {
     pub(super) view: &'w View,
     pub(super) entries: &'w Entries,
     error: Option<&'w EntryError>,
+    /// Set once a field has rendered the error.
     is_error_shown: Cell<bool>,
 }
 
@@ -32,7 +34,7 @@ pub(super) fn render_warning(text: &Markup) -> Markup {
 }
 
 impl<'w> Widgets<'w> {
-    /// Renders a form, after its error unless one of its fields shows that.
+    /// Renders a form. The error goes above the form, unless one of the fields shows it.
     pub(super) fn render_form(
         view: &'w View,
         entries: &'w Entries,
@@ -41,9 +43,12 @@ impl<'w> Widgets<'w> {
     ) -> Markup {
         let widgets = Self { view, entries, error, is_error_shown: Cell::new(false) };
         let form = render(&widgets);
-        html! {
-            @if let Some(it) = error.filter(|_| !widgets.is_error_shown.get()) { (view.render_error(&it.error)) }
-            (form)
+        match error {
+            Some(rejection) if !widgets.is_error_shown.get() => html! {
+                (view.render_error(&rejection.error))
+                (form)
+            },
+            _ => form,
         }
     }
 
@@ -56,13 +61,19 @@ impl<'w> Widgets<'w> {
         self.error.is_some_and(|error| error.field == Some(name))
     }
 
+    /// Renders a text input with `if_empty` as its placeholder. The field `password` is masked, and
+    /// is not filled in again.
     pub(super) fn input(&self, name: &str, label: &str, if_empty: &str, help: &str) -> Markup {
         let is_invalid = self.is_invalid(name);
         let is_secret = name == "password";
+        let input_type = if is_secret { "password" } else { "text" };
+        let autocomplete = if is_secret { "new-password" } else { "off" };
+        let value = if is_secret { None } else { Some(self.entries.raw(name)) };
         let control = html! {
-            input id={ "vm-" (name) } name=(name) type=(if is_secret { "password" } else { "text" }) value=[(!is_secret).then(|| self.entries.raw(name))]
-                placeholder=(if_empty) spellcheck="false" autocapitalize="off" autocomplete=(if is_secret { "new-password" } else { "off" })
-                autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) };
+            input id={ "vm-" (name) } name=(name) type=(input_type) value=[value]
+                placeholder=(if_empty) spellcheck="false" autocapitalize="off"
+                autocomplete=(autocomplete) autofocus[is_invalid]
+                aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) };
         };
         self.field(name, label, help, &control)
     }
@@ -70,17 +81,25 @@ impl<'w> Widgets<'w> {
     pub(super) fn textarea(&self, name: &str, label: &str, help: &str) -> Markup {
         let is_invalid = self.is_invalid(name);
         let control = html! {
-            textarea id={ "vm-" (name) } name=(name) rows="3" spellcheck="false" autofocus[is_invalid]
-                aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) } { (self.entries.raw(name)) }
+            textarea id={ "vm-" (name) } name=(name) rows="3" spellcheck="false"
+                autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")]
+                aria-describedby={ "help-" (name) }
+            {
+                (self.entries.raw(name))
+            }
         };
         html! { div.wide { (self.field(name, label, help, &control)) } }
     }
 
-    pub(super) fn select(&self, name: &str, label: &str, all: &[Choice], help: &str) -> Markup {
+    pub(super) fn select(&self, name: &str, label: &str, options: &[Choice], help: &str) -> Markup {
         let is_invalid = self.is_invalid(name);
         let control = html! {
-            select id={ "vm-" (name) } name=(name) autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) } {
-                @for (value, label) in all { option value=(value) selected[value == self.entries.raw(name)] { (label) } }
+            select id={ "vm-" (name) } name=(name) autofocus[is_invalid]
+                aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) }
+            {
+                @for (value, label) in options {
+                    option value=(value) selected[value == self.entries.raw(name)] { (label) }
+                }
             }
         };
         self.field(name, label, help, &control)
@@ -90,14 +109,25 @@ impl<'w> Widgets<'w> {
         render_checkbox(name, label, help, self.entries.is_on(name))
     }
 
+    /// Renders a control with its label, its help, and the error if that is about this field.
     pub(super) fn field(&self, name: &str, label: &str, help: &str, control: &Markup) -> Markup {
         let labels = &self.view.messages().forms;
-        let error = self.error.filter(|_| self.is_invalid(name));
-        let error = error.map(|it| FieldError::at(name, &it.error));
-        self.is_error_shown.set(self.is_error_shown.get() || error.is_some());
+        let is_required = matches!(name, "name" | "image");
+        let error = match self.error {
+            Some(rejection) if self.is_invalid(name) => {
+                Some(FieldError::at(name, &rejection.error))
+            }
+            _ => None,
+        };
+        if error.is_some() {
+            self.is_error_shown.set(true);
+        }
         html! {
             div.field {
-                label for={ "vm-" (name) } { (label) @if matches!(name, "name" | "image") { (labels.space) em { (labels.required) } } }
+                label for={ "vm-" (name) } {
+                    (label)
+                    @if is_required { (labels.space) em { (labels.required) } }
+                }
                 (control)
                 div id={ "help-" (name) } {
                     (FieldError::render_at(self.view, error.as_ref(), name, name))
@@ -131,6 +161,7 @@ pub(super) struct RowAction<'r> {
 }
 
 impl RowAction<'_> {
+    /// Renders a button that acts without a confirmation.
     pub(super) fn immediate(&self, action: &str, label: &str) -> Markup {
         let id = self.id(action);
         html! {
@@ -143,16 +174,27 @@ impl RowAction<'_> {
     pub(super) fn confirmed(&self, action: &str, label: &str, consequence: &str) -> Markup {
         let id = self.id(action);
         let body = html! { p.break { (consequence) } (self.inputs(action)) };
+        let dialog = Confirmation {
+            id: &id,
+            title: label,
+            action: self.url,
+            body,
+            button: label,
+            is_destructive: true,
+        };
         html! {
             button.btn.quiet.s-btn popovertarget=(id) { (label) }
-            (Confirmation { id: &id, title: label, action: self.url, body, button: label, is_destructive: true }.render(self.view))
+            (dialog.render(self.view))
         }
     }
 
+    /// Returns the element ID for an action on this row.
     fn id(&self, action: &str) -> String {
-        self.fields
-            .iter()
-            .fold(action.to_owned(), |id, (_, value)| format!("{id}-{}", url_encoded(value, false)))
+        let mut id = action.to_owned();
+        for (_, value) in self.fields {
+            id = format!("{id}-{}", url_encoded(value, false));
+        }
+        id
     }
 
     fn inputs(&self, action: &str) -> Markup {
