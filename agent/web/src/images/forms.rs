@@ -26,14 +26,16 @@ impl DownloadForm {
         storage: &str,
         node: Option<String>,
     ) -> Result<DownloadImage, ApiError> {
-        let optional = |text: &str| Some(text.trim().to_owned()).filter(|it| !it.is_empty());
-        let name = optional(&self.name).map(ImageName::try_from).transpose();
+        let name = match non_empty(&self.name) {
+            Some(text) => Some(parse_image_name(text)?),
+            None => None,
+        };
         Ok(DownloadImage {
             node,
             storage: storage.to_owned().into(),
             url: self.url.clone(),
-            name: name.map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?,
-            sha256: optional(&self.sha256),
+            name,
+            sha256: non_empty(&self.sha256),
         })
     }
 
@@ -44,9 +46,14 @@ impl DownloadForm {
         error: Option<&ApiError>,
     ) -> Markup {
         let labels = &view.messages().images;
-        let url = html! { input #download-url name="url" type="url" value=(self.url) placeholder="https://" autocomplete="off" required autofocus[error.is_some()]; };
+        let url = html! {
+            input #download-url name="url" type="url" value=(self.url) placeholder="https://"
+                autocomplete="off" required autofocus[error.is_some()];
+        };
         html! {
-            form.panel #download method="post" action=(url_on_node(&location.storage, "", &location.node)) {
+            form.panel #download method="post"
+                action=(url_on_node(&location.storage, "", &location.node))
+            {
                 header { h2 { (labels.download_title) } }
                 div.body.fields {
                     @if let Some(error) = error { (view.render_error(error)) }
@@ -59,13 +66,27 @@ impl DownloadForm {
     }
 }
 
+/// Returns the trimmed text, unless it is empty.
+fn non_empty(text: &str) -> Option<String> {
+    let text = text.trim();
+    if text.is_empty() { None } else { Some(text.to_owned()) }
+}
+
+fn parse_image_name(text: String) -> Result<ImageName, ApiError> {
+    ImageName::try_from(text)
+        .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
+}
+
 pub(super) fn render_upload_form(view: &View, location: &ImageLocation) -> Markup {
     let labels = &view.messages().images;
     let file = html! { input #upload-file type="file" accept=".iso,.qcow2,.raw,.img" required; };
     html! {
-        form.panel #upload data-keep data-url={ (ROOT) "images/" (url_encoded(&location.storage, false)) } data-node=(location.node)
-            data-window=(UPLOAD_WINDOW_BYTES) data-chunk=(UPLOAD_CHUNK_BYTES) data-verifying=(labels.verifying)
-            data-cancelled=(labels.cancelled) data-lost=(labels.lost) data-unreadable=(labels.unreadable)
+        form.panel #upload data-keep
+            data-url={ (ROOT) "images/" (url_encoded(&location.storage, false)) }
+            data-node=(location.node)
+            data-window=(UPLOAD_WINDOW_BYTES) data-chunk=(UPLOAD_CHUNK_BYTES)
+            data-verifying=(labels.verifying) data-cancelled=(labels.cancelled)
+            data-lost=(labels.lost) data-unreadable=(labels.unreadable)
         {
             header { h2 { (labels.upload_title) } }
             p.body.no-js { (with_inline_code(labels.needs_script)) }
@@ -84,12 +105,20 @@ pub(super) fn render_upload_form(view: &View, location: &ImageLocation) -> Marku
     }
 }
 
+/// Renders the optional fields that both forms have. `form` is the prefix of their IDs.
 fn render_options(view: &View, form: &str, name: &str, sha256: &str) -> Markup {
     let labels = &view.messages().images;
+    let fields = [
+        ("name", labels.name, labels.name_help, name),
+        ("sha256", "SHA-256", labels.checksum_help, sha256),
+    ];
     html! {
-        @for (field, label, help, value) in [("name", labels.name, labels.name_help, name), ("sha256", "SHA-256", labels.checksum_help, sha256)] {
+        @for (field, label, help, value) in fields {
             @let id = format!("{form}-{field}");
-            (render_field(&id, label, help, &html! { input id=(id) name=(field) value=(value) autocomplete="off" spellcheck="false"; }))
+            @let control = html! {
+                input id=(id) name=(field) value=(value) autocomplete="off" spellcheck="false";
+            };
+            (render_field(&id, label, help, &control))
         }
     }
 }

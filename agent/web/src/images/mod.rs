@@ -63,8 +63,11 @@ async fn start_download(
     Path(storage): Path<String>,
     Form(form): Form<DownloadForm>,
 ) -> Response {
-    let request = form.to_request(&storage, view.query_value("node"));
-    match async { view.call(request?).await }.await {
+    let outcome = match form.to_request(&storage, view.query_value("node")) {
+        Ok(request) => view.call(request).await,
+        Err(error) => Err(error),
+    };
+    match outcome {
         Ok(started) => redirect_to_task(&started),
         Err(error) => render_content(&view, &storage, &form, Some(&error)).await,
     }
@@ -76,33 +79,47 @@ async fn render_content(
     form: &DownloadForm,
     error: Option<&ApiError>,
 ) -> Response {
-    // The task comes first, so that the list is never older than its state.
     let labels = &view.messages().images;
+
+    // Read the task before the images, so that the list is never older than the task's state.
     let task = render_task(view).await;
     let request = ListImages { node: view.query_value("node"), storage: id.to_owned() };
     let (list, storages) =
         tokio::join!(view.call(request), view.visible_items(ListImageStorages {}));
-    let storage = storages.iter().find(|it| it.id == id);
-    let node =
-        list.as_ref().ok().map(|it| it.location.node.clone()).or_else(|| view.query_value("node"));
+
+    let storage = storages.iter().find(|storage| storage.id == id);
+    let node = match &list {
+        Ok(list) => Some(list.location.node.clone()),
+        Err(_) => view.query_value("node"),
+    };
     let storage_id = StorageId::from(id.to_owned());
     let denial = view.render_denied_notice(Verb::SETTINGS_IMAGES.on(storage_id.resource()));
+
     let content = html! {
         header.head { div {
             h1 { (labels.content) }
             ul.facts {
                 li { (id) }
-                @if let Some(storage) = storage { li { (if storage.shared { labels.shared } else { labels.not_shared }) } }
+                @if let Some(storage) = storage {
+                    li { (if storage.shared { labels.shared } else { labels.not_shared }) }
+                }
             }
         } }
-        @if let Some(storage) = storage.filter(|it| !it.shared || list.is_err()) { (render_node_tabs(view, storage, node.as_deref())) }
+        @if let Some(storage) = storage {
+            @if !storage.shared || list.is_err() {
+                (render_node_tabs(view, storage, node.as_deref()))
+            }
+        }
         script type="module" src=(UPLOAD_SCRIPT.path()) {}
         div.stack #content {
             (task)
             @match &list {
                 Ok(list) => {
                     (table::render_images(view, list, denial.is_none()))
-                    (denial.unwrap_or_else(|| render_forms(view, &list.location, form, error)))
+                    @match &denial {
+                        Some(why) => (why),
+                        None => (render_forms(view, &list.location, form, error)),
+                    }
                 }
                 Err(error) => (view.render_error(error)),
             }
@@ -120,7 +137,8 @@ fn render_forms(
 ) -> Markup {
     html! {
         div.image-forms #add-image {
-            // The script would upload with the privileges of the user who has signed in.
+            // No upload during impersonation: the script would upload with the privileges of the
+            // user who has signed in.
             @if view.impersonator.is_none() { (forms::render_upload_form(view, location)) }
             (form.render(view, location, error))
         }
@@ -131,7 +149,11 @@ fn render_node_tabs(view: &View, storage: &ImageStorage, current: Option<&str>) 
     html! {
         nav.tabs #storage-nodes aria-label=(view.messages().nodes.node) {
             @for node in storage.nodes.iter().chain(&storage.other_nodes) {
-                a href=(url_on_node(&storage.id, "", node)) aria-current=[(current == Some(node)).then_some("page")] { (node) }
+                a href=(url_on_node(&storage.id, "", node))
+                    aria-current=[(current == Some(node)).then_some("page")]
+                {
+                    (node)
+                }
             }
         }
     }
@@ -148,7 +170,9 @@ async fn render_task(view: &View) -> Markup {
     html! {
         section.panel #image-task data-live[record.status == TaskStatus::Running] {
             header { h2.break { (record.target) } (render_status(view, &details)) }
-            div.body.break { @for line in record.output.lines() { p { (view.render_message(line)) } } }
+            div.body.break {
+                @for line in record.output.lines() { p { (view.render_message(line)) } }
+            }
         }
     }
 }

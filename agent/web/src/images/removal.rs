@@ -33,7 +33,9 @@ pub(super) async fn show_confirmation(
                 }
                 div.foot {
                     button.btn.danger.primary { (labels.remove_title) }
-                    a.btn href=(url_on_node(storage, "", node)) autofocus { (view.messages().shell.cancel) }
+                    a.btn href=(url_on_node(storage, "", node)) autofocus {
+                        (view.messages().shell.cancel)
+                    }
                 }
             }
         }
@@ -45,12 +47,11 @@ pub(super) async fn remove_image(
     view: View,
     Path((storage, name)): Path<(String, ImageName)>,
 ) -> Response {
-    match view
-        .call(RemoveImage { node: view.query_value("node"), storage: storage.into(), name })
-        .await
-    {
+    let request = RemoveImage { node: view.query_value("node"), storage: storage.into(), name };
+    match view.call(request).await {
         Ok(started) => {
-            // Most removals end within this short wait. The next page reports the outcome.
+            // Most removals end within this short wait. The result is not needed here, because the
+            // next page reports the outcome.
             let _ = view.call(FollowTask::until_end(&started.task)).await;
             redirect_to_task(&started)
         }

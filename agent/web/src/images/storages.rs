@@ -17,7 +17,11 @@ pub(super) async fn show_storages(view: View) -> Response {
             div.body {
                 @if storages.is_empty() { p.soft { (labels.no_storages) } }
                 @for storage in &storages {
-                    p { a href=(content_url(&storage.id)) { b { (storage.id) } } " " span.soft { (storage.nodes.join(", ")) } }
+                    p {
+                        a href=(content_url(&storage.id)) { b { (storage.id) } }
+                        " "
+                        span.soft { (storage.nodes.join(", ")) }
+                    }
                 }
             }
         }

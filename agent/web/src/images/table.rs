@@ -1,7 +1,7 @@
 //! The table of a storage's images.
 
 use maud::{Markup, html};
-use peerage_api::images::{Image, ImageList};
+use peerage_api::images::{Image, ImageList, ImageLocation};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Resource, Verb};
 
@@ -11,16 +11,15 @@ use crate::view::View;
 
 pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> Markup {
     let labels = &view.messages().images;
-    let age = |image: &Image| view.agent.now_ms().saturating_sub(image.modified_ms) as f64 / 1e3;
-    let mut images = Vec::from_iter(&list.images);
+    let mut images: Vec<&Image> = list.images.iter().collect();
     view.sort_rows(&mut images, |image, column| {
         Some(match column {
             "size" => SortKey::number(Some(image.size.0 as f64)),
-            "age" => SortKey::number(Some(age(image))),
+            "age" => SortKey::number(Some(age_s(view, image))),
             _ => SortKey::text(image.name.as_str()),
         })
     });
-    let storage = &list.location.storage;
+
     let node = &list.location.node;
     let can_create = view.denial_reason(Verb::GUEST_CREATE.on(Resource::Node(node))).is_none();
     let columns = [
@@ -34,32 +33,67 @@ pub(super) fn render_images(view: &View, list: &ImageList, can_remove: bool) -> 
     ];
     html! {
         section.panel #images aria-label=(labels.images) {
-            @if images.is_empty() { div.body { p.soft { (labels.none) } } } @else {
+            @if images.is_empty() {
+                div.body { p.soft { (labels.none) } }
+            } @else {
                 table.list.cards {
                     thead { tr { (view.render_headings(&columns)) } }
                     tbody { @for image in images {
-                        tr data-key=(image.name) {
-                            td.lead-c.break {
-                                b { (image.name) }
-                                @if let Some(problem) = &image.problem { span.sub2 { (view.render_message(problem)) } }
-                                @if let Some(sha256) = &image.sha256 { span.sub2 title="SHA-256" { (sha256) } }
-                            }
-                            td { @match image.format { Some(format) => (format.as_str()), None => span.s.warn { (labels.unusable) } } }
-                            td.nowrap data-th=(labels.size) { (image.size) }
-                            td.nowrap data-th=(labels.disk_size) { @if image.format.is_some() { (image.virtual_size) } }
-                            td data-th=(labels.used_by) { (image.used_by) }
-                            td.nowrap data-th=(labels.age) { (view.render_age(age(image))) }
-                            td.do {
-                                @if can_create && image.format.is_some() {
-                                    @let reference = url_encoded(&format!("{storage}/{}", image.name), false);
-                                    a.btn.quiet.s-btn href={ "/guests/new?node=" (url_encoded(node, false)) "&image=" (reference) } { (view.messages().vms.create_vm) }
-                                }
-                                @if can_remove { a.btn.quiet.s-btn href=(removal_url(&list.location, &image.name)) { (labels.remove) } }
-                            }
-                        }
+                        (render_row(view, &list.location, image, can_create, can_remove))
                     } }
                 }
             }
         }
     }
+}
+
+fn render_row(
+    view: &View,
+    location: &ImageLocation,
+    image: &Image,
+    can_create: bool,
+    can_remove: bool,
+) -> Markup {
+    let labels = &view.messages().images;
+    let ImageLocation { storage, node, .. } = location;
+    html! {
+        tr data-key=(image.name) {
+            td.lead-c.break {
+                b { (image.name) }
+                @if let Some(problem) = &image.problem {
+                    span.sub2 { (view.render_message(problem)) }
+                }
+                @if let Some(sha256) = &image.sha256 { span.sub2 title="SHA-256" { (sha256) } }
+            }
+            td {
+                @match image.format {
+                    Some(format) => (format.as_str()),
+                    None => span.s.warn { (labels.unusable) }
+                }
+            }
+            td.nowrap data-th=(labels.size) { (image.size) }
+            td.nowrap data-th=(labels.disk_size) {
+                @if image.format.is_some() { (image.virtual_size) }
+            }
+            td data-th=(labels.used_by) { (image.used_by) }
+            td.nowrap data-th=(labels.age) { (view.render_age(age_s(view, image))) }
+            td.do {
+                @if can_create && image.format.is_some() {
+                    @let reference = url_encoded(&format!("{storage}/{}", image.name), false);
+                    @let node = url_encoded(node, false);
+                    a.btn.quiet.s-btn href={ "/guests/new?node=" (node) "&image=" (reference) } {
+                        (view.messages().vms.create_vm)
+                    }
+                }
+                @if can_remove {
+                    a.btn.quiet.s-btn href=(removal_url(location, &image.name)) { (labels.remove) }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the seconds since an image was last modified.
+fn age_s(view: &View, image: &Image) -> f64 {
+    view.agent.now_ms().saturating_sub(image.modified_ms) as f64 / 1e3
 }
