@@ -30,18 +30,24 @@ use crate::worker::Worker;
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A twentieth of the scratch file system stays free, but at most this.
+/// The scratch file system's size is divided by this to get the space that must stay free.
+const SCRATCH_RESERVE_DIVISOR: u64 = 20;
+/// The upper limit of that reserve.
 const SCRATCH_RESERVE_MAX: ByteSize = ByteSize::gib(2);
 
 /// The directories of an export. They are recorded before they are created.
 #[derive(Serialize, Deserialize)]
 struct Journal {
     format: u32,
+    /// For the socket of the VM's QEMU.
     qemu_sockets: String,
+    /// For the socket of qemu-nbd.
     own_sockets: String,
+    /// For the old data of the blocks that the VM overwrites during the backup.
     scratch: String,
 }
 
+/// An export whose journal is on disk. It holds the export lock, which keeps a recovery away.
 pub(crate) struct Export<'a> {
     worker: &'a Worker,
     editor: &'a DiskEditor<'a>,
@@ -65,14 +71,14 @@ impl<'a> Export<'a> {
             LockMode::Exclusive,
             LOCK_TIMEOUT,
         )?;
-        let [qemu_sockets, own_sockets] =
-            rand::random::<[u32; 2]>().map(|it| format!("/run/libvirt/bak{:06x}", it >> 8));
-        let scratch = format!(
-            "{}/{}.scratch",
-            worker.policy.backups.scratch.as_ref().unwrap_or(&worker.state.0).display(),
-            spec.id
-        );
-        let journal = Journal { format: FORMAT, qemu_sockets, own_sockets, scratch };
+
+        let scratch_root = worker.policy.backups.scratch.as_ref().unwrap_or(&worker.state.0);
+        let journal = Journal {
+            format: FORMAT,
+            qemu_sockets: random_socket_dir(),
+            own_sockets: random_socket_dir(),
+            scratch: format!("{}/{}.scratch", scratch_root.display(), spec.id),
+        };
         worker.state.write_json(&spec.id, EXPORT, &journal)?;
         Ok(Self { worker, editor, spec, since, journal, _lock })
     }
@@ -81,43 +87,48 @@ impl<'a> Export<'a> {
     pub(crate) fn begin(&self, bitmap: Option<&str>, freezes: bool) -> Result<Consistency> {
         let Self { worker, journal, since, .. } = self;
         let id = &self.spec.id;
-        let open = Vec::from_iter(
-            self.spec.disks.iter().filter_map(|it| Some((it, self.editor.find_open(it)?))),
-        );
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
         }
-        if let Some(name) = bitmap {
-            let mut closed = self.spec.disks.iter().filter(|it| !self.editor.is_open(it));
-            closed.try_for_each(|disk| self.editor.add_bitmap(disk, name))?;
+
+        // Closed disks get their bitmap here, and open disks from libvirt's job below.
+        let mut open_disks = Vec::new();
+        for disk in &self.spec.disks {
+            if let Some(open_disk) = self.editor.find_open(disk) {
+                open_disks.push((disk, open_disk));
+            } else if let Some(name) = bitmap {
+                self.editor.add_bitmap(disk, name)?;
+            }
         }
-        if open.is_empty() {
+        if open_disks.is_empty() {
             return Ok(Consistency::Stopped);
         }
+
         self.check_scratch_space()?;
         let sockets = Sockets::in_dir(&journal.qemu_sockets, &self.spec.name);
-        worker
-            .state
-            .read(id)?
-            .iter()
-            .try_for_each(|record| sockets.give_to_qemu(record.qemu_user))?;
-        if let Some(name) = since {
-            worker
-                .libvirt
-                .call(async |it| it.record_checkpoint(id, &checkpoint_xml(name, &open)).await)?;
+        if let Some(record) = worker.state.read(id)? {
+            sockets.give_to_qemu(record.qemu_user)?;
         }
+        if let Some(name) = since {
+            let xml = checkpoint_xml(name, &open_disks);
+            worker.libvirt.call(async |admin| admin.record_checkpoint(id, &xml).await)?;
+        }
+
         let socket = &sockets.path(DataChannel::Mirror);
-        let job = PullBackup { disks: &open, socket, scratch_dir: &journal.scratch, since: *since }
-            .to_xml();
-        let checkpoint = bitmap.map(|name| checkpoint_xml(name, &open));
-        let begin = || {
-            worker.libvirt.call_within(JOB_TIMEOUT, async |it| {
-                it.begin_backup(id, &job, checkpoint.as_deref()).await
+        let job =
+            PullBackup { disks: &open_disks, socket, scratch_dir: &journal.scratch, since: *since };
+        let job_xml = job.to_xml();
+        let checkpoint = bitmap.map(|name| checkpoint_xml(name, &open_disks));
+        let begin_job = || {
+            worker.libvirt.call_within(JOB_TIMEOUT, async |admin| {
+                admin.begin_backup(id, &job_xml, checkpoint.as_deref()).await
             })
         };
-        match freezes {
-            true => while_frozen(worker, id, &self.spec.name, begin),
-            false => begin().map(|()| Consistency::Crash),
+        if freezes {
+            while_frozen(worker, id, &self.spec.name, begin_job)
+        } else {
+            begin_job()?;
+            Ok(Consistency::Crash)
         }
     }
 
@@ -125,11 +136,14 @@ impl<'a> Export<'a> {
     pub(crate) fn check_scratch_space(&self) -> Result<()> {
         let dir = &self.journal.scratch;
         let usage = rustix::fs::statvfs(dir).at(dir)?;
-        let reserve = (usage.f_blocks / 20).min(SCRATCH_RESERVE_MAX.0 / usage.f_frsize.max(1));
-        if usage.f_bavail < reserve && self.spec.disks.iter().any(|it| self.editor.is_open(it)) {
+        let reserve = (usage.f_blocks / SCRATCH_RESERVE_DIVISOR)
+            .min(SCRATCH_RESERVE_MAX.0 / usage.f_frsize.max(1));
+        if usage.f_bavail < reserve && self.spec.disks.iter().any(|disk| self.editor.is_open(disk))
+        {
             fail!(
                 Failed,
-                "{dir} has too little space for what the VM overwrites during its backup: free some, or set `scratch` of [backups] in helper.toml"
+                "{dir} has too little space for what the VM overwrites during its backup: free \
+                 some, or set `scratch` of [backups] in helper.toml"
             );
         }
         Ok(())
@@ -141,34 +155,28 @@ impl<'a> Export<'a> {
         disk: &Disk,
         read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
     ) -> Result<T> {
-        let read_from = |sockets: Sockets, kind, bitmap: Option<&str>| {
-            let Some(stream) = sockets.connect(kind) else {
-                fail!(
-                    Failed,
-                    "QEMU has ended the backup early, as it does when the VM is stopped: make the backup again"
-                );
-            };
-            let result = read(stream.try_clone().at("NBD")?, bitmap.map(str::to_owned));
-            // The reader may be stuck, and must not hold the export up.
-            let _ = stream.shutdown(Shutdown::Both);
-            result
-        };
         if self.editor.is_open(disk) {
             let sockets = Sockets::in_dir(&self.journal.qemu_sockets, &self.spec.name);
-            return read_from(sockets, DataChannel::Mirror, self.since.map(|_| PullBackup::BITMAP));
+            let bitmap = if self.since.is_some() { Some(PullBackup::BITMAP) } else { None };
+            return read_export(&sockets, DataChannel::Mirror, bitmap, read);
         }
+
+        // QEMU does not have the disk open, so qemu-nbd serves it while `read` runs.
         let sockets = Sockets::in_dir(&self.journal.own_sockets, "vm");
         let channel = &self.worker.channel;
         let since = self.since;
-        let server = QemuImg::new(channel, &disk.path())?;
+        let qemu_img = QemuImg::new(channel, &disk.path())?;
         let layers = open_verified(&disk.chain)?;
         let socket = sockets.path(DataChannel::Copy);
         thread::scope(|scope| {
             let server = scope.spawn(move || {
-                server.export(&layers, &socket, &disk.name(), since, disk.is_direct)
+                qemu_img.export(&layers, &socket, &disk.name(), since, disk.is_direct)
             });
-            let result =
-                read_from(sockets, DataChannel::Copy, since).inspect_err(|_| channel.cancel());
+            let result = read_export(&sockets, DataChannel::Copy, since, read);
+            if result.is_err() {
+                channel.cancel();
+            }
+            // The server's error takes precedence, unless the server was only cancelled.
             match server.join() {
                 Ok(Err(why)) if why.kind != VmErrorKind::Cancelled => Err(why),
                 _ => result,
@@ -176,9 +184,36 @@ impl<'a> Export<'a> {
         })
     }
 
+    /// Ends libvirt's job, and removes the directories and the journal.
     pub(crate) fn end(self) -> Result<()> {
         clean_up(self.worker, &self.spec.id, &self.journal)
     }
+}
+
+/// Returns a path that ends in six random hexadecimal digits.
+fn random_socket_dir() -> String {
+    format!("/run/libvirt/bak{:06x}", rand::random::<u32>() >> 8)
+}
+
+/// Connects to an NBD server, calls `read`, and shuts the connection down.
+fn read_export<T>(
+    sockets: &Sockets,
+    kind: DataChannel,
+    bitmap: Option<&str>,
+    read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
+) -> Result<T> {
+    let Some(stream) = sockets.connect(kind) else {
+        fail!(
+            Failed,
+            "QEMU has ended the backup early, as it does when the VM is stopped: make the backup \
+             again"
+        );
+    };
+    let result = read(stream.try_clone().at("NBD")?, bitmap.map(str::to_owned));
+    // The reader may be stuck, and must not hold the export up. A failure means that the connection
+    // has already ended.
+    let _ = stream.shutdown(Shutdown::Both);
+    result
 }
 
 /// Ends the export of a worker that has died. It leaves the VM's lock alone, which a start needs.
@@ -187,40 +222,55 @@ pub(crate) fn recover(worker: &Worker, id: &VmId, wait: Duration) -> Result<()> 
         return Ok(());
     }
     let _lock = worker.state.lock(format_args!("{id}.{EXPORT}"), LockMode::Exclusive, wait)?;
-    worker.state.read_json(id, EXPORT)?.map_or(Ok(()), |journal| clean_up(worker, id, &journal))
+    match worker.state.read_json(id, EXPORT)? {
+        Some(journal) => clean_up(worker, id, &journal),
+        None => Ok(()),
+    }
 }
 
 fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    let steps = || {
-        if worker.libvirt.state(id)?.is_some() {
-            end_job(worker, id, journal)?;
-        }
-        for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
-            optional(fs::remove_dir_all(dir).at(dir))?;
-        }
-        worker.state.remove_file(id, EXPORT)
-    };
-    steps().or_else(|why| {
-        fail!(Interrupted, "the cleanup after a backup has failed, and will be retried: {why}")
-    })
+    if let Err(why) = remove_export(worker, id, journal) {
+        fail!(Interrupted, "the cleanup after a backup has failed, and will be retried: {why}");
+    }
+    Ok(())
 }
 
+fn remove_export(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
+    if worker.libvirt.state(id)?.is_some() {
+        end_job(worker, id, journal)?;
+    }
+    for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
+        optional(fs::remove_dir_all(dir).at(dir))?;
+    }
+    // The journal goes last, so that a recovery repeats the steps above after a failure.
+    worker.state.remove_file(id, EXPORT)
+}
+
+/// Aborts the export's backup job, and removes libvirt's records of peerage's checkpoints.
 fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
     let libvirt = &worker.libvirt;
     let deadline = Instant::now() + JOB_TIMEOUT;
-    // Another program may have a job of its own.
-    while libvirt
-        .call(async |it| it.backup_xml(id).await)?
-        .is_some_and(|it| it.contains(&journal.qemu_sockets))
-    {
-        let aborted = libvirt.call(async |it| it.abort_job(id).await);
+    while is_job_running(worker, id, journal)? {
+        let aborted = libvirt.call(async |admin| admin.abort_job(id).await);
         if Instant::now() > deadline {
             aborted?;
             fail!(Busy, "libvirt is still working on the VM");
         }
         thread::sleep(POLL_INTERVAL);
     }
-    let checkpoints = libvirt.call(async |it| it.checkpoints(id).await)?;
-    let mut own = checkpoints.iter().filter(|it| it.starts_with(BITMAP_PREFIX));
-    own.try_for_each(|name| libvirt.call(async |it| it.forget_checkpoint(id, name).await))
+
+    let checkpoints = libvirt.call(async |admin| admin.checkpoints(id).await)?;
+    for name in &checkpoints {
+        if name.starts_with(BITMAP_PREFIX) {
+            libvirt.call(async |admin| admin.forget_checkpoint(id, name).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether libvirt runs the job of this export. The socket's directory distinguishes that
+/// job from the backup job of another program.
+fn is_job_running(worker: &Worker, id: &VmId, journal: &Journal) -> Result<bool> {
+    let job_xml = worker.libvirt.call(async |admin| admin.backup_xml(id).await)?;
+    Ok(job_xml.is_some_and(|xml| xml.contains(&journal.qemu_sockets)))
 }

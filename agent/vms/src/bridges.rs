@@ -1,4 +1,7 @@
 //! The host's bridges, and the VLANs of their ports.
+//!
+//! The worker checks a VM's networks against the bridges, and the hook sets the VLANs at each
+//! start.
 
 use peerage_model::network::{HOST_GROUP, VNET_GROUP};
 use peerage_vm::{Result, fail};
@@ -19,17 +22,19 @@ pub(crate) struct HostBridge {
 pub(crate) fn list_bridges() -> Result<Vec<HostBridge>> {
     let output = run(&["ip", "-json", "-details", "link", "show", "type", "bridge"])?;
     let devices: Vec<Value> = serde_json::from_str(&output).at("ip")?;
-    let bridges = devices.iter().filter_map(|device| {
-        let parameters = &device["linkinfo"]["info_data"];
-        Some(HostBridge {
-            name: device["ifname"].as_str()?.to_owned(),
-            mtu: device["mtu"].as_u64()? as u32,
-            is_vlan_aware: parameters["vlan_filtering"] == 1,
-            is_ours: matches!(device["group"].as_str()?.parse(), Ok(HOST_GROUP | VNET_GROUP)),
-            default_vlan: parameters["vlan_default_pvid"].as_u64().unwrap_or(1),
-        })
-    });
-    Ok(bridges.collect())
+    Ok(devices.iter().filter_map(parse_bridge).collect())
+}
+
+/// Parses one device in the output of `ip -json -details link show`.
+fn parse_bridge(device: &Value) -> Option<HostBridge> {
+    let parameters = &device["linkinfo"]["info_data"];
+    Some(HostBridge {
+        name: device["ifname"].as_str()?.to_owned(),
+        mtu: device["mtu"].as_u64()? as u32,
+        is_vlan_aware: parameters["vlan_filtering"] == 1,
+        is_ours: matches!(device["group"].as_str()?.parse(), Ok(HOST_GROUP | VNET_GROUP)),
+        default_vlan: parameters["vlan_default_pvid"].as_u64().unwrap_or(1),
+    })
 }
 
 pub(crate) fn find_bridge(name: &str) -> Result<HostBridge> {
@@ -55,7 +60,7 @@ impl HostBridge {
         if self.default_vlan != 0 {
             run(&["bridge", "vlan", "del", "dev", port, "vid", &self.default_vlan.to_string()])?;
         }
-        run(&["bridge", "vlan", "add", "dev", port, "vid", &tag.to_string(), "pvid", "untagged"])
-            .map(drop)
+        run(&["bridge", "vlan", "add", "dev", port, "vid", &tag.to_string(), "pvid", "untagged"])?;
+        Ok(())
     }
 }

@@ -1,4 +1,7 @@
 //! The worker's end of its socket to the agent.
+//!
+//! The worker sends events as lines of JSON. The agent sends length-prefixed frames, such as the
+//! data of an upload, and cancels the operation by closing the socket.
 
 use std::fmt::Display;
 use std::io::{self, Read as _, Write as _};
@@ -48,6 +51,8 @@ impl Channel {
         let (sender, frames) = sync_channel(FRAMES_MAX);
         thread::spawn(move || {
             while reader.forward_frame(&sender).is_some() {}
+
+            // The agent has closed the socket, or no more frames can be forwarded.
             reader.cancel();
             drop(sender);
             thread::sleep(grace);
@@ -56,15 +61,16 @@ impl Channel {
         Ok((channel, frames))
     }
 
-    /// Sends an event. The work goes on if the agent is gone.
+    /// Sends an event.
     pub(crate) fn send(&self, event: &VmEvent) {
-        let _turn = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        // The work, or its undoing, must go on even if the agent is gone.
         let _ = (&self.socket).write_all(&encode(event));
     }
 
     /// Sends a short event with a socket.
     pub(crate) fn send_socket(&self, event: &VmEvent, socket: BorrowedFd<'_>) {
-        let _turn = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = send_with_fd(&self.socket, &encode(event), socket);
     }
 
@@ -81,8 +87,9 @@ impl Channel {
         let mut next = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
         if Instant::now() >= *next {
             *next = Instant::now() + PROGRESS_INTERVAL;
-            let _ =
-                send(&self.socket, &encode(&VmEvent::Progress(done, total)), SendFlags::DONTWAIT);
+            let line = encode(&VmEvent::Progress(done, total));
+            // The next report supersedes a lost one.
+            let _ = send(&self.socket, &line, SendFlags::DONTWAIT);
         }
     }
 
@@ -95,11 +102,16 @@ impl Channel {
         if self.is_cancelled.load(Ordering::Relaxed) { Err(cancelled()) } else { Ok(()) }
     }
 
+    /// Reads one frame and passes it on. Returns `None` if the socket or the receiver is closed, or
+    /// the frame is too large.
     fn forward_frame(&self, sender: &SyncSender<Vec<u8>>) -> Option<()> {
-        let mut length = [0; 4];
-        (&self.socket).read_exact(&mut length).ok()?;
-        let length =
-            Some(u32::from_be_bytes(length) as usize).filter(|it| *it <= FRAME_BYTES_MAX)?;
+        let mut prefix = [0; 4];
+        (&self.socket).read_exact(&mut prefix).ok()?;
+        let length = u32::from_be_bytes(prefix) as usize;
+        if length > FRAME_BYTES_MAX {
+            return None;
+        }
+
         let mut frame = vec![0; length];
         (&self.socket).read_exact(&mut frame).ok()?;
         sender.send(frame).ok()

@@ -1,7 +1,7 @@
-//! The internal snapshots and dirty bitmaps of a VM's qcow2 disks. They are reached through QMP while
-//! QEMU has a disk open, and with qemu-img otherwise.
+//! The internal snapshots and dirty bitmaps of a VM's qcow2 disks. They are reached through QMP
+//! while QEMU has a disk open, and with qemu-img otherwise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_guest::vm::{ImageFormat, VmId};
@@ -21,7 +21,7 @@ pub(crate) const BITMAP_PREFIX: &str = "peerage-";
 /// A backstop for a snapshot, whose time grows with the disk and the memory.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
-/// The disks of one VM. The caller holds its lock, so it cannot start meanwhile.
+/// The disks of one VM. The caller holds the VM's lock, so the VM cannot start meanwhile.
 pub(crate) struct DiskEditor<'a> {
     worker: &'a Worker,
     id: &'a VmId,
@@ -37,18 +37,18 @@ pub(crate) struct DiskMetadata {
     pub(crate) bitmaps: BTreeMap<String, bool>,
     /// The bitmaps of other programs.
     pub(crate) foreign_bitmaps: Vec<String>,
-    /// Whether it has version 3 of qcow2.
+    /// Whether the image has version 3 of qcow2.
     pub(crate) supports_bitmaps: bool,
 }
 
 impl<'a> DiskEditor<'a> {
     pub(crate) fn new(worker: &'a Worker, id: &'a VmId) -> Result<Self> {
-        let live_xml = worker.libvirt.state(id)?.and_then(|it| it.live_xml);
-        Ok(Self {
-            worker,
-            id,
-            open: live_xml.as_deref().map(open_disks).transpose()?.unwrap_or_default(),
-        })
+        let live_xml = worker.libvirt.state(id)?.and_then(|state| state.live_xml);
+        let open = match live_xml {
+            Some(xml) => open_disks(&xml)?,
+            None => BTreeMap::new(),
+        };
+        Ok(Self { worker, id, open })
     }
 
     pub(crate) fn find_open(&self, disk: &Disk) -> Option<&OpenDisk> {
@@ -59,39 +59,26 @@ impl<'a> DiskEditor<'a> {
         self.node(disk).is_some()
     }
 
+    /// Reads a disk's snapshots and bitmaps. Only a qcow2 disk has any.
     pub(crate) fn inspect(&self, disk: &Disk) -> Result<DiskMetadata> {
         if disk.chain.format != ImageFormat::Qcow2 {
             return Ok(DiskMetadata::default());
         }
-        let (image, bitmaps) = match self.node(disk) {
+
+        match self.node(disk) {
             Some(node) => {
-                let all = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
-                let Some(found) = items(&all).find(|it| it["node-name"] == *node) else {
+                let reply = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
+                let Some(info) = items(&reply).find(|info| info["node-name"] == *node) else {
                     fail!(Failed, "QEMU does not report the state of {}", disk.name());
                 };
-                (found["image"].clone(), found["dirty-bitmaps"].clone())
+                Ok(parse_metadata(&info["image"], &info["dirty-bitmaps"]))
             }
             None => {
-                let image = QemuImg::new(&self.worker.channel, &disk.path())?
-                    .info(&open_verified(&disk.chain)?)?;
-                let bitmaps = image["format-specific"]["data"]["bitmaps"].clone();
-                (image, bitmaps)
+                let qemu_img = QemuImg::new(&self.worker.channel, &disk.path())?;
+                let image = qemu_img.info(&open_verified(&disk.chain)?)?;
+                Ok(parse_metadata(&image, &image["format-specific"]["data"]["bitmaps"]))
             }
-        };
-        let name = |it: &Value| it["name"].as_str().map(str::to_owned);
-        let is_valid = |it: &Value| {
-            it["flags"] == json!(["auto"])
-                || (it["recording"] == true && it["inconsistent"] != true)
-        };
-        let bitmaps = items(&bitmaps).filter_map(|it| Some((name(it)?, is_valid(it))));
-        let (bitmaps, foreign): (BTreeMap<_, _>, _) =
-            bitmaps.partition(|it| it.0.starts_with(BITMAP_PREFIX));
-        Ok(DiskMetadata {
-            snapshots: items(&image["snapshots"]).filter_map(name).collect(),
-            bitmaps,
-            foreign_bitmaps: foreign.into_keys().collect(),
-            supports_bitmaps: image["format-specific"]["data"]["compat"] == "1.1",
-        })
+        }
     }
 
     /// Adds a bitmap to a disk that is not open.
@@ -105,83 +92,141 @@ impl<'a> DiskEditor<'a> {
         disk: &Disk,
         is_obsolete: impl Fn(&str) -> bool,
     ) -> Result<()> {
-        let mut bitmaps = self.inspect(disk)?.bitmaps;
-        bitmaps.retain(|name, is_valid| !*is_valid || is_obsolete(name));
-        bitmaps.keys().try_for_each(|name| match self.node(disk) {
-            Some(node) => self
-                .run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))
-                .map(drop),
+        for (name, is_valid) in self.inspect(disk)?.bitmaps {
+            if !is_valid || is_obsolete(&name) {
+                self.remove_bitmap(disk, &name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
+        match self.node(disk) {
+            Some(node) => {
+                self.run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))?;
+                Ok(())
+            }
             None => self.edit(disk, &["bitmap", "--remove"], &[name]),
-        })
+        }
     }
 
     /// Takes a snapshot of those of the disks that are open, all at one instant.
     pub(crate) fn snapshot_open(&self, disks: &[Disk], name: &str) -> Result<()> {
-        let action = |node| json!({"type": "blockdev-snapshot-internal-sync", "data": {"device": node, "name": name}});
-        let actions = Vec::from_iter(disks.iter().filter_map(|it| self.node(it)).map(action));
-        self.run_qmp("transaction", json!({"actions": actions})).map(drop)
+        let mut actions = Vec::new();
+        for node in disks.iter().filter_map(|disk| self.node(disk)) {
+            actions.push(json!({
+                "type": "blockdev-snapshot-internal-sync",
+                "data": {"device": node, "name": name}
+            }));
+        }
+        self.run_qmp("transaction", json!({"actions": actions}))?;
+        Ok(())
     }
 
     /// Takes a snapshot of those of the disks that are not open.
     pub(crate) fn snapshot_closed(&self, disks: &[Disk], name: &str) -> Result<()> {
-        disks
-            .iter()
-            .filter(|it| !self.is_open(it))
-            .try_for_each(|it| self.edit(it, &["snapshot", "-c", name], &[]))
+        for disk in disks {
+            if !self.is_open(disk) {
+                self.edit(disk, &["snapshot", "-c", name], &[])?;
+            }
+        }
+        Ok(())
     }
 
-    /// Rolls a disk back that is not open. QEMU refuses that while it has a bitmap, which would miss it.
+    /// Rolls back a disk that is not open.
+    ///
+    /// Removes peerage's dirty bitmaps first. They would not record the rollback, so QEMU refuses
+    /// to roll back a disk that has one.
     pub(crate) fn apply_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         self.remove_bitmaps(disk, |_| true)?;
         self.edit(disk, &["snapshot", "-a", name], &[])
     }
 
-    /// Deletes a snapshot, if the disk has it. A disk that is lost is skipped, since the snapshots must
-    /// go before a restore in place.
+    /// Deletes a snapshot, if the disk has it. A disk that is lost is skipped, since the snapshots
+    /// must go before a restore in place.
     pub(crate) fn delete_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         if !self.is_open(disk)
             && let Err(why) = open_verified(&disk.chain)
         {
-            // A storage that is only unavailable is waited for.
-            disk.chain.volume.as_file().map(files::exists).transpose()?;
+            // This fails if the storage is only unavailable, so that the deletion is retried.
+            if let Some(file) = disk.chain.volume.as_file() {
+                files::exists(file)?;
+            }
             self.worker.channel.warn(why);
             return Ok(());
         }
+
+        let snapshots = self.inspect(disk)?.snapshots;
+        if !snapshots.iter().any(|snapshot| snapshot == name) {
+            return Ok(());
+        }
         match self.node(disk) {
-            _ if !self.inspect(disk)?.snapshots.iter().any(|it| it == name) => Ok(()),
-            Some(node) => self
-                .run_qmp(
-                    "blockdev-snapshot-delete-internal-sync",
-                    json!({"device": node, "name": name}),
-                )
-                .map(drop),
+            Some(node) => {
+                let arguments = json!({"device": node, "name": name});
+                self.run_qmp("blockdev-snapshot-delete-internal-sync", arguments)?;
+                Ok(())
+            }
             None => self.edit(disk, &["snapshot", "-d", name], &[]),
         }
     }
 
+    /// Returns the name of the disk's block node, if QEMU has the disk open.
     fn node(&self, disk: &Disk) -> Option<&String> {
-        self.find_open(disk).map(|it| &it.node)
+        self.find_open(disk).map(|open_disk| &open_disk.node)
     }
 
+    /// Runs a QMP command. Anything but a query gets the long timeout of a snapshot.
     fn run_qmp(&self, command: &str, arguments: Value) -> Result<Value> {
         let libvirt = &self.worker.libvirt;
         let id = self.id;
-        match command.starts_with("query") {
-            true => libvirt.call(async |it| it.run_qmp(id, command, arguments).await),
-            false => libvirt
-                .call_within(SNAPSHOT_TIMEOUT, async |it| it.run_qmp(id, command, arguments).await),
+        if command.starts_with("query") {
+            libvirt.call(async |admin| admin.run_qmp(id, command, arguments).await)
+        } else {
+            libvirt.call_within(SNAPSHOT_TIMEOUT, async |admin| {
+                admin.run_qmp(id, command, arguments).await
+            })
         }
     }
 
+    /// Runs qemu-img on a disk that is not open, with these arguments before and after the image.
     fn edit(&self, disk: &Disk, before: &[&str], after: &[&str]) -> Result<()> {
-        QemuImg::new(&self.worker.channel, &disk.path())?.edit(
-            &open_verified(&disk.chain)?,
-            before,
-            after,
-        )
+        let qemu_img = QemuImg::new(&self.worker.channel, &disk.path())?;
+        qemu_img.edit(&open_verified(&disk.chain)?, before, after)
     }
 }
 
+/// Parses the description of an image and the list of its bitmaps, from QMP or from qemu-img.
+fn parse_metadata(image: &Value, bitmap_list: &Value) -> DiskMetadata {
+    let mut bitmaps = BTreeMap::new();
+    let mut foreign_bitmaps = BTreeSet::new();
+    for bitmap in items(bitmap_list) {
+        let Some(name) = item_name(bitmap) else { continue };
+        if name.starts_with(BITMAP_PREFIX) {
+            bitmaps.insert(name, is_valid_bitmap(bitmap));
+        } else {
+            foreign_bitmaps.insert(name);
+        }
+    }
+    DiskMetadata {
+        snapshots: items(&image["snapshots"]).filter_map(item_name).collect(),
+        bitmaps,
+        foreign_bitmaps: foreign_bitmaps.into_iter().collect(),
+        supports_bitmaps: image["format-specific"]["data"]["compat"] == "1.1",
+    }
+}
+
+/// Returns whether a bitmap has recorded every write. qemu-img reports `flags`, and QMP reports the
+/// two other fields.
+fn is_valid_bitmap(bitmap: &Value) -> bool {
+    bitmap["flags"] == json!(["auto"])
+        || (bitmap["recording"] == true && bitmap["inconsistent"] != true)
+}
+
+fn item_name(item: &Value) -> Option<String> {
+    item["name"].as_str().map(str::to_owned)
+}
+
+/// Returns the items of a JSON array. Any other value has none.
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

@@ -1,4 +1,5 @@
-//! Converts the errors of system calls and of other programs.
+//! Converts the errors of system calls and of other programs into `VmError`, which the agent
+//! receives.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -14,7 +15,11 @@ pub(crate) trait AtPath<T> {
 
 impl<T, E: Into<io::Error>> AtPath<T> for std::result::Result<T, E> {
     fn at(self, path: impl Display) -> Result<T> {
-        self.map_err(E::into).or_else(|error| match error.kind() {
+        let error: io::Error = match self {
+            Ok(value) => return Ok(value),
+            Err(error) => error.into(),
+        };
+        match error.kind() {
             ErrorKind::NotFound => fail!(NotFound, "{path} does not exist"),
             ErrorKind::AlreadyExists => fail!(Exists, "{path} already exists"),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
@@ -26,7 +31,7 @@ impl<T, E: Into<io::Error>> AtPath<T> for std::result::Result<T, E> {
                 permissions; an NFS export needs no_root_squash"
             ),
             _ => fail!(Failed, "{path}: {error}"),
-        })
+        }
     }
 }
 

@@ -40,7 +40,7 @@ impl FreezeMark {
             format: FORMAT,
             name: name.to_owned(),
             boot: boot_id(),
-            pid: qemu_pid(name).map(|it| it.as_raw_nonzero().get()),
+            pid: qemu_pid(name).map(|pid| pid.as_raw_nonzero().get()),
         }
     }
 }
@@ -54,34 +54,43 @@ pub(crate) fn while_frozen(
 ) -> Result<Consistency> {
     let _lock =
         worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, LOCK_TIMEOUT)?;
-    let obstacle = match ask(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S) {
+    if let Some(why) = find_obstacle(worker, id) {
+        worker.channel.report(why);
+        work()?;
+        return Ok(Consistency::Crash);
+    }
+
+    worker.state.write_json(id, FREEZE, &FreezeMark::new(name))?;
+    // No error may skip the thaw. Even a freeze that has timed out can still take effect.
+    let freeze_result = ask_guest(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
+    let work_result = work();
+    let was_still_frozen = thaw(worker, id, name)?;
+
+    let channel = &worker.channel;
+    let consistency = match freeze_result {
+        Ok(count) if is_positive(&count) && was_still_frozen => Consistency::Frozen,
+        Ok(_) => {
+            channel.warn("the guest has frozen no file system, or has ended the freeze early");
+            Consistency::Crash
+        }
+        Err(why) => {
+            channel.warn(format_args!("the file systems could not be frozen: {why}"));
+            Consistency::Crash
+        }
+    };
+    work_result?;
+    Ok(consistency)
+}
+
+/// Returns the reason not to attempt a freeze, if there is one.
+fn find_obstacle(worker: &Worker, id: &VmId) -> Option<&'static str> {
+    match ask_guest(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S) {
         Ok(status) if status == "thawed" => None,
         Ok(_) => {
             Some("the file systems are already frozen, so peerage cannot tell when they are thawed")
         }
         Err(_) => Some("the file systems are not frozen, because no guest agent answers"),
-    };
-    if let Some(why) = obstacle {
-        worker.channel.report(why);
-        return work().map(|()| Consistency::Crash);
     }
-    worker.state.write_json(id, FREEZE, &FreezeMark::new(name))?;
-    // A freeze that has timed out can still take effect.
-    let frozen = ask(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
-    let result = work();
-    let has_lasted = thaw(worker, id, name)?;
-    match frozen {
-        Ok(count) if count.as_u64() > Some(0) && has_lasted => {
-            return result.map(|()| Consistency::Frozen);
-        }
-        Ok(_) => worker
-            .channel
-            .warn("the guest has frozen no file system, or has ended the freeze early"),
-        Err(why) => {
-            worker.channel.warn(format_args!("the file systems could not be frozen: {why}"))
-        }
-    }
-    result.map(|()| Consistency::Crash)
 }
 
 /// Thaws the guest of a worker that has died or given up.
@@ -91,30 +100,39 @@ pub(crate) fn recover(worker: &Worker, id: &VmId) -> Result<()> {
     }
     let _lock =
         worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, Duration::ZERO)?;
+    // The mark applies only while the same QEMU process runs.
     match worker.state.read_json::<FreezeMark>(id, FREEZE)? {
         Some(mark) if mark == FreezeMark::new(&mark.name) => thaw(worker, id, &mark.name).map(drop),
         _ => worker.state.remove_file(id, FREEZE),
     }
 }
 
-/// Returns whether the guest was still frozen. Windows thaws itself after ten seconds.
+/// Thaws the guest and removes the mark. Returns whether the guest was still frozen. Windows thaws
+/// itself after ten seconds.
 fn thaw(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
     for _ in 0..THAW_ATTEMPTS {
-        let count = ask(worker, id, "guest-fsfreeze-thaw", FREEZE_TIMEOUT_S);
-        if ask(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S).is_ok_and(|it| it == "thawed")
-            || worker.libvirt.call(async |it| it.run_state(id).await) == Ok(RunState::Off)
+        let thaw_result = ask_guest(worker, id, "guest-fsfreeze-thaw", FREEZE_TIMEOUT_S);
+        let status = ask_guest(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S);
+        if status.is_ok_and(|status| status == "thawed")
+            || worker.libvirt.call(async |admin| admin.run_state(id).await) == Ok(RunState::Off)
         {
             worker.state.remove_file(id, FREEZE)?;
-            return Ok(count.is_ok_and(|it| it.as_u64() > Some(0)));
+            return Ok(thaw_result.is_ok_and(|count| is_positive(&count)));
         }
         thread::sleep(THAW_INTERVAL);
     }
     fail!(
         Interrupted,
-        "the file systems of {name} may still be frozen, because its guest agent does not answer: the node keeps trying to thaw them until the VM is stopped"
+        "the file systems of {name} may still be frozen, because its guest agent does not answer: \
+         the node keeps trying to thaw them until the VM is stopped"
     )
 }
 
-fn ask(worker: &Worker, id: &VmId, command: &str, timeout_s: u32) -> Result<Value> {
-    worker.libvirt.call(async |it| it.run_in_guest(id, command, timeout_s).await)
+/// Returns whether the guest agent has counted at least one file system.
+fn is_positive(count: &Value) -> bool {
+    count.as_u64().is_some_and(|count| count > 0)
+}
+
+fn ask_guest(worker: &Worker, id: &VmId, command: &str, timeout_s: u32) -> Result<Value> {
+    worker.libvirt.call(async |admin| admin.run_in_guest(id, command, timeout_s).await)
 }

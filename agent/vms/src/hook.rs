@@ -27,59 +27,80 @@ use crate::storage::{chain, files, volumes};
 /// # Errors
 /// Why the VM must not start.
 pub fn hook_main(arguments: &[String]) -> Result<()> {
-    let [state, id, operation] = arguments else {
+    let [state_path, id, operation] = arguments else {
         fail!(Invalid, "only libvirt runs this command")
     };
     let id: VmId = id.parse().map_err(|why| VmErrorKind::Invalid.error(why))?;
-    let state = StateDir(state.into());
+    let state = StateDir(state_path.into());
     let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
+
+    // The hook runs twice: at `prepare` before QEMU is launched, and at `started` after that.
     let is_preparing = operation == "prepare";
-    let _lock =
-        is_preparing.then(|| state.lock(&id, LockMode::Exclusive, Duration::ZERO)).transpose()?;
-    let Some(Record { spec, other, qemu_user, .. }) = state.read(&id)? else { return Ok(()) };
-    let may_start = |phase: MigrationPhase| {
-        phase.is_owner() || (phase == MigrationPhase::Receiving && domain.is_incoming)
+    let _lock = if is_preparing {
+        Some(state.lock(&id, LockMode::Exclusive, Duration::ZERO)?)
+    } else {
+        None
     };
-    if !find_lock(&state, &id)?.is_none_or(may_start) {
+    let Some(Record { spec, other, qemu_user, .. }) = state.read(&id)? else { return Ok(()) };
+    if let Some(phase) = find_lock(&state, &id)?
+        && !migration_allows_start(phase, &domain)
+    {
         fail!(Busy, "the VM is being migrated: see `peerage guest migration list`");
     }
-    // The definition may have uncommitted disks, which a recovery would delete.
-    let is_whole = |spec: &VmSpec| {
-        other.iter().all(|other| {
-            let mut uncommitted =
-                other.disks.iter().map(|it| it.path()).filter(|it| spec.disk_at(it).is_none());
-            volumes::unzeroed(spec, other).is_empty()
-                && !uncommitted.any(|it| domain.sources.contains(&it))
-        })
-    };
+
+    // The disks and the firmware state may be from different points in time.
     let is_mixed = is_rolling_back(&state, &id)? || state.has(&id, STAGED_FIRMWARE);
-    let Some(spec) = spec.filter(|it| is_whole(it) && !is_mixed) else {
-        fail!(
+    let spec = match spec {
+        Some(spec) if transaction_allows_start(&spec, other.as_ref(), &domain) && !is_mixed => spec,
+        _ => fail!(
             Busy,
             "an operation on the VM was interrupted: the agent finishes or undoes it, see \
              `peerage doctor`"
-        );
+        ),
     };
     if is_preparing {
         return prepare(&spec, &domain, qemu_user);
     }
+
     check_open_files(&spec, &domain)?;
-    domain.ports.iter().try_for_each(set_vlan)?;
+    for port in &domain.ports {
+        set_vlan(port)?;
+    }
     if spec.platform.loader.is_none() && domain.platform.loader.is_some() {
-        // The next start tries again.
+        // If this fails, the next start tries again.
         let _ = pin_firmware(&state, &id, &domain);
     }
     Ok(())
+}
+
+fn migration_allows_start(phase: MigrationPhase, domain: &Domain) -> bool {
+    phase.is_owner() || (phase == MigrationPhase::Receiving && domain.is_incoming)
+}
+
+/// Returns whether a start is safe despite an unsettled transaction, whose other spec is `other`. A
+/// recovery would delete the disks that only `other` has, and zero the space of an uncommitted
+/// growth, so the guest must not write to either.
+fn transaction_allows_start(spec: &VmSpec, other: Option<&VmSpec>, domain: &Domain) -> bool {
+    let Some(other) = other else { return true };
+    let uses_uncommitted_disk = other.disks.iter().any(|disk| {
+        let path = disk.path();
+        spec.disk_at(&path).is_none() && domain.sources.contains(&path)
+    });
+    volumes::unzeroed(spec, other).is_empty() && !uses_uncommitted_disk
 }
 
 /// Records the firmware for the next definition. libvirt before 9.2 chooses it only at a start.
 fn pin_firmware(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
     let _lock = state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
     let Some(mut record) = state.read(id)? else { return Ok(()) };
-    record.spec.iter_mut().for_each(|spec| spec.platform.pin_firmware(&domain.platform));
+    if let Some(spec) = &mut record.spec {
+        spec.platform.pin_firmware(&domain.platform);
+    }
     state.write(id, &record)
 }
 
+/// Checks the disks, the CD and the bridges before QEMU is launched, and gives the disks' files to
+/// QEMU's user.
 fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: (u32, u32)) -> Result<()> {
     if spec.template {
         fail!(
@@ -88,22 +109,27 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: (u32, u32)) -> Result<()> 
             domain.name
         );
     }
-    for disk in spec.disks.iter().filter(|it| domain.sources.contains(&it.path())) {
+
+    for disk in spec.disks.iter().filter(|disk| domain.sources.contains(&disk.path())) {
         chain::open_verified(&disk.chain)?;
         if let Some(file) = disk.chain.volume.as_file() {
             files::check_locks(file)?;
             files::give_to_qemu(file, qemu_user, true)?;
         }
     }
+
     // libvirt leaves out a CD that does not exist.
-    let cd = spec
-        .cd
-        .iter()
-        .filter(|it| domain.sources.contains(&it.path()) && Path::new(&it.path()).exists());
-    cd.into_iter().try_for_each(|it| files::open(it, OFlags::RDONLY).map(drop))?;
+    if let Some(cd) = &spec.cd
+        && domain.sources.contains(&cd.path())
+        && Path::new(&cd.path()).exists()
+    {
+        files::open(cd, OFlags::RDONLY)?;
+    }
+
     for Port { nic, .. } in &domain.ports {
-        let is_own = spec.nics.iter().any(|it| !it.is_libvirt_network && it.network == nic.network);
-        if is_own && !find_bridge(&nic.network)?.is_vlan_aware && nic.tag.is_some() {
+        let is_on_bridge =
+            spec.nics.iter().any(|card| !card.is_libvirt_network && card.network == nic.network);
+        if is_on_bridge && !find_bridge(&nic.network)?.is_vlan_aware && nic.tag.is_some() {
             fail!(
                 Refused,
                 "{} has a VLAN tag, but {} is no longer VLAN-aware",
@@ -119,24 +145,8 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: (u32, u32)) -> Result<()> 
 /// replaced since. A symbolic link shows as a missing file, and a data file as an additional one
 /// with the direct I/O of its disk. It reads only /proc, so a file server cannot delay it.
 pub(crate) fn check_open_files(spec: &VmSpec, domain: &Domain) -> Result<()> {
-    let Some(open) = open_files(&domain.name) else { return Ok(()) };
-    let own = spec
-        .disks
-        .iter()
-        .filter_map(|it| it.chain.volume.as_file())
-        .chain(spec.bases())
-        .chain(&spec.cd);
-    let own = BTreeSet::from_iter(own.filter(|it| it.dir.storage.is_some()).map(|it| it.path()));
-    let missing =
-        domain.sources.intersection(&own).map(PathBuf::from).find(|it| !open.contains_key(it));
-    let others = domain.sources.difference(&own).filter_map(|it| fs::canonicalize(it).ok());
-    let expected = BTreeSet::from_iter(others.chain(own.iter().map(PathBuf::from)));
-    // Root may have added disks of a kind whose path the XML does not show.
-    let is_complete = domain.disks.iter().all(|it| !it.path.is_empty());
-    let additional = open
-        .into_iter()
-        .find(|(path, is_direct)| is_complete && *is_direct && !expected.contains(path));
-    match missing.or(additional.map(|it| it.0)) {
+    let Some(open_files) = read_open_files(&domain.name) else { return Ok(()) };
+    match find_replaced_file(spec, domain, open_files) {
         Some(path) => fail!(
             Refused,
             "a file of the VM was replaced while QEMU opened it ({}): check who can write to its \
@@ -147,18 +157,66 @@ pub(crate) fn check_open_files(spec: &VmSpec, domain: &Domain) -> Result<()> {
     }
 }
 
+/// Returns a file that QEMU should have open and has not, or else one that it should not have open.
+fn find_replaced_file(
+    spec: &VmSpec,
+    domain: &Domain,
+    open_files: BTreeMap<PathBuf, bool>,
+) -> Option<PathBuf> {
+    let storage_paths = paths_on_storages(spec);
+    let mut expected: BTreeSet<PathBuf> = storage_paths.iter().map(PathBuf::from).collect();
+    for source in domain.sources.difference(&storage_paths) {
+        if let Ok(path) = fs::canonicalize(source) {
+            expected.insert(path);
+        }
+    }
+
+    for source in domain.sources.intersection(&storage_paths) {
+        let path = PathBuf::from(source);
+        if !open_files.contains_key(&path) {
+            return Some(path);
+        }
+    }
+
+    // Root may have added disks of a kind whose path the XML does not show. An additional file then
+    // proves nothing.
+    if domain.disks.iter().any(|drive| drive.path.is_empty()) {
+        return None;
+    }
+    for (path, is_direct) in open_files {
+        if is_direct && !expected.contains(&path) {
+            return Some(path);
+        }
+    }
+    None
+}
+
+/// Returns the paths of the VM's files that are on a storage: disks, base images and the CD.
+fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
+    let disk_files = spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file());
+    let all_files = disk_files.chain(spec.bases()).chain(&spec.cd);
+    all_files.filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()
+}
+
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
-fn open_files(name: &str) -> Option<BTreeMap<PathBuf, bool>> {
-    let process = Path::new("/proc").join(qemu_pid(name)?.as_raw_nonzero().to_string());
-    let files = fs::read_dir(process.join("fd")).ok()?.filter_map(|entry| {
-        let entry = entry.ok()?;
-        let info = fs::read_to_string(process.join("fdinfo").join(entry.file_name())).ok()?;
-        let flags =
-            u32::from_str_radix(info.lines().find_map(|it| it.strip_prefix("flags:"))?.trim(), 8)
-                .ok()?;
-        Some((fs::read_link(entry.path()).ok()?, flags & OFlags::DIRECT.bits() != 0))
-    });
-    Some(BTreeMap::from_iter(files)).filter(|files| !files.is_empty())
+fn read_open_files(name: &str) -> Option<BTreeMap<PathBuf, bool>> {
+    let process_dir = Path::new("/proc").join(qemu_pid(name)?.as_raw_nonzero().to_string());
+    let mut files = BTreeMap::new();
+    for descriptor in fs::read_dir(process_dir.join("fd")).ok()?.flatten() {
+        let fdinfo = process_dir.join("fdinfo").join(descriptor.file_name());
+        let Some(flags) = read_open_flags(&fdinfo) else { continue };
+        let Ok(path) = fs::read_link(descriptor.path()) else { continue };
+        let is_direct = flags & OFlags::DIRECT.bits() != 0;
+        files.insert(path, is_direct);
+    }
+    if files.is_empty() { None } else { Some(files) }
+}
+
+/// Reads the flags of open(2) from a file in `/proc/PID/fdinfo`.
+fn read_open_flags(fdinfo: &Path) -> Option<u32> {
+    let text = fs::read_to_string(fdinfo).ok()?;
+    let octal = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
+    u32::from_str_radix(octal.trim(), 8).ok()
 }
 
 /// Makes a tagged card's port an access port. libvirt has no earlier hook at which the port exists.

@@ -1,6 +1,7 @@
 //! Installs the script through which libvirt runs the hook (libvirt's `hooks.rst`).
 
 use std::fs;
+use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
 use peerage_helper::vms::installed_binary;
@@ -15,18 +16,18 @@ pub const HOOK: &str = "@vm-hook";
 
 const DIR: &str = "/etc/libvirt/hooks/qemu.d";
 
-/// Installs the script, unless libvirt has loaded this one.
+/// Installs the script, unless libvirt has already loaded an identical script.
 pub(crate) fn install(state: &StateDir) -> Result<()> {
-    let quote =
-        |path: &std::path::Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
     let script = include_str!("hook.sh")
-        .replace("@BINARY@", &quote(&installed_binary().at("peerage")?))
-        .replace("@STATE@", &quote(&state.0));
+        .replace("@BINARY@", &shell_quote(&installed_binary().at("peerage")?))
+        .replace("@STATE@", &shell_quote(&state.0));
     let path = format!("{DIR}/peerage");
-    let loaded = state.path("hook", "loaded");
-    if [&path, &loaded].iter().all(|it| fs::read_to_string(it).is_ok_and(|text| text == script)) {
+    // This copy is written last, so it shows that an installation was completed.
+    let loaded_copy = state.path("hook", "loaded");
+    if has_content(&path, &script) && has_content(&loaded_copy, &script) {
         return Ok(());
     }
+
     let _lock = state.lock("hook", LockMode::Exclusive, LOCK_TIMEOUT)?;
     fs::create_dir_all(DIR).at(DIR)?;
     // libvirt runs every file in the directory, so the temporary one is outside of it.
@@ -35,12 +36,15 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
         .mode(0o755)
         .write(script.as_bytes())
         .at(&path)?;
+
     // A daemon looks for hooks only when it starts or reloads. Its VMs are not affected.
     for pid in ["libvirtd", "virtqemud"].into_iter().filter_map(running_daemon) {
         kill_process(pid, Signal::HUP).at("libvirt")?;
     }
-    // Otherwise only the agent's unit pulls it in, and a VM would find no bridge at a boot with the
-    // agent disabled. A host may have neither systemd nor the unit.
+
+    // Without this, only the agent's unit pulls in the network unit, and a VM would find no bridge
+    // at a boot with the agent disabled. A failure is ignored, because a host may have neither
+    // systemd nor the unit.
     let _ = run(&[
         "systemctl",
         "--no-reload",
@@ -48,11 +52,24 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
         "multi-user.target",
         "peerage-network.service",
     ]);
-    fs::write(&loaded, script).at(&loaded)
+    fs::write(&loaded_copy, script).at(&loaded_copy)
 }
 
+fn shell_quote(path: &Path) -> String {
+    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
+}
+
+fn has_content(path: &str, content: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|text| text == content)
+}
+
+/// Returns the process in a daemon's PID file, unless that file is stale.
 fn running_daemon(name: &str) -> Option<Pid> {
-    let pid = fs::read_to_string(format!("/run/{name}.pid")).ok()?.trim().parse::<u32>().ok()?;
-    let is_daemon = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim() == name;
-    Pid::from_raw(pid.try_into().ok()?).filter(|_| is_daemon)
+    let pid_text = fs::read_to_string(format!("/run/{name}.pid")).ok()?;
+    let pid: u32 = pid_text.trim().parse().ok()?;
+    let process_name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+    if process_name.trim() != name {
+        return None;
+    }
+    Pid::from_raw(pid.try_into().ok()?)
 }

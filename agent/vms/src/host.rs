@@ -1,4 +1,7 @@
 //! What this host offers to VMs, within the allowlist.
+//!
+//! The planner in `peerage_vm` does no I/O. It asks about the host through [`PlanHost`], which is
+//! implemented here.
 
 use std::fs;
 
@@ -18,6 +21,9 @@ use crate::worker::{Worker, is_listed};
 /// More cores would need an emulated IOMMU.
 const CORES_MAX: u32 = 255;
 
+/// The read bit in one digit of a file mode.
+const READ_PERMISSION: u32 = 0o4;
+
 pub(crate) struct Host<'w> {
     worker: &'w Worker,
     /// The volumes of the VM that is changed, or restored in place.
@@ -27,42 +33,53 @@ pub(crate) struct Host<'w> {
 
 impl<'w> Host<'w> {
     pub(crate) fn new(worker: &'w Worker) -> Result<Self> {
-        let xml = worker.libvirt.call(async |it| it.capabilities().await)?;
-        let of_domain =
-            |kind: &str| worker.libvirt.call(async |it| it.domain_capabilities(kind).await);
+        let xml = worker.libvirt.call(async |admin| admin.capabilities().await)?;
+        let domain_capabilities =
+            |kind: &str| worker.libvirt.call(async |admin| admin.domain_capabilities(kind).await);
         Ok(Self {
             worker,
             replaced: Vec::new(),
-            capabilities: Capabilities::parse(&xml, of_domain)?,
+            capabilities: Capabilities::parse(&xml, domain_capabilities)?,
         })
     }
 
-    /// Makes new volumes take the names that those of `current` do not have.
+    /// Makes new volumes avoid the names of the volumes of `current`.
     pub(crate) fn replacing(self, current: Option<&VmSpec>) -> Self {
-        Self {
-            replaced: current.iter().flat_map(|it| &it.disks).map(|it| it.path()).collect(),
-            ..self
-        }
+        let replaced = match current {
+            Some(spec) => spec.disks.iter().map(|disk| disk.path()).collect(),
+            None => Vec::new(),
+        };
+        Self { replaced, ..self }
     }
 
+    /// Returns the limits, processors, storages and networks that a VM can have here.
     pub(crate) fn describe(&self) -> Result<VmHost> {
-        let allowed = list_bridges()?.into_iter().filter(|it| self.check_bridge(it).is_ok());
-        let mut networks = Vec::from_iter(allowed.map(|it| it.name));
+        let mut networks = Vec::new();
+        for bridge in list_bridges()? {
+            if self.check_bridge(&bridge).is_ok() {
+                networks.push(bridge.name);
+            }
+        }
         networks.sort();
-        let storages = self.worker.context.storages.iter().map(|it| it.id.clone());
+
         Ok(VmHost {
             kvm: self.capabilities.kvm,
             free_memory: free_memory(),
             max_memory: self.limits().memory,
             max_cores: self.limits().cores,
             cpus: self.capabilities.cpus.clone(),
-            storages: storages
-                .filter(|id| locations::find(self.worker, id, StorageUse::Disks).is_ok())
-                .collect(),
+            storages: self.disk_storages(),
             networks,
         })
     }
 
+    /// Returns the IDs of the storages that can take disks.
+    fn disk_storages(&self) -> Vec<String> {
+        let ids = self.worker.context.storages.iter().map(|storage| storage.id.clone());
+        ids.filter(|id| locations::find(self.worker, id, StorageUse::Disks).is_ok()).collect()
+    }
+
+    /// Checks that the allowlist permits VMs on a bridge.
     fn check_bridge(&self, HostBridge { name, is_ours, .. }: &HostBridge) -> Result<()> {
         let allowed = &self.worker.policy.vms;
         let (key, patterns) =
@@ -85,13 +102,13 @@ impl PlanHost for Host<'_> {
 
     fn limits(&self) -> Limits {
         let allowed = &self.worker.policy.vms;
-        let cores = std::thread::available_parallelism();
+        let host_cores = match std::thread::available_parallelism() {
+            Ok(count) => count.get() as u32,
+            Err(_) => 1,
+        };
         Limits {
-            memory: allowed.max_memory.unwrap_or_else(|| memory("MemTotal:")),
-            cores: allowed
-                .max_cores
-                .unwrap_or(cores.map_or(1, |it| it.get() as u32))
-                .min(CORES_MAX),
+            memory: allowed.max_memory.unwrap_or_else(|| read_meminfo("MemTotal:")),
+            cores: allowed.max_cores.unwrap_or(host_cores).min(CORES_MAX),
             disk: self.worker.max_disk(),
         }
     }
@@ -111,16 +128,22 @@ impl PlanHost for Host<'_> {
     }
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
-        let volume = locations::disk_volume(self.worker, storage, vm, index)?;
-        let free = volume.alternatives().find(|it| !self.replaced.contains(&it.path()));
-        let volume = free.unwrap_or(volume);
+        let preferred = locations::disk_volume(self.worker, storage, vm, index)?;
+        let unused =
+            preferred.alternatives().find(|volume| !self.replaced.contains(&volume.path()));
+        let volume = unused.unwrap_or(preferred);
+
+        // Fail while planning if qemu-img is not available.
         QemuImg::new(&self.worker.channel, storage)?;
         check_unmarked(&volume, vm, index)?;
         let exists = match &volume {
-            Volume::File(file) => files::check_locks(file).and_then(|()| files::exists(file))?,
+            Volume::File(file) => {
+                files::check_locks(file)?;
+                files::exists(file)?
+            }
             Volume::Logical(logical) => lvm::find(&logical.group, &logical.name)?.is_some(),
         };
-        // Undoing the operation would delete it.
+        // Undoing the operation would delete the existing volume.
         if exists {
             fail!(Exists, "{} exists, but is not a disk of this VM: move it away", volume.path());
         }
@@ -128,16 +151,16 @@ impl PlanHost for Host<'_> {
     }
 
     fn image(&self, image: &ImageRef) -> Result<Chain> {
-        let (file, found) = image_files::find(self.worker, image)?;
-        let Some(format) = found.format else {
+        let (file, details) = image_files::find(self.worker, image)?;
+        let Some(format) = details.format else {
             fail!(
                 Refused,
                 "{path} cannot be used: {why}",
                 path = image,
-                why = found.problem.unwrap_or_default()
+                why = details.problem.unwrap_or_default()
             );
         };
-        if !files::is_accessible(&file, self.capabilities.qemu_user, 0o4)? {
+        if !files::is_accessible(&file, self.capabilities.qemu_user, READ_PERMISSION)? {
             fail!(
                 Refused,
                 "QEMU's user cannot read {image}: as root, run `chmod a+r {}`",
@@ -147,7 +170,7 @@ impl PlanHost for Host<'_> {
         Ok(Chain {
             volume: Volume::File(file),
             format,
-            size: found.virtual_size,
+            size: details.virtual_size,
             bases: Vec::new(),
         })
     }
@@ -158,11 +181,13 @@ impl PlanHost for Host<'_> {
 }
 
 pub(crate) fn free_memory() -> ByteSize {
-    memory("MemAvailable:")
+    read_meminfo("MemAvailable:")
 }
 
-fn memory(key: &str) -> ByteSize {
+/// Returns a value of `/proc/meminfo`, rounded down to whole MiB, or zero if it cannot be read.
+fn read_meminfo(key: &str) -> ByteSize {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kibibytes = text.split_whitespace().skip_while(|word| *word != key).nth(1);
-    ByteSize::mib(kibibytes.and_then(|it| it.parse::<u64>().ok()).unwrap_or_default() >> 10)
+    let value = text.split_whitespace().skip_while(|word| *word != key).nth(1);
+    let kibibytes: u64 = value.unwrap_or_default().parse().unwrap_or_default();
+    ByteSize::mib(kibibytes / 1024)
 }

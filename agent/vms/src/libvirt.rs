@@ -1,4 +1,6 @@
 //! A blocking connection to libvirt, which is opened when it is needed.
+//!
+//! The client in `peerage_engines` is asynchronous, so each call runs on a private runtime.
 
 use std::cell::Cell;
 use std::pin::{Pin, pin};
@@ -7,6 +9,7 @@ use std::time::Duration;
 use peerage_engines::{DomainState, EngineError, EngineSite, LibvirtAdmin};
 use peerage_guest::vm::VmId;
 use peerage_model::guests::{Engine, Health, Source};
+use peerage_vm::domain::Domain;
 use peerage_vm::{Result, fail};
 use rustix::process::Pid;
 use tokio::runtime::{Builder, Runtime};
@@ -37,6 +40,7 @@ impl Libvirt {
         self.site.is_some()
     }
 
+    /// Runs `call` on the connection, with the default timeout.
     pub(crate) fn call<T>(
         &self,
         call: impl AsyncFnOnce(&mut LibvirtAdmin) -> std::result::Result<T, EngineError>,
@@ -44,6 +48,8 @@ impl Libvirt {
         self.call_within(CALL_TIMEOUT, call)
     }
 
+    /// Runs `call` on the connection. If the call times out or libvirt is gone, the connection is
+    /// dropped, and the next call opens a new one.
     pub(crate) fn call_within<T>(
         &self,
         limit: Duration,
@@ -62,7 +68,8 @@ impl Libvirt {
                 None => LibvirtAdmin::connect(site).await?,
             };
             let result = call(&mut connection).await;
-            if !result.as_ref().is_err_and(|error| error.health == Health::Absent) {
+            let is_gone = result.as_ref().is_err_and(|error| error.health == Health::Absent);
+            if !is_gone {
                 self.connection.set(Some(connection));
             }
             result
@@ -83,23 +90,34 @@ impl Libvirt {
         }
     }
 
+    /// Returns a domain's state, or `None` if libvirt does not know the domain.
     pub(crate) fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
-        self.call(async |it| it.state(id).await)
+        self.call(async |admin| admin.state(id).await)
     }
 
     /// Closes the connection. libvirt may restart during a long copy.
     pub(crate) fn disconnect(&self) {
         if let Some(mut connection) = self.connection.take() {
+            // The connection is dropped either way. Closing it only keeps an error out of libvirt's
+            // log.
             let _ =
                 self.runtime.block_on(async { timeout(CLOSE_TIMEOUT, connection.close()).await });
         }
     }
 }
 
+/// Parses the XML of a running domain. Returns `None` if the domain is stopped or unknown.
+pub(crate) fn parse_live_domain(state: Option<&DomainState>) -> Result<Option<Domain>> {
+    let Some(state) = state else { return Ok(None) };
+    let Some(xml) = &state.live_xml else { return Ok(None) };
+    Domain::parse(xml).map(Some)
+}
+
 /// Returns the process of a running domain.
 pub(crate) fn qemu_pid(name: &str) -> Option<Pid> {
     let text = std::fs::read_to_string(format!("/run/libvirt/qemu/{name}.pid")).ok()?;
-    Pid::from_raw(text.trim().parse::<u32>().ok()?.try_into().ok()?)
+    let pid: u32 = text.trim().parse().ok()?;
+    Pid::from_raw(pid.try_into().ok()?)
 }
 
 impl Drop for Libvirt {

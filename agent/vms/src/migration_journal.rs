@@ -1,4 +1,7 @@
 //! One side's durable record of a migration, in the state directory.
+//!
+//! The record outlives its worker. It shows the hook whether the VM may start on this host, and
+//! lets a later worker settle the migration.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,13 +17,14 @@ use crate::state::{LOCK, LOCK_TIMEOUT, LockMode, StateDir};
 
 const WORKERS_LOCK: &str = "migration-workers";
 
-/// Its JSON is a stored format. The VM's own record has the spec.
+/// The record of one migration. Its JSON is a stored format. The VM's own record has the spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Journal {
     pub(crate) format: u32,
     #[serde(flatten)]
     pub(crate) state: MigrationState,
-    /// The indexes of the disks of which each side has its own volume. No other is ever deleted.
+    /// The indexes of the disks of which each side has its own volume. No other disk is ever
+    /// deleted.
     pub(crate) copied: BTreeSet<u8>,
     /// The storages that both sides share.
     pub(crate) shared: BTreeSet<String>,
@@ -40,7 +44,8 @@ impl Journal {
         state.write_file(id, MIGRATION_EXTENSION, &serde_json::to_vec_pretty(self).at(id)?)
     }
 
-    /// Deletes the record durably, since the other side deletes its own once it learns of that.
+    /// Deletes the record durably, since the other side deletes its record once it learns that this
+    /// record is gone.
     pub(crate) fn remove(&self, state: &StateDir) -> Result<()> {
         let id = &self.state.id;
         for path in [state.path(id, MIGRATION_EXTENSION), state.path(lock_name(id), LOCK)] {
@@ -55,14 +60,15 @@ pub(crate) fn lock(state: &StateDir, id: &MigrationId, wait: Duration) -> Result
     state.lock(lock_name(id), LockMode::Exclusive, wait)
 }
 
-/// Takes the lock that a worker holds while it may still begin a record. It can do so after its agent
-/// has died, so the next agent must not look for records only once.
+/// Takes the lock that a worker holds while it may still begin a record. It can do so after its
+/// agent has died, so the next agent must not look for records only once.
 pub(crate) fn lock_as_worker(state: &StateDir) -> Result<File> {
     state.lock(WORKERS_LOCK, LockMode::Shared, LOCK_TIMEOUT)
 }
 
+/// Returns whether any worker holds the lock of [`lock_as_worker`].
 pub(crate) fn has_workers(state: &StateDir) -> bool {
-    File::open(state.path(WORKERS_LOCK, LOCK)).is_ok_and(|it| it.try_lock().is_err())
+    File::open(state.path(WORKERS_LOCK, LOCK)).is_ok_and(|file| file.try_lock().is_err())
 }
 
 pub(crate) fn boot_id() -> String {
@@ -70,26 +76,40 @@ pub(crate) fn boot_id() -> String {
 }
 
 pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Journal>> {
-    let ids = state.list(MIGRATION_EXTENSION)?;
-    ids.iter().filter_map(|id| Journal::read(state, id).transpose()).collect()
+    let mut journals = Vec::new();
+    for id in state.list(MIGRATION_EXTENSION)? {
+        if let Some(journal) = Journal::read(state, &id)? {
+            journals.push(journal);
+        }
+    }
+    Ok(journals)
 }
 
 /// Returns the migrations of which this host has a record.
 pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
-    let describe = |Journal { state: it, .. }| {
-        let file = File::open(state.path(lock_name(&it.id), LOCK));
-        MigrationState { is_active: file.is_ok_and(|it| it.try_lock_shared().is_err()), ..it }
-    };
-    Ok(read_all(state)?.into_iter().map(describe).collect())
+    let mut migrations = Vec::new();
+    for journal in read_all(state)? {
+        // A migration is active while a worker holds its lock.
+        let lock_file = File::open(state.path(lock_name(&journal.state.id), LOCK));
+        let is_active = lock_file.is_ok_and(|file| file.try_lock_shared().is_err());
+        migrations.push(MigrationState { is_active, ..journal.state });
+    }
+    Ok(migrations)
 }
 
 /// Returns the phase of the migration that locks a VM, if there is one.
 pub(crate) fn find_lock(state: &StateDir, vm: &VmId) -> Result<Option<MigrationPhase>> {
-    let all = read_all(state)?.into_iter().map(|it| it.state);
-    Ok(all.filter(|it| it.vm == *vm).map(|it| it.phase).find(|phase| phase.locks_vm()))
+    for journal in read_all(state)? {
+        let migration = journal.state;
+        if migration.vm == *vm && migration.phase.locks_vm() {
+            return Ok(Some(migration.phase));
+        }
+    }
+    Ok(None)
 }
 
-/// It is no UUID, so the recovery of VMs and uploads leaves the file alone.
+/// Returns the name of a migration's lock file. The name is not a UUID, so the recovery of VMs and
+/// uploads leaves the file alone.
 fn lock_name(id: &MigrationId) -> String {
     format!("migration-{id}")
 }

@@ -1,4 +1,5 @@
-//! The entry point of a worker.
+//! The entry point of a worker: reads the request, checks it against the allowlist, and dispatches
+//! it.
 
 use std::io;
 use std::os::fd::AsFd as _;
@@ -15,6 +16,7 @@ use crate::disk_metadata::SNAPSHOT_TIMEOUT;
 use crate::error::AtPath as _;
 use crate::host::Host;
 use crate::libvirt::Libvirt;
+use crate::operations::remove::Disks;
 use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload};
 use crate::state::StateDir;
 use crate::vm::Vm;
@@ -32,19 +34,27 @@ pub fn worker_main() -> io::Result<()> {
     let input: WorkerInput = serde_json::from_reader(io::stdin().lock())?;
     // QEMU's user must be able to enter new directories.
     rustix::process::umask(0o022.into());
-    // The dry run of a migration has its probes to remove.
+    let socket = io::stdout().as_fd().try_clone_to_owned()?.into();
+    let (channel, frames) = Channel::start(socket, grace_period(&input))?;
+
+    let outcome = serve(input, channel.clone(), frames);
+    channel.send(&VmEvent::Done(outcome));
+    Ok(())
+}
+
+/// Returns how long the process may go on after a cancellation.
+fn grace_period(input: &WorkerInput) -> Duration {
+    // Even the dry run of a migration writes probes, which it has to remove.
     let is_read_only = input.request.is_read_only()
         || (input.context.is_dry_run && !input.request.begins_migration());
-    let socket = io::stdout().as_fd().try_clone_to_owned()?.into();
-    let grace = match input.request {
-        _ if is_read_only => Duration::ZERO,
+    if is_read_only {
+        return Duration::ZERO;
+    }
+    match input.request {
         // Ending the process would kill qemu-img in the middle of a disk's tables.
         VmRequest::ChangeSnapshots(..) => SNAPSHOT_TIMEOUT,
         _ => UNDO_TIMEOUT,
-    };
-    let (channel, frames) = Channel::start(socket, grace)?;
-    channel.send(&VmEvent::Done(serve(input, channel.clone(), frames)));
-    Ok(())
+    }
 }
 
 fn serve(
@@ -54,12 +64,14 @@ fn serve(
 ) -> Result<VmOutcome> {
     let WorkerInput { allowlist_path, request, context } = input;
     let policy =
-        read_policy(&allowlist_path, &request).map_err(|it| VmErrorKind::NotAllowed.error(it))?;
+        read_policy(&allowlist_path, &request).map_err(|why| VmErrorKind::NotAllowed.error(why))?;
     let state = StateDir(state_dir(&allowlist_path));
     if !request.is_read_only() && request != VmRequest::Recover {
         create_state_dir(&allowlist_path).at(state.0.display())?;
     }
     let worker = &Worker { policy, context, channel, state, libvirt: Libvirt::new()? };
+
+    // Requests with an outcome of their own return early. The others yield a VM's details.
     let details = match request {
         VmRequest::DescribeHost => return Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
         VmRequest::ListImages(storage) => {
@@ -83,8 +95,8 @@ fn serve(
             return migration::list(&worker.state).map(VmOutcome::Migrations);
         }
         VmRequest::Settle { id, peer, input } => {
-            return migration::settle(worker, &id, &peer, input)
-                .map(|it| VmOutcome::Migrations(Vec::from_iter(it)));
+            let remaining = migration::settle(worker, &id, &peer, input)?;
+            return Ok(VmOutcome::Migrations(remaining.into_iter().collect()));
         }
         VmRequest::Backup(request) => return backup::serve(worker, request),
         VmRequest::ListSnapshots(id) => {
@@ -95,8 +107,8 @@ fn serve(
         VmRequest::Create(name, options) => create::create(worker, &name, &options),
         VmRequest::Change(id, changes) => change::change(worker, &id, &changes),
         VmRequest::Clone(id, name, options) => create::clone(worker, &id, &name, &options),
-        VmRequest::Remove(id, name) => remove::remove(worker, &id, &name, false),
-        VmRequest::RemoveKeepingDisks(id, name) => remove::remove(worker, &id, &name, true),
+        VmRequest::Remove(id, name) => remove::remove(worker, &id, &name, Disks::Delete),
+        VmRequest::RemoveKeepingDisks(id, name) => remove::remove(worker, &id, &name, Disks::Keep),
         VmRequest::Adopt(id) => adopt::adopt(worker, &id),
     };
     Ok(VmOutcome::Vm(details?.into()))

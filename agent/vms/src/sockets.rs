@@ -50,17 +50,19 @@ impl Sockets {
     }
 
     pub(crate) fn remove_dir(&self) {
+        // The directory may not exist. It holds only sockets, and `/run` is empty after a boot.
         let _ = fs::remove_dir_all(&self.dir);
     }
 
-    /// libvirt's AppArmor profile lets a VM use `/run/libvirt/**/*.tunnelmigrate.dest.NAME`.
+    /// Returns the path of a socket. It has this form because libvirt's AppArmor profile lets a VM
+    /// use `/run/libvirt/**/*.tunnelmigrate.dest.NAME`.
     pub(crate) fn path(&self, kind: DataChannel) -> String {
-        let name = Some(self.vm_name.as_str())
-            .filter(|it| is_plain_name(it) && it.len() <= NAME_BYTES_MAX);
-        format!("{}/{}.tunnelmigrate.dest.{}", self.dir, kind as u8, name.unwrap_or("vm"))
+        let is_usable = is_plain_name(&self.vm_name) && self.vm_name.len() <= NAME_BYTES_MAX;
+        let name = if is_usable { self.vm_name.as_str() } else { "vm" };
+        format!("{}/{}.tunnelmigrate.dest.{}", self.dir, kind as u8, name)
     }
 
-    /// Returns what libvirt's phases get, for a VM that runs as `running`.
+    /// Returns the parameters for libvirt's migration phases, for a VM that runs as `running`.
     pub(crate) fn parameters(
         &self,
         state: &StateDir,
@@ -75,25 +77,25 @@ impl Sockets {
             disks_socket: self.path(DataChannel::Mirror),
             disks: running
                 .attached_disks()
-                .filter(|it| is_copied(it.index))
-                .map(|it| it.target())
+                .filter(|disk| is_copied(disk.index))
+                .map(|disk| disk.target())
                 .collect(),
         }
     }
 
     /// Listens on the source, for libvirt and the VM's own QEMU, until the process ends.
     pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: (u32, u32)) -> Result<()> {
+        let (user, group) = qemu_user;
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
             let path = self.path(kind);
             let channel = channel.clone();
             let qemu = qemu_pid(&self.vm_name);
             let listener = UnixListener::bind(&path).at(&path)?;
-            chown(&path, Some(qemu_user.0), Some(qemu_user.1)).at(&path)?;
+            chown(&path, Some(user), Some(group)).at(&path)?;
             thread::spawn(move || {
                 for stream in listener.incoming().map_while(std::result::Result::ok) {
-                    if socket_peercred(&stream)
-                        .is_ok_and(|it| it.uid.is_root() || Some(it.pid) == qemu)
-                    {
+                    let Ok(client) = socket_peercred(&stream) else { continue };
+                    if client.uid.is_root() || Some(client.pid) == qemu {
                         channel.send_socket(&VmEvent::Stream(kind), stream.as_fd());
                     }
                 }
@@ -107,25 +109,29 @@ impl Sockets {
         chown(&self.dir, Some(user), Some(group)).at(&self.dir)
     }
 
-    /// Connects to a server. QEMU could have put a link to another socket there, such as libvirt's.
+    /// Connects to a server, and checks which process that is. QEMU could have put a link to
+    /// another socket there, such as libvirt's.
     pub(crate) fn connect(&self, kind: DataChannel) -> Option<UnixStream> {
         let deadline = Instant::now() + LISTEN_TIMEOUT;
         let stream = loop {
             match UnixStream::connect(self.path(kind)) {
+                Ok(stream) => break stream,
+                // qemu-nbd may not be listening yet.
                 Err(_) if kind == DataChannel::Copy && Instant::now() < deadline => {
                     thread::sleep(CONNECT_INTERVAL)
                 }
-                stream => break stream.ok()?,
+                Err(_) => return None,
             }
         };
+
         let pid = socket_peercred(&stream).ok()?.pid;
         let is_expected = match kind {
             DataChannel::Copy => {
-                fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero())).ok()?
-                    == "qemu-nbd\n"
+                let name_path = format!("/proc/{}/comm", pid.as_raw_nonzero());
+                fs::read_to_string(name_path).ok()? == "qemu-nbd\n"
             }
             DataChannel::Memory | DataChannel::Mirror => Some(pid) == qemu_pid(&self.vm_name),
         };
-        is_expected.then_some(stream)
+        if is_expected { Some(stream) } else { None }
     }
 }

@@ -28,8 +28,10 @@ pub(crate) const EXPORT: &str = "export";
 pub(crate) const FREEZE: &str = "freeze";
 pub(crate) const SNAPSHOT_INTENT: &str = "intent";
 pub(crate) const STAGED_FIRMWARE: &str = "firmware";
-/// How the extension begins for what is saved with a snapshot.
+/// The prefix of the extension of the file that is saved with each snapshot.
 pub(crate) const SAVED_PREFIX: &str = "snapshot-";
+/// A file has this extension until it is complete and is renamed into place.
+const TEMPORARY: &str = "new";
 
 /// The number of the format of records, and of their copies on storages.
 pub(crate) const FORMAT: u32 = 1;
@@ -46,8 +48,8 @@ pub(crate) struct Record {
     pub(crate) qemu_user: (u32, u32),
     /// The committed spec. `None` before the VM is whole, and once its removal is decided.
     pub(crate) spec: Option<VmSpec>,
-    /// The new spec before the commit, and the old one after it. What only it has is garbage if
-    /// the worker dies.
+    /// The new spec before the commit, and the old one after it. Disks that only this spec has are
+    /// garbage if the worker dies.
     pub(crate) other: Option<VmSpec>,
 }
 
@@ -74,7 +76,7 @@ impl StateDir {
         self.read_json(id, RECORD_EXTENSION)
     }
 
-    /// Reads a file that has the field `format`.
+    /// Reads a JSON file, if it exists. Fails unless its field `format` is [`FORMAT`].
     pub(crate) fn read_json<T: DeserializeOwned>(
         &self,
         id: &VmId,
@@ -109,29 +111,38 @@ impl StateDir {
     /// Removes a file durably, if it exists.
     pub(crate) fn remove_file(&self, id: &VmId, extension: &str) -> Result<()> {
         let path = self.path(id, extension);
-        optional(fs::remove_file(&path).at(&path))?.map_or(Ok(()), |()| self.sync())
+        let has_existed = optional(fs::remove_file(&path).at(&path))?.is_some();
+        if has_existed {
+            self.sync()?;
+        }
+        Ok(())
     }
 
     /// Removes the files of a VM whose extensions match.
     pub(crate) fn remove_files(&self, id: &VmId, matches: impl Fn(&str) -> bool) -> Result<()> {
         for name in self.names()? {
-            if let Some(extension) = name.strip_prefix(&format!("{id}.")).filter(|it| matches(it)) {
+            if let Some(extension) = name.strip_prefix(&format!("{id}."))
+                && matches(extension)
+            {
                 self.remove_file(id, extension)?;
             }
         }
         Ok(())
     }
 
+    /// Creates or replaces a file atomically.
     pub(crate) fn write_file(&self, id: &VmId, extension: &str, bytes: &[u8]) -> Result<()> {
         let path = self.path(id, extension);
-        Replacement::new(&path).temp_path(self.path(id, "new")).write(bytes).at(&path)
+        Replacement::new(&path).temp_path(self.path(id, TEMPORARY)).write(bytes).at(&path)
     }
 
     /// Removes all files of a VM or an upload but its tombstone. The journals go last.
     pub(crate) fn remove(&self, id: &VmId) -> Result<()> {
         let prefixes = [EXPORT, FREEZE, SNAPSHOT_INTENT, STAGED_FIRMWARE, SAVED_PREFIX];
-        self.remove_files(id, |extension| prefixes.iter().any(|it| extension.starts_with(it)))?;
-        for extension in [SEED, ORIGINAL_XML, "new", RECORD_EXTENSION, UPLOAD, LOCK] {
+        self.remove_files(id, |extension| {
+            prefixes.iter().any(|prefix| extension.starts_with(prefix))
+        })?;
+        for extension in [SEED, ORIGINAL_XML, TEMPORARY, RECORD_EXTENSION, UPLOAD, LOCK] {
             let path = self.path(id, extension);
             optional(fs::remove_file(&path).at(&path))?;
         }
@@ -140,17 +151,15 @@ impl StateDir {
 
     /// Makes the removal of files durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        File::open(&self.0).and_then(|it| it.sync_all()).at(self.0.display())
+        File::open(&self.0).and_then(|dir| dir.sync_all()).at(self.0.display())
     }
 
     /// Returns the UUIDs that have a file with this extension.
     pub(crate) fn list(&self, extension: &str) -> Result<Vec<VmId>> {
-        Ok(self
-            .names()?
-            .filter_map(|it| it.strip_suffix(extension)?.strip_suffix('.')?.parse().ok())
-            .collect())
+        Ok(self.names()?.filter_map(|name| parse_file_name(&name, extension)).collect())
     }
 
+    /// Returns the names of all files. A directory that does not exist yet has none.
     fn names(&self) -> Result<impl Iterator<Item = String>> {
         let entries = optional(fs::read_dir(&self.0).at(self.0.display()))?.into_iter().flatten();
         Ok(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()))
@@ -158,24 +167,22 @@ impl StateDir {
 
     /// Returns the time since a file was written, if it exists.
     pub(crate) fn age(&self, id: &VmId, extension: &str) -> Option<Duration> {
-        Some(
-            fs::metadata(self.path(id, extension))
-                .ok()?
-                .modified()
-                .ok()?
-                .elapsed()
-                .unwrap_or_default(),
-        )
+        let metadata = fs::metadata(self.path(id, extension)).ok()?;
+        let modified = metadata.modified().ok()?;
+        Some(modified.elapsed().unwrap_or_default())
     }
 
     /// Takes a lock, which ends with the returned file or with the process.
     pub(crate) fn lock(&self, name: impl Display, mode: LockMode, wait: Duration) -> Result<File> {
         let path = self.path(name, LOCK);
         let deadline = Instant::now() + wait;
-        let open = || File::options().create(true).append(true).mode(0o600).open(&path).at(&path);
-        let mut file = open()?;
+        let mut file = open_lock_file(&path)?;
         loop {
-            match if mode == LockMode::Shared { file.try_lock_shared() } else { file.try_lock() } {
+            let attempt = match mode {
+                LockMode::Shared => file.try_lock_shared(),
+                LockMode::Exclusive => file.try_lock(),
+            };
+            match attempt {
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
                     thread::sleep(LOCK_INTERVAL)
                 }
@@ -185,11 +192,22 @@ impl StateDir {
                      running`"
                 ),
                 // Its last holder has removed the file, so this lock would exclude nobody.
-                Ok(()) if file.metadata().at(&path)?.nlink() == 0 => file = open()?,
-                locked => return locked.at(&path).map(|()| file),
+                Ok(()) if file.metadata().at(&path)?.nlink() == 0 => file = open_lock_file(&path)?,
+                Ok(()) => return Ok(file),
+                Err(error) => return Err(error).at(&path),
             }
         }
     }
+}
+
+/// Returns the UUID in a name of the form `UUID.extension`.
+fn parse_file_name(name: &str, extension: &str) -> Option<VmId> {
+    let stem = name.strip_suffix(extension)?.strip_suffix('.')?;
+    stem.parse().ok()
+}
+
+fn open_lock_file(path: &str) -> Result<File> {
+    File::options().create(true).append(true).mode(0o600).open(path).at(path)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The small files that belong to a VM: its cloud-init disk, its UEFI variables and its TPM's state.
+//! The small files that belong to a VM: its cloud-init disk, its UEFI variables and its TPM's
+//! state.
 //!
 //! QEMU's migration stream has the latter two as well, but the target writes them only once the VM
 //! runs. A crash before that would lose them.
@@ -44,11 +45,11 @@ struct StagedFirmware {
     files: StateFiles,
 }
 
-/// The contents of the files that exist.
+/// The contents of the files that exist, in Base64.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StateFiles(BTreeMap<Kind, String>);
 
-/// What the source has sent so far.
+/// The contents that the source of a migration has sent so far.
 #[derive(Default)]
 pub(crate) struct SentFiles(BTreeMap<Kind, Vec<u8>>);
 
@@ -60,9 +61,8 @@ impl SentFiles {
             let Some(opened) = open_existing(&file)? else { continue };
             let mut bytes = Vec::new();
             let path = file.path();
-            if opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)? as u64
-                > FILE_BYTES_MAX
-            {
+            let length = opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)?;
+            if length as u64 > FILE_BYTES_MAX {
                 fail!(Refused, "{path} is too large to be copied");
             }
             if self.0.get(&kind) != Some(&bytes) {
@@ -86,72 +86,94 @@ impl StateFiles {
         self.write(state, &without_seed(spec))
     }
 
+    /// Returns the firmware files, each with its name in a backup.
     pub(crate) fn into_named(self) -> Vec<(&'static str, Vec<u8>)> {
-        FIRMWARE_FILES
-            .iter()
-            .filter_map(|(kind, name)| Some((*name, self.decode(*kind)?)))
-            .collect()
+        let mut files = Vec::new();
+        for (kind, name) in FIRMWARE_FILES {
+            if let Some(bytes) = self.decode(kind) {
+                files.push((name, bytes));
+            }
+        }
+        files
     }
 
+    /// Reads the firmware files by their names in a backup. `read` returns `None` for a file that
+    /// the backup does not have.
     pub(crate) fn from_named(read: impl Fn(&str) -> Option<Result<Vec<u8>>>) -> Result<Self> {
-        let files = FIRMWARE_FILES
-            .iter()
-            .filter_map(|(kind, name)| Some(read(name)?.map(|it| (*kind, BASE64.encode(&it)))));
-        files.collect::<Result<_>>().map(Self)
+        let mut files = BTreeMap::new();
+        for (kind, name) in FIRMWARE_FILES {
+            if let Some(bytes) = read(name) {
+                files.insert(kind, BASE64.encode(&bytes?));
+            }
+        }
+        Ok(Self(files))
     }
 
-    /// Drops the UEFI variables unless `spec` has their firmware, and checks that they can be written.
+    /// Drops the UEFI variables unless `spec` has their firmware, and checks that they can be
+    /// written.
     pub(crate) fn fit_to(&mut self, spec: &VmSpec) -> Result<()> {
-        self.0.retain(|kind, _| *kind != Kind::Nvram || spec.platform.loader.is_some());
-        self.decode(Kind::Nvram).map_or(Ok(()), |bytes| check_nvram(spec, &bytes))
+        if spec.platform.loader.is_none() {
+            self.0.remove(&Kind::Nvram);
+        }
+        if let Some(bytes) = self.decode(Kind::Nvram) {
+            check_nvram(spec, &bytes)?;
+        }
+        Ok(())
     }
 
-    /// Stores them for [`apply_staged`].
+    /// Stores the files for [`apply_staged`].
     pub(crate) fn stage(self, state: &StateDir, spec: &VmSpec) -> Result<()> {
-        state.write_json(
-            &spec.id,
-            STAGED_FIRMWARE,
-            &StagedFirmware { format: FORMAT, disks: spec.disks.clone(), files: self },
-        )
+        let staged = StagedFirmware { format: FORMAT, disks: spec.disks.clone(), files: self };
+        state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
     }
 
     fn decode(&self, kind: Kind) -> Option<Vec<u8>> {
         BASE64.decode(self.0.get(&kind)?.as_bytes()).ok()
     }
 
-    /// Writes the files in place, since QEMU may have them open, and makes all of the VM's durable.
+    /// Writes the files in place, since QEMU may have them open, and makes them and the TPM's state
+    /// durable.
     pub(crate) fn write(&self, state: &StateDir, spec: &VmSpec) -> Result<()> {
         for (kind, file) in locations(state, spec) {
             let path = file.path();
             if let Some(text) = self.0.get(&kind) {
-                let bytes = BASE64
-                    .decode(text.as_bytes())
-                    .or_else(|why| fail!(Failed, "{path} cannot be used: {why}"))?;
+                let bytes = match BASE64.decode(text.as_bytes()) {
+                    Ok(bytes) => bytes,
+                    Err(why) => fail!(Failed, "{path} cannot be used: {why}"),
+                };
                 if kind == Kind::Nvram {
                     check_nvram(spec, &bytes)?;
                 }
-                fs::create_dir_all(&file.dir.root).at(&file.dir.root)?;
-                let mut opened = files::open(&file, OFlags::WRONLY | OFlags::CREATE)?;
-                opened
-                    .write_all(&bytes)
-                    .and_then(|()| opened.set_len(bytes.len() as u64))
-                    .at(&path)?;
-            } else if kind != Kind::Tpm {
-                // Only swtpm replaces its file when it loads the migration stream.
-                continue;
-            }
-            if let Some(opened) = open_existing(&file)? {
-                opened.sync_all().at(&path)?;
-                files::sync_parents(&file);
-                files::open_dir(&file.dir, "", false)
-                    .and_then(|it| rustix::fs::fsync(it).at(&path))?;
+                write_in_place(&file, &bytes)?;
+                sync_existing(&file)?;
+            } else if kind == Kind::Tpm {
+                // swtpm replaces its file when it loads the migration stream, so that file needs a
+                // sync even if it was not written here.
+                sync_existing(&file)?;
             }
         }
         Ok(())
     }
 }
 
-/// Writes the staged firmware state if it belongs to the committed `spec`, and discards it otherwise.
+fn write_in_place(file: &FileRef, bytes: &[u8]) -> Result<()> {
+    fs::create_dir_all(&file.dir.root).at(&file.dir.root)?;
+    let mut opened = files::open(file, OFlags::WRONLY | OFlags::CREATE)?;
+    opened.write_all(bytes).at(file.path())?;
+    opened.set_len(bytes.len() as u64).at(file.path())
+}
+
+/// Makes a file and its directories durable, if the file exists.
+fn sync_existing(file: &FileRef) -> Result<()> {
+    let Some(opened) = open_existing(file)? else { return Ok(()) };
+    opened.sync_all().at(file.path())?;
+    files::sync_parents(file);
+    let root = files::open_dir(&file.dir, "", false)?;
+    rustix::fs::fsync(root).at(file.path())
+}
+
+/// Writes the staged firmware state if it belongs to the committed `spec`, and discards it
+/// otherwise.
 pub(crate) fn apply_staged(state: &StateDir, spec: &VmSpec) -> Result<()> {
     let Some(StagedFirmware { disks, files, .. }) = state.read_json(&spec.id, STAGED_FIRMWARE)?
     else {
@@ -163,11 +185,13 @@ pub(crate) fn apply_staged(state: &StateDir, spec: &VmSpec) -> Result<()> {
     state.remove_file(&spec.id, STAGED_FIRMWARE)
 }
 
+/// Checks the image header of UEFI variables that are in the qcow2 format.
 fn check_nvram(spec: &VmSpec, bytes: &[u8]) -> Result<()> {
-    for FirmwareFile { path, .. } in
-        spec.platform.nvram.iter().filter(|it| it.format.as_deref() == Some("qcow2"))
+    let Some(FirmwareFile { path, format }) = &spec.platform.nvram else { return Ok(()) };
+    if format.as_deref() == Some("qcow2")
+        && let Err(why) = check_qcow2(bytes, None)
     {
-        check_qcow2(bytes, None).or_else(|why| fail!(Refused, "{path} cannot be used: {why}"))?;
+        fail!(Refused, "{path} cannot be used: {why}");
     }
     Ok(())
 }
@@ -181,7 +205,7 @@ pub(crate) fn find_existing(state: &StateDir, spec: &VmSpec) -> Option<String> {
     locations(state, spec)
         .into_iter()
         .map(|(_, file)| file.path())
-        .find(|it| fs::symlink_metadata(it).is_ok())
+        .find(|path| fs::symlink_metadata(path).is_ok())
 }
 
 /// Removes the files. libvirt does so only for a domain that it has defined.
@@ -194,30 +218,31 @@ pub(crate) fn remove(state: &StateDir, spec: &VmSpec) -> Result<()> {
 }
 
 fn open_existing(file: &FileRef) -> Result<Option<fs::File>> {
-    match fs::exists(&file.dir.root).at(&file.dir.root)? {
-        true => optional(files::open(file, OFlags::RDONLY)),
-        false => Ok(None),
+    if !fs::exists(&file.dir.root).at(&file.dir.root)? {
+        return Ok(None);
     }
+    optional(files::open(file, OFlags::RDONLY))
 }
 
+/// Returns the files that a VM with this spec can have. They need not exist yet.
 fn locations(state: &StateDir, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
-    let below = |root: &str, file: &str| {
-        StorageDir { storage: None, root: root.to_owned(), mount_point: None }.file(file)
-    };
     let id = &spec.id;
-    let platform = &spec.platform;
-    let seed = spec
-        .cloud_init
-        .as_ref()
-        .map(|_| below(&state.0.to_string_lossy(), &format!("{id}.{SEED}")));
-    let nvram = platform
-        .nvram
-        .as_ref()
-        .and_then(|it| it.path.rsplit_once('/'))
-        .map(|(dir, name)| below(dir, name));
-    let tpm = platform.tpm.then(|| below(TPM_DIR, &format!("{id}/tpm2/tpm2-00.permall")));
-    [(Kind::Seed, seed), (Kind::Nvram, nvram), (Kind::Tpm, tpm)]
-        .into_iter()
-        .filter_map(|(kind, file)| Some((kind, file?)))
-        .collect()
+    let mut files = Vec::new();
+    if spec.cloud_init.is_some() {
+        files.push((Kind::Seed, local_file(&state.0.to_string_lossy(), &format!("{id}.{SEED}"))));
+    }
+    if let Some(nvram) = &spec.platform.nvram
+        && let Some((dir, name)) = nvram.path.rsplit_once('/')
+    {
+        files.push((Kind::Nvram, local_file(dir, name)));
+    }
+    if spec.platform.tpm {
+        files.push((Kind::Tpm, local_file(TPM_DIR, &format!("{id}/tpm2/tpm2-00.permall"))));
+    }
+    files
+}
+
+/// Returns a file below a directory that is not a storage.
+fn local_file(root: &str, file: &str) -> FileRef {
+    StorageDir { storage: None, root: root.to_owned(), mount_point: None }.file(file)
 }

@@ -1,9 +1,44 @@
 //! Takes a VM from one spec to the next, atomically.
 //!
-//! The record first gets the new spec as `other`. Then the volumes are created and the domain is
-//! defined. The commit swaps the two specs. [`settle`] makes the host match the committed one, and
-//! deletes what only the other has. It is the same before and after the commit, so one function
-//! rolls back, rolls forward, and recovers from a crash.
+//! A change touches volumes, libvirt and the state directory, which cannot be written together. The
+//! VM's [`Record`] is therefore a write-ahead log. [`settle`] makes the host match the record's
+//! `spec`, and deletes what only its `other` has. That rule is the same before and after the
+//! commit, so one function rolls back, rolls forward, and recovers from a crash.
+//!
+//! # States
+//!
+//! | state     | `spec`  | `other` | what [`settle`] does |
+//! | --------- | ------- | ------- | -------------------- |
+//! | settled   | current | none    | nothing              |
+//! | begun     | old     | new     | rolls back           |
+//! | committed | new     | old     | rolls forward        |
+//!
+//! A creation has no old spec, so its commit leaves it settled. A removal has no new spec. A
+//! removal, an adoption and a rollback to a snapshot write a committed record directly.
+//!
+//! # Lock order
+//!
+//! 1. `names`, for a new VM only. The caller holds it until the record reserves the VM's name.
+//! 2. The VM's lock, exclusive. The caller holds it throughout, which also prevents a start.
+//! 3. Briefly, and one at a time: `hook` to install the hook script, and a storage's lock to write
+//!    a claim on a base image or a CD.
+//!
+//! A clone holds a shared lock on its source VM before all of these.
+//!
+//! # What a crash leaves
+//!
+//! 1. [`Transaction::begin`] writes the record. A crash before that leaves the VM unchanged.
+//! 2. The claims are written, the volumes are created, and the domain is defined. A crash leaves
+//!    some of these. The rollback restores the old definition, or undefines a new VM, and deletes
+//!    the new volumes.
+//! 3. The caller's last step runs. A crash is rolled back as in step 2, but a disk that has grown
+//!    stays larger. The new space of a thick logical volume is zeroed.
+//! 4. The commit swaps the two specs in one atomic write. A crash after it leaves the new VM, and
+//!    the volumes of removed disks, which rolling forward deletes.
+//! 5. [`settle`] clears `other` or removes the record last, so it runs again after a crash.
+//!
+//! A recovery settles the record, as does the next operation that locks an existing VM. Until then,
+//! the hook refuses a start with a disk that would be deleted or zeroed.
 
 use std::fs;
 
@@ -15,6 +50,7 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
 use crate::error::{AtPath as _, optional};
+use crate::libvirt::parse_live_domain;
 use crate::state::{FORMAT, Record, SEED};
 use crate::storage::{dependents, files, spec_copies, volumes};
 use crate::worker::Worker;
@@ -30,6 +66,7 @@ pub(crate) struct Transaction<'w> {
 }
 
 impl<'w> Transaction<'w> {
+    /// Records the intent to go from `old` to the spec of `plan`. A new VM has no `old`.
     pub(crate) fn begin(
         worker: &'w Worker,
         old: Option<&VmSpec>,
@@ -55,17 +92,12 @@ impl<'w> Transaction<'w> {
     ) -> Result<VmSpec> {
         let worker = self.worker;
         let id = self.plan.spec.id.clone();
-        let committed =
-            self.prepare().and_then(|()| last_step(&mut self.plan.spec)).and_then(|()| {
-                let spec = Some(self.plan.spec.clone());
-                let mut other = self.record.spec.clone();
-                if let Some(other) = &mut other {
-                    other.disks.retain(|it| !self.kept_volumes.contains(&it.path()));
-                }
-                worker.state.write(&id, &Record { spec, other, ..self.record })
-            });
-        match (committed, settle(worker, &id)) {
-            (committed, Ok(())) => committed.map(|()| self.plan.spec),
+        let committed = self.commit(last_step);
+        // This rolls back if the commit was not reached, and forward otherwise.
+        let settled = settle(worker, &id);
+        match (committed, settled) {
+            (Ok(()), Ok(())) => Ok(self.plan.spec),
+            (Err(cause), Ok(())) => Err(cause),
             (Ok(()), Err(why)) => fail!(
                 Interrupted,
                 "the change is made, but its cleanup has failed and will be retried: {why}"
@@ -77,10 +109,31 @@ impl<'w> Transaction<'w> {
         }
     }
 
+    fn commit(&mut self, last_step: impl FnOnce(&mut VmSpec) -> Result<()>) -> Result<()> {
+        self.prepare()?;
+        last_step(&mut self.plan.spec)?;
+        self.swap_specs()
+    }
+
+    /// Makes the new spec the committed one. This write is the commit point.
+    fn swap_specs(&self) -> Result<()> {
+        let mut old = self.record.spec.clone();
+        if let Some(old) = &mut old {
+            // A volume that is in neither spec is not deleted.
+            old.disks.retain(|disk| !self.kept_volumes.contains(&disk.path()));
+        }
+        let record = Record { spec: Some(self.plan.spec.clone()), other: old, ..self.record };
+        self.worker.state.write(&self.plan.spec.id, &record)
+    }
+
+    /// Creates the new volumes and defines the domain. [`settle`] can undo both.
     fn prepare(&mut self) -> Result<()> {
         let worker = self.worker;
         let Plan { spec, fills, .. } = &mut self.plan;
-        dependents::claim(&Vec::from_iter(self.record.specs()), &worker.context.node)?;
+        let specs: Vec<&VmSpec> = self.record.specs().collect();
+        dependents::claim(&specs, &worker.context.node)?;
+
+        // Filling a volume can take long, and libvirt may restart meanwhile.
         worker.libvirt.disconnect();
         for disk in &mut spec.disks {
             if let Some((_, fill)) = fills.iter().find(|(index, _)| *index == disk.index) {
@@ -88,8 +141,10 @@ impl<'w> Transaction<'w> {
                 volumes::create(worker, disk, fill, self.record.qemu_user)?;
             }
         }
+
         define(worker, spec)?;
         pin_firmware(worker, spec)?;
+        // After a creation, `settle` has nothing to do, so it would not write the copies.
         if self.record.spec.is_none() {
             spec_copies::write(worker, spec)?;
         }
@@ -104,20 +159,19 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
         return Ok(());
     };
     let state = worker.libvirt.state(id)?;
-    let live =
-        state.as_ref().and_then(|it| it.live_xml.as_deref()).map(Domain::parse).transpose()?;
-    let is_kept = |path: &str| spec.as_ref().is_some_and(|spec| spec.disk_at(path).is_some());
-    let garbage = Vec::from_iter(other.disks.iter().filter(|disk| !is_kept(&disk.path())));
-    if live.is_some_and(|live| {
-        spec.is_none() || garbage.iter().any(|it| live.sources.contains(&it.path()))
-    }) {
+    let garbage = garbage_disks(&other, spec.as_ref());
+    if let Some(live) = parse_live_domain(state.as_ref())?
+        && (spec.is_none() || uses_any(&live, &garbage))
+    {
         fail!(Refused, "{} is running with disks that are to be deleted: stop it", other.name);
     }
-    spec.iter().try_for_each(|spec| state_files::apply_staged(&worker.state, spec))?;
-    match &spec {
-        Some(spec) => redefine(worker, spec, &garbage)?,
-        None if state.is_some() => worker.libvirt.call(async |it| it.undefine(id).await)?,
-        None => {}
+
+    // The definition changes first, so that it never names a deleted volume.
+    if let Some(spec) = &spec {
+        state_files::apply_staged(&worker.state, spec)?;
+        redefine(worker, spec, &garbage)?;
+    } else if state.is_some() {
+        worker.libvirt.call(async |admin| admin.undefine(id).await)?;
     }
     for disk in garbage {
         worker.channel.report(format_args!("deleting the volume {}", disk.path()));
@@ -125,7 +179,9 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     }
     spec_copies::remove_stale(&other, spec.as_ref())?;
     dependents::release(&other, spec.as_ref())?;
+
     let Some(spec) = spec else {
+        // The VM is removed, or its creation is rolled back.
         if let Some(nvram) = &other.platform.nvram {
             optional(fs::remove_file(&nvram.path).at(&nvram.path))?;
         }
@@ -134,56 +190,92 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     for disk in volumes::unzeroed(&spec, &other) {
         volumes::zero_from(worker, &disk.chain.volume, disk.chain.size.0, false)?;
     }
-    // The VM is whole without these, and a full storage must not block its next change.
-    let mut disks = spec.disks.iter().filter_map(|it| it.chain.volume.as_file());
-    let updates = [
-        disks.try_for_each(|file| files::give_to_qemu(file, qemu_user, !spec.template)),
-        spec_copies::write(worker, &spec),
-        dependents::claim(&[&spec], &worker.context.node),
-    ];
-    updates.into_iter().filter_map(Result::err).for_each(|why| worker.channel.warn(why));
+    update_storages(worker, &spec, qemu_user);
     worker.state.write(id, &Record { format, qemu_user, spec: Some(spec), other: None })
 }
 
-/// Defines the committed spec. libvirt may refuse it for good, as after QEMU has dropped its machine
-/// type. The transaction then ends all the same, so that the VM can be repaired or removed.
-fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
-    let Err(first) = define(worker, spec) else { return Ok(()) };
-    let Err(second) = define(worker, spec) else { return Ok(()) };
-    let current = worker.libvirt.state(&spec.id)?.map(|it| Domain::parse(&it.xml)).transpose()?;
-    if first != second
-        || current
-            .is_some_and(|domain| garbage.iter().any(|it| domain.sources.contains(&it.path())))
-    {
-        return Err(second);
+/// Returns the disks of `other` that the committed spec does not have.
+fn garbage_disks<'s>(other: &'s VmSpec, committed: Option<&VmSpec>) -> Vec<&'s Disk> {
+    let Some(committed) = committed else { return other.disks.iter().collect() };
+    other.disks.iter().filter(|disk| committed.disk_at(&disk.path()).is_none()).collect()
+}
+
+fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {
+    disks.iter().any(|disk| domain.sources.contains(&disk.path()))
+}
+
+/// Updates the disks' permissions, the copies of the spec, and the claims. A failure is only a
+/// warning: the VM is whole without these, and a full storage must not block its next change.
+fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: (u32, u32)) {
+    let results = [
+        give_disks_to_qemu(spec, qemu_user),
+        spec_copies::write(worker, spec),
+        dependents::claim(&[spec], &worker.context.node),
+    ];
+    for why in results.into_iter().filter_map(Result::err) {
+        worker.channel.warn(why);
+    }
+}
+
+fn give_disks_to_qemu(spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
+    for disk in &spec.disks {
+        if let Some(file) = disk.chain.volume.as_file() {
+            files::give_to_qemu(file, qemu_user, !spec.template)?;
+        }
     }
     Ok(())
 }
 
-/// Writes the cloud-init disk if it is missing, or describes other network cards. The instance ID stays,
-/// so a guest that has booted keeps its configuration.
-fn update_seed(worker: &Worker, spec: &VmSpec, path: &str) -> Result<()> {
-    let Some(settings) = &spec.cloud_init else { return Ok(()) };
-    let macs = Vec::from_iter(spec.nics.iter().map(|nic| (nic.index, nic.mac.as_str())));
-    if let Some(image) = optional(fs::read(path).at(path))?
-        && (settings.is_seed_current(&image, &macs)
-            || worker.libvirt.state(&spec.id)?.is_some_and(|it| it.live_xml.is_some()))
-    {
-        return Ok(());
-    }
-    worker.state.write_file(&spec.id, SEED, &settings.seed_image(&spec.id, &macs).at(path)?)
+/// Defines the committed spec.
+///
+/// libvirt may refuse the spec for good, as after QEMU has dropped its machine type. The
+/// transaction then ends all the same, so that the VM can be repaired or removed, unless the
+/// remaining definition uses a disk in `garbage`.
+fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
+    // The domain is defined twice to distinguish such a refusal from a transient failure, such as a
+    // lost connection. Only the same error twice in a row counts as permanent.
+    let Err(first_error) = define(worker, spec) else { return Ok(()) };
+    let Err(second_error) = define(worker, spec) else { return Ok(()) };
+    let is_permanent = first_error == second_error;
+
+    let uses_garbage = match worker.libvirt.state(&spec.id)? {
+        Some(state) => uses_any(&Domain::parse(&state.xml)?, garbage),
+        None => false,
+    };
+    if is_permanent && !uses_garbage { Ok(()) } else { Err(second_error) }
 }
 
-/// Defines the domain.
+/// Writes the cloud-init disk if it is missing, or describes other network cards. The instance ID
+/// stays, so a guest that has booted keeps its configuration.
+fn update_seed(worker: &Worker, spec: &VmSpec, path: &str) -> Result<()> {
+    let Some(settings) = &spec.cloud_init else { return Ok(()) };
+    let macs: Vec<_> = spec.nics.iter().map(|nic| (nic.index, nic.mac.as_str())).collect();
+    if let Some(old_image) = optional(fs::read(path).at(path))? {
+        if settings.is_seed_current(&old_image, &macs) {
+            return Ok(());
+        }
+        let state = worker.libvirt.state(&spec.id)?;
+        let is_running = state.is_some_and(|state| state.live_xml.is_some());
+        if is_running {
+            return Ok(());
+        }
+    }
+
+    let image = settings.seed_image(&spec.id, &macs).at(path)?;
+    worker.state.write_file(&spec.id, SEED, &image)
+}
+
+/// Defines the domain, with its cloud-init disk and its autostart flag.
 pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let seed = worker.state.path(&spec.id, SEED);
     update_seed(worker, spec, &seed)?;
     let xml = domain_xml(spec, &seed);
     worker.libvirt.call(async |libvirt| {
         libvirt.define(&xml).await?;
-        if libvirt.state(&spec.id).await?.is_some_and(|it| it.autostart != spec.onboot) {
+        if libvirt.state(&spec.id).await?.is_some_and(|state| state.autostart != spec.onboot) {
             libvirt.set_autostart(&spec.id, spec.onboot).await?;
-            // That causes no event, and this makes the agent list its guests again.
+            // A change of autostart causes no libvirt event. Defining the same XML a second time
+            // does, and that event makes the agent list its guests again.
             libvirt.define(&xml).await?;
         }
         Ok(())

@@ -7,6 +7,7 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
 use crate::bridges::find_bridge;
+use crate::libvirt::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::storage::chain::observed_size;
 use crate::worker::Worker;
@@ -18,57 +19,73 @@ pub(crate) struct Vm {
     /// Its state while it runs.
     pub(crate) live: Option<Domain>,
     pub(crate) has_snapshots: bool,
+    /// Whether its next start restores its memory from a file.
     pub(crate) is_saved: bool,
+    /// Whether a transaction is in progress or was interrupted. The definition may then differ from
+    /// the spec.
     pub(crate) is_unsettled: bool,
 }
 
 impl Vm {
+    /// Reads a VM's record and its state in libvirt, without taking its lock.
     pub(crate) fn load(worker: &Worker, id: &VmId) -> Result<Self> {
         let record = worker.state.read(id)?;
         let state = worker.libvirt.state(id)?;
-        let defined = state.as_ref().map(|it| Domain::parse(&it.xml)).transpose()?;
-        let (mut spec, is_unsettled) = match (
-            record.map(|it| (it.spec, it.other.is_some())),
-            &defined,
-        ) {
-            (Some((Some(spec), is_unsettled)), _) => (spec, is_unsettled),
-            (Some(_), _) => fail!(Busy, "the VM is being created or removed"),
-            (None, Some(Domain { name, .. })) => fail!(
-                Unmanaged,
-                "peerage does not manage the VM {name}: to take it over, run `peerage guest adopt \
-                 {name}` as root on its node"
-            ),
-            (None, None) => fail!(NotFound, "this node has no VM {id}"),
+        let defined = match &state {
+            Some(state) => Some(Domain::parse(&state.xml)?),
+            None => None,
         };
-        let live =
-            state.as_ref().and_then(|it| it.live_xml.as_deref()).map(Domain::parse).transpose()?;
-        // These changes with virsh are simply taken over.
-        if let Some((domain, state)) = defined.clone().zip(state.as_ref()) {
-            spec.platform.pin_firmware(&live.as_ref().unwrap_or(&domain).platform);
-            (spec.name, spec.title, spec.description) =
-                (domain.name, domain.title, domain.description);
+
+        let Some(record) = record else {
+            if let Some(Domain { name, .. }) = &defined {
+                fail!(
+                    Unmanaged,
+                    "peerage does not manage the VM {name}: to take it over, run `peerage guest \
+                     adopt {name}` as root on its node"
+                );
+            }
+            fail!(NotFound, "this node has no VM {id}");
+        };
+        let is_unsettled = record.other.is_some();
+        let Some(mut spec) = record.spec else {
+            fail!(Busy, "the VM is being created or removed");
+        };
+        let live = parse_live_domain(state.as_ref())?;
+
+        // For these fields, a change with virsh is simply taken over.
+        if let Some(domain) = &defined
+            && let Some(state) = &state
+        {
+            spec.platform.pin_firmware(&live.as_ref().unwrap_or(domain).platform);
+            spec.name = domain.name.clone();
+            spec.title = domain.title.clone();
+            spec.description = domain.description.clone();
             spec.onboot = state.autostart;
         }
         Ok(Self {
             spec,
             defined,
             live,
-            has_snapshots: state.as_ref().is_some_and(|it| it.snapshots > 0),
-            is_saved: state.is_some_and(|it| it.is_saved),
+            has_snapshots: state.as_ref().is_some_and(|state| state.snapshots > 0),
+            is_saved: state.is_some_and(|state| state.is_saved),
             is_unsettled,
         })
     }
 
-    /// Returns the disks that it runs with, or will start with.
+    /// Returns the disks that the VM runs with, or will start with.
     pub(crate) fn used_disks(&self) -> impl Iterator<Item = &Disk> {
-        let is_open = |disk: &Disk| self.live.iter().any(|it| it.sources.contains(&disk.path()));
-        self.spec.disks.iter().filter(move |it| !it.is_detached || is_open(it))
+        self.spec.disks.iter().filter(move |disk| !disk.is_detached || self.has_open(disk))
     }
 
-    /// Returns the spec for a snapshot or a backup: with only the used disks, at their current sizes.
+    fn has_open(&self, disk: &Disk) -> bool {
+        self.live.as_ref().is_some_and(|live| live.sources.contains(&disk.path()))
+    }
+
+    /// Returns the spec for a snapshot or a backup: with only the used disks, at their current
+    /// sizes.
     pub(crate) fn used_spec(&self) -> Result<VmSpec> {
         self.check_own_disks()?;
-        let mut disks = Vec::from_iter(self.used_disks().cloned());
+        let mut disks: Vec<Disk> = self.used_disks().cloned().collect();
         for disk in &mut disks {
             disk.chain.size = observed_size(&disk.chain)?;
         }
@@ -104,19 +121,19 @@ impl Vm {
         }
     }
 
+    /// Checks that the spec has every disk of the definition and of the running VM.
     pub(crate) fn check_own_disks(&self) -> Result<()> {
-        let mut disks = self
-            .defined
-            .iter()
-            .chain(&self.live)
-            .filter(|_| !self.is_unsettled)
-            .flat_map(|it| &it.disks);
-        match disks.find(|it| self.spec.disk_at(&it.path).is_none()) {
-            Some(disk) => fail!(
+        if self.is_unsettled {
+            return Ok(());
+        }
+        let domains = self.defined.iter().chain(&self.live);
+        let mut drives = domains.flat_map(|domain| &domain.disks);
+        match drives.find(|drive| self.spec.disk_at(&drive.path).is_none()) {
+            Some(drive) => fail!(
                 Refused,
                 "the disk {} of {} was added or replaced outside of peerage: undo that with \
                  virsh, or run `peerage guest adopt`",
-                disk.target,
+                drive.target,
                 self.spec.name
             ),
             None => Ok(()),
@@ -125,11 +142,22 @@ impl Vm {
 
     /// Returns what users see of the VM. It touches no storage.
     pub(crate) fn details(&self, worker: &Worker) -> Result<VmDetails> {
-        let mut warnings =
-            Vec::from_iter((!self.spec.platform.kvm).then(|| EMULATION_WARNING.to_owned()));
-        warnings.extend(self.check_unchanged(false).err().map(|it| it.message));
-        warnings
-            .extend(Self::check_not_migrating(worker, &self.spec.id).err().map(|it| it.message));
+        let warnings = self.warnings(worker);
+        let plan = Plan { spec: self.spec.clone(), fills: Vec::new(), warnings };
+        plan_details(&plan, self.live.as_ref())
+    }
+
+    fn warnings(&self, worker: &Worker) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !self.spec.platform.kvm {
+            warnings.push(EMULATION_WARNING.to_owned());
+        }
+        if let Err(error) = self.check_unchanged(false) {
+            warnings.push(error.message);
+        }
+        if let Err(error) = Self::check_not_migrating(worker, &self.spec.id) {
+            warnings.push(error.message);
+        }
         if self.defined.is_none() {
             warnings.push(
                 "libvirt no longer has its definition: any change with `peerage guest \
@@ -137,15 +165,17 @@ impl Vm {
                     .to_owned(),
             );
         }
-        for storage in self.spec.disks.iter().filter_map(|it| it.chain.volume.storage()) {
-            if worker.context.storages.iter().all(|it| it.id != storage) {
+
+        for storage in self.spec.disks.iter().filter_map(|disk| disk.chain.volume.storage()) {
+            if worker.context.storages.iter().all(|active| active.id != storage) {
                 warnings.push(format!(
                     "the storage {id} is not active on this node: see `peerage storage list`",
                     id = storage
                 ));
             }
         }
-        for nic in self.spec.nics.iter().filter(|it| !it.is_libvirt_network) {
+
+        for nic in self.spec.nics.iter().filter(|nic| !nic.is_libvirt_network) {
             match find_bridge(&nic.network) {
                 Ok(bridge) if nic.mtu.is_none_or(|mtu| mtu == bridge.mtu) => {}
                 Ok(bridge) => warnings.push(format!(
@@ -158,26 +188,29 @@ impl Vm {
             }
         }
         warnings.dedup();
-        plan_details(
-            &Plan { spec: self.spec.clone(), fills: Vec::new(), warnings },
-            self.live.as_ref(),
-        )
+        warnings
     }
 
     /// Returns the items in which the definition differs from the spec.
     pub(crate) fn edits(&self) -> Result<Option<String>> {
-        let Some(domain) = self.defined.as_ref().filter(|_| !self.is_unsettled) else {
+        if self.is_unsettled {
             return Ok(None);
-        };
-        let items = domain.differences(&self.spec)?.into_iter().map(|it| it.item);
-        let items = Vec::from_iter(items.chain(domain.obstacles.clone()));
-        Ok((!items.is_empty()).then(|| items.join(", ")))
+        }
+        let Some(domain) = &self.defined else { return Ok(None) };
+
+        let differences = domain.differences(&self.spec)?;
+        let mut items: Vec<String> = differences.into_iter().map(|change| change.item).collect();
+        items.extend_from_slice(&domain.obstacles);
+        if items.is_empty() { Ok(None) } else { Ok(Some(items.join(", "))) }
     }
 }
 
 /// Returns what users see of a plan for a VM, which runs as `live`.
 pub(crate) fn plan_details(plan: &Plan, live: Option<&Domain>) -> Result<VmDetails> {
-    let pending = live.map(|live| live.differences(&plan.spec)).transpose()?.unwrap_or_default();
+    let pending = match live {
+        Some(live) => live.differences(&plan.spec)?,
+        None => Vec::new(),
+    };
     Ok(VmDetails {
         running: live.is_some(),
         pending,

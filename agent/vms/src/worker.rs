@@ -1,4 +1,5 @@
-//! What every operation has at hand.
+//! The context that every operation gets: the host's policy, the channel to the agent, the state
+//! directory and libvirt.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -33,13 +34,13 @@ pub(crate) fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
-/// Returns whether a list of `[vms]` has a name.
+/// Returns whether a name matches one of the wildcard patterns of a list in `[vms]`.
 pub(crate) fn is_listed(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| WildMatch::new(pattern.trim_end_matches('/')).matches(name))
 }
 
 /// Returns whether a name can be one component of a path, and cannot be an option.
 pub(crate) fn is_plain_name(name: &str) -> bool {
-    name.starts_with(|it: char| it.is_ascii_alphanumeric() || it == '_')
-        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-+".contains(it))
+    name.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-+".contains(c))
 }

@@ -1,10 +1,10 @@
 //! Changes a VM. Disks grow and CDs change at once, and the rest at its next start.
 
 use peerage_guest::vm::{VmChanges, VmDetails, VmId};
-use peerage_vm::domain::Domain;
-use peerage_vm::plan::plan_change;
+use peerage_vm::domain::{Domain, Drive};
+use peerage_vm::plan::{Plan, plan_change};
 use peerage_vm::render::medium_xml;
-use peerage_vm::spec::{CDROM, Disk, VmSpec};
+use peerage_vm::spec::{CDROM, Disk, FileRef, VmSpec};
 use peerage_vm::{Result, fail};
 
 use super::remove::check_deletable;
@@ -19,24 +19,31 @@ use crate::vm::{Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
+/// Plans, checks and applies a change. Returns the VM as it is afterwards, or as it would be after
+/// a dry run.
 pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
     let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     vm.check_unchanged(changes.force)?;
     let mut old = vm.spec;
     let live = vm.live.as_ref();
-    let is_named = |disk: &Disk| changes.grow_disks.iter().any(|it| it.disk == disk.name());
-    // Someone may have grown it with virsh, and the recorded size would then shrink it.
-    for disk in old.disks.iter_mut().filter(|it| is_named(it)) {
-        disk.chain.size = observed_size(&disk.chain)?;
+    for disk in &mut old.disks {
+        if changes.grow_disks.iter().any(|growth| growth.disk == disk.name()) {
+            // Someone may have grown the disk with virsh. Starting from the recorded size could
+            // then shrink it.
+            disk.chain.size = observed_size(&disk.chain)?;
+        }
     }
+
     let host = Host::new(worker)?.replacing(Some(&old));
     let mut plan = plan_change(&host, &old, live, changes)?;
     space::check_plan(worker, &mut plan, Some(&old))?;
-    let removed =
-        Vec::from_iter(old.disks.iter().filter(|it| plan.spec.disk_at(&it.path()).is_none()));
+
+    let removed: Vec<&Disk> =
+        old.disks.iter().filter(|disk| plan.spec.disk_at(&disk.path()).is_none()).collect();
     let deleted = if changes.keep_disks { &[] } else { &removed[..] };
+    let becomes_template = plan.spec.template && !old.template;
     // A revert would miss a deleted disk, and would change the data of a template's linked clones.
-    if vm.has_snapshots && (!deleted.is_empty() || (plan.spec.template && !old.template)) {
+    if vm.has_snapshots && (!deleted.is_empty() || becomes_template) {
         fail!(
             Refused,
             "{} has snapshots: delete them first, with `peerage guest snapshot remove`",
@@ -44,10 +51,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         );
     }
     check_deletable(worker, id, deleted)?;
-    plan.warnings.extend(removed.iter().map(|disk| match changes.keep_disks {
-        true => format!("the volume {} is kept", disk.path()),
-        false => format!("{} is deleted with its data", disk.name()),
-    }));
+    warn_of_removed_disks(&mut plan, &removed, changes);
     if vm.has_snapshots && !removed.is_empty() {
         plan.warnings.push(
             "the VM can no longer be rolled back to the snapshots that include a removed disk"
@@ -55,65 +59,115 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         );
     }
     if old.template && !plan.spec.template {
-        let volumes = Vec::from_iter(old.disks.iter().map(|it| &it.chain.volume));
+        let volumes: Vec<_> = old.disks.iter().map(|disk| &disk.chain.volume).collect();
         dependents::check_unused(worker, &volumes, Some(id))?;
     }
+
     let changes_cd = changes.iso.is_some() || changes.eject;
     if worker.context.is_dry_run {
         let mut details = plan_details(&plan, live)?;
-        details.pending.retain(|it| !(changes_cd && it.item == CDROM));
+        if changes_cd {
+            // The CD changes at once, so it does not wait for the next start.
+            details.pending.retain(|pending| pending.item != CDROM);
+        }
         return Ok(details);
     }
 
-    plan.warnings.iter().for_each(|warning| worker.channel.warn(warning));
-    let grows =
-        |disk: &Disk| old.disk_at(&disk.path()).is_some_and(|it| it.chain.size < disk.chain.size);
-    let is_open = |disk: &Disk| live.is_some_and(|live| live.sources.contains(&disk.path()));
+    for warning in &plan.warnings {
+        worker.channel.warn(warning);
+    }
     let mut transaction =
         Transaction::begin(worker, Some(&old), plan, host.capabilities.qemu_user)?;
-    transaction.kept_volumes =
-        removed.iter().filter(|_| changes.keep_disks).map(|it| it.path()).collect();
+    if changes.keep_disks {
+        transaction.kept_volumes = removed.iter().map(|disk| disk.path()).collect();
+    }
     let spec = transaction.run(|spec| {
-        for disk in spec.disks.iter_mut().filter(|it| grows(it)) {
-            worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
-            // QEMU refuses to resize an image with a bitmap that a crash has invalidated.
-            DiskEditor::new(worker, id)?.remove_bitmaps(disk, |_| true)?;
-            match disk.chain.volume.as_file() {
-                Some(_) if is_open(disk) => resize_live(worker, id, disk)?,
-                _ => volumes::grow(worker, &disk.chain)?,
+        for disk in &mut spec.disks {
+            if grows(&old, disk) {
+                grow_disk(worker, id, disk, live)?;
             }
-            disk.chain.size = observed_size(&disk.chain)?;
         }
         Ok(())
     })?;
 
     // A guest learns of a larger logical volume only now, since a rollback zeroes the new space.
-    let devices = spec
-        .disks
-        .iter()
-        .filter(|it| grows(it) && is_open(it) && it.chain.volume.as_file().is_none());
-    let resized = devices.map(|disk| resize_live(worker, id, disk));
-    let inserted = live.filter(|_| changes_cd).map(|live| change_medium(worker, &spec, live));
-    for why in resized.chain(inserted).filter_map(Result::err) {
-        worker.channel.warn(format_args!(
-            "the running VM did not take a change, which waits for its next start: {why}"
-        ));
+    for disk in &spec.disks {
+        let is_logical = disk.chain.volume.as_file().is_none();
+        if is_logical && grows(&old, disk) && is_open(live, disk) {
+            warn_if_not_applied(worker, resize_live(worker, id, disk));
+        }
+    }
+    if changes_cd && let Some(live) = live {
+        warn_if_not_applied(worker, change_medium(worker, &spec, live));
     }
     Vm::load(worker, id)?.details(worker)
 }
 
-fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
-    worker.libvirt.call(async |it| it.resize_disk(id, &disk.path(), disk.chain.size.0).await)
+fn warn_of_removed_disks(plan: &mut Plan, removed: &[&Disk], changes: &VmChanges) {
+    for disk in removed {
+        let warning = if changes.keep_disks {
+            format!("the volume {} is kept", disk.path())
+        } else {
+            format!("{} is deleted with its data", disk.name())
+        };
+        plan.warnings.push(warning);
+    }
 }
 
+/// Warns if the running VM did not take a change. That is no error, as the change is committed.
+fn warn_if_not_applied(worker: &Worker, result: Result<()>) {
+    if let Err(why) = result {
+        worker.channel.warn(format_args!(
+            "the running VM did not take a change, which waits for its next start: {why}"
+        ));
+    }
+}
+
+/// Returns whether a disk is larger than it was in the old spec.
+fn grows(old: &VmSpec, disk: &Disk) -> bool {
+    old.disk_at(&disk.path()).is_some_and(|old_disk| old_disk.chain.size < disk.chain.size)
+}
+
+/// Returns whether the VM is running with this disk.
+fn is_open(live: Option<&Domain>, disk: &Disk) -> bool {
+    live.is_some_and(|live| live.sources.contains(&disk.path()))
+}
+
+/// Grows a disk to its planned size, and records the size that it has actually got.
+fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>) -> Result<()> {
+    worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
+    // QEMU refuses to resize an image with a bitmap that a crash has invalidated.
+    DiskEditor::new(worker, id)?.remove_bitmaps(disk, |_| true)?;
+    if disk.chain.volume.as_file().is_some() && is_open(live, disk) {
+        resize_live(worker, id, disk)?;
+    } else {
+        volumes::grow(worker, &disk.chain)?;
+    }
+    disk.chain.size = observed_size(&disk.chain)?;
+    Ok(())
+}
+
+fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
+    worker.libvirt.call(async |admin| admin.resize_disk(id, &disk.path(), disk.chain.size.0).await)
+}
+
+/// Gives the running VM the spec's CD. Ejects it again if QEMU has opened an unexpected file.
 fn change_medium(worker: &Worker, spec: &VmSpec, live: &Domain) -> Result<()> {
     let Some(drive) = &live.cd else { return Ok(()) };
-    let update = |file| {
-        let xml = medium_xml(file, &drive.target, &drive.bus, drive.boot_order);
-        worker.libvirt.call(async |it| it.update_device(&spec.id, &xml).await)
-    };
-    update(spec.cd.as_ref())?;
+    set_medium(worker, &spec.id, drive, spec.cd.as_ref())?;
+
     let mut expected = live.clone();
-    expected.sources.extend(spec.cd.iter().map(|it| it.path()));
-    check_open_files(spec, &expected).or_else(|error| update(None).and(Err(error)))
+    if let Some(cd) = &spec.cd {
+        expected.sources.insert(cd.path());
+    }
+    if let Err(error) = check_open_files(spec, &expected) {
+        set_medium(worker, &spec.id, drive, None)?;
+        return Err(error);
+    }
+    Ok(())
+}
+
+fn set_medium(worker: &Worker, id: &VmId, drive: &Drive, file: Option<&FileRef>) -> Result<()> {
+    let xml = medium_xml(file, &drive.target, &drive.bus, drive.boot_order);
+    worker.libvirt.call(async |admin| admin.update_device(id, &xml).await)
 }

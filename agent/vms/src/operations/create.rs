@@ -1,4 +1,4 @@
-//! Creates and clones VMs.
+//! Creates and clones VMs. Both make a plan, which [`build`] carries out in a transaction.
 
 use std::fs;
 use std::time::Duration;
@@ -21,12 +21,14 @@ use crate::worker::Worker;
 /// The default of `max_vms`.
 const VMS_MAX: usize = 1000;
 
-/// How long a creation waits while others reserve their names, which takes each one sync.
+/// How long a creation waits while others reserve their names. Each reservation takes one synced
+/// write.
 pub(crate) const NAMES_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
     let host = Host::new(worker)?;
-    build(worker, &host, plan_creation(&host, name, options)?, |_| Ok(()), options.start)
+    let plan = plan_creation(&host, name, options)?;
+    build(worker, &host, plan, |_| Ok(()), options.start)
 }
 
 pub(crate) fn clone(
@@ -44,17 +46,12 @@ pub(crate) fn clone(
         );
     }
     source.check_unchanged(false)?;
-    for disk in source.spec.disks.iter_mut().filter(|it| !it.is_detached) {
+    for disk in source.spec.disks.iter_mut().filter(|disk| !disk.is_detached) {
         disk.chain.size = chain::observed_size(&disk.chain)?;
     }
     let host = Host::new(worker)?;
-    build(
-        worker,
-        &host,
-        plan_clone(&host, &source.spec, name, options)?,
-        |spec| copy_nvram(&source.spec, spec),
-        options.start,
-    )
+    let plan = plan_clone(&host, &source.spec, name, options)?;
+    build(worker, &host, plan, |spec| copy_nvram(&source.spec, spec), options.start)
 }
 
 /// Carries out the plan of a new VM. `last_step` runs just before the commit.
@@ -67,7 +64,7 @@ pub(crate) fn build(
 ) -> Result<VmDetails> {
     let id = plan.spec.id.clone();
     let name = plan.spec.name.clone();
-    let domains = worker.libvirt.call(async |it| it.list().await)?;
+    let domains = worker.libvirt.call(async |admin| admin.list().await)?;
     check_room(worker, &name, &domains)?;
     space::check_plan(worker, &mut plan, None)?;
     if plan.spec.platform.memory > free_memory() {
@@ -79,16 +76,22 @@ pub(crate) fn build(
     if worker.context.is_dry_run {
         return plan_details(&plan, None);
     }
-    plan.warnings.iter().for_each(|warning| worker.channel.warn(warning));
-    let names = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    for warning in &plan.warnings {
+        worker.channel.warn(warning);
+    }
+
+    // Check again under the lock, which is held until the transaction's record reserves the name.
+    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
     check_room(worker, &name, &domains)?;
-    let lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+    let vm_lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     let transaction = Transaction::begin(worker, None, plan, host.capabilities.qemu_user)?;
-    drop(names);
+    drop(names_lock);
     let spec = transaction.run(|spec| last_step(spec))?;
-    drop(lock);
+    // The hook takes the VM's lock at a start.
+    drop(vm_lock);
+
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));
-    if starts && let Err(why) = worker.libvirt.call(async |it| it.start(&id).await) {
+    if starts && let Err(why) = worker.libvirt.call(async |admin| admin.start(&id).await) {
         fail!(Failed, "{name} was created, but it did not start: {why}");
     }
     Ok(VmDetails { running: starts, ..spec.to_details() })
@@ -98,16 +101,15 @@ pub(crate) fn build(
 pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]) -> Result<()> {
     let ids = worker.state.list(RECORD_EXTENSION)?;
     let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
-    if domains.iter().any(|(_, it)| it.eq_ignore_ascii_case(name)) {
+    if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
         fail!(Exists, "this node already has a VM named {name}: choose another name");
     }
-    for id in ids.iter().filter(|id| domains.iter().all(|(it, _)| it != *id)) {
-        if worker
-            .state
-            .read(id)
-            .ok()
-            .flatten()
-            .is_some_and(|it| it.specs().any(|it| it.name.eq_ignore_ascii_case(name)))
+
+    for id in &ids {
+        let is_defined = domains.iter().any(|(domain_id, _)| domain_id == id);
+        if !is_defined
+            && let Ok(Some(record)) = worker.state.read(id)
+            && record.specs().any(|spec| spec.name.eq_ignore_ascii_case(name))
         {
             fail!(
                 Exists,
@@ -116,6 +118,7 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
             );
         }
     }
+
     if ids.len() >= limit {
         fail!(
             NotAllowed,
@@ -128,10 +131,12 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
 
 /// Copies the UEFI variables, which hold the boot entries. A VM that has never run has none.
 fn copy_nvram(source: &VmSpec, clone: &VmSpec) -> Result<()> {
-    if let Some((from, to)) = source.platform.nvram.as_ref().zip(clone.platform.nvram.as_ref())
-        && optional(fs::copy(&from.path, &to.path).at(&to.path))?.is_some()
-    {
-        fs::File::open(&to.path).and_then(|it| it.sync_all()).at(&to.path)?;
+    let Some(from) = &source.platform.nvram else { return Ok(()) };
+    let Some(to) = &clone.platform.nvram else { return Ok(()) };
+    let is_copied = optional(fs::copy(&from.path, &to.path).at(&to.path))?.is_some();
+    if is_copied {
+        let copy = fs::File::open(&to.path).at(&to.path)?;
+        copy.sync_all().at(&to.path)?;
     }
     Ok(())
 }

@@ -16,48 +16,71 @@ use crate::transaction::settle;
 use crate::worker::Worker;
 use crate::{freeze, snapshots};
 
+/// How long a recovery goes on reporting that a VM was removed.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// Recovers every VM and upload that no worker has locked, and reports what remains to be done.
 pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     let state = &worker.state;
     let mut problems = Vec::new();
     let mut is_busy = false;
-    let ids = [state.list(RECORD_EXTENSION)?, state.list(UPLOAD)?, state.list(LOCK)?].concat();
-    for id in BTreeSet::from_iter(ids) {
-        let results = [
-            freeze::recover(worker, &id),
-            backup_export::recover(worker, &id, Duration::ZERO),
-            recover_one(worker, &id),
-        ];
-        match results.into_iter().collect::<Result<()>>() {
+
+    let mut ids = BTreeSet::new();
+    for extension in [RECORD_EXTENSION, UPLOAD, LOCK] {
+        ids.extend(state.list(extension)?);
+    }
+    for id in ids {
+        // All three steps run even if one fails. Only the first error is reported.
+        let thawed = freeze::recover(worker, &id);
+        let export_ended = backup_export::recover(worker, &id, Duration::ZERO);
+        let recovered = recover_one(worker, &id);
+        match thawed.and(export_ended).and(recovered) {
             Ok(()) => {}
             Err(error) if error.kind == VmErrorKind::Busy => is_busy = true,
             Err(error) => problems.push(error.message),
         }
     }
+
     let mut removed = Vec::new();
     for id in state.list(TOMBSTONE)? {
-        if state.age(&id, TOMBSTONE) > Some(TOMBSTONE_LIFETIME) {
+        if state.age(&id, TOMBSTONE).is_some_and(|age| age > TOMBSTONE_LIFETIME) {
+            // If this fails, the next recovery tries again.
             let _ = fs::remove_file(state.path(&id, TOMBSTONE));
-        } else if state.read(&id).is_ok_and(|record| record.is_none_or(|it| it.spec.is_none())) {
+        } else if is_removal_committed(worker, &id) {
             removed.push(id);
         }
     }
+
     is_busy |= has_workers(state);
     let has_migrations = !state.list(MIGRATION_EXTENSION)?.is_empty();
     Ok(VmOutcome::Recovered { removed, problems, is_busy, has_migrations })
 }
 
+/// Returns whether a VM's tombstone counts. The tombstone is written before the removal's commit.
+fn is_removal_committed(worker: &Worker, id: &VmId) -> bool {
+    match worker.state.read(id) {
+        Ok(Some(record)) => record.spec.is_none(),
+        Ok(None) => true,
+        Err(_) => false,
+    }
+}
+
+/// Ends a VM's transaction and its snapshot intent, or removes what an upload has left.
 fn recover_one(worker: &Worker, id: &VmId) -> Result<()> {
-    // Locking a whole VM could keep it from starting at boot.
+    // A VM with nothing to recover is not locked, since the lock could keep it from starting at
+    // boot.
     if worker.state.read(id)?.is_some_and(|record| record.other.is_none())
         && !worker.state.has(id, SNAPSHOT_INTENT)
     {
         return Ok(());
     }
+
     let _lock = worker.state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
     match worker.state.read(id)? {
-        Some(_) => settle(worker, id).and_then(|()| snapshots::finish(worker, id)),
+        Some(_) => {
+            settle(worker, id)?;
+            snapshots::finish(worker, id)
+        }
         None => upload::clean_up(worker, id),
     }
 }

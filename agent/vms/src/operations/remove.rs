@@ -1,4 +1,7 @@
 //! Removes a VM with its own disks.
+//!
+//! A removal commits a record without a spec. [`settle`] then deletes the VM, so a recovery can
+//! finish the work.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +15,23 @@ use crate::state::{FORMAT, LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::chain::open_volume;
 use crate::storage::{dependents, spec_copies};
 use crate::transaction::settle;
+use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
+/// What becomes of the volumes of a removed VM.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Disks {
+    Delete,
+    Keep,
+}
+
+/// Removes a stopped VM. `confirmation` must be the VM's name.
 pub(crate) fn remove(
     worker: &Worker,
     id: &VmId,
     confirmation: &str,
-    keeps_disks: bool,
+    disks: Disks,
 ) -> Result<VmDetails> {
     let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     let name = &vm.spec.name;
@@ -32,47 +44,69 @@ pub(crate) fn remove(
     if vm.live.is_some() {
         fail!(Refused, "{name} is running: stop it before you remove it");
     }
+
+    // `settle` deletes the disks that this spec has.
     let mut former = vm.spec.clone();
-    if keeps_disks {
-        former.disks.clear();
-    } else {
-        vm.check_own_disks()?;
+    match disks {
+        Disks::Keep => former.disks.clear(),
+        Disks::Delete => vm.check_own_disks()?,
     }
-    check_deletable(worker, id, &Vec::from_iter(&former.disks))?;
-    // A copy that virt-clone has made shares the cloud-init disk.
-    let dir =
-        StorageDir { storage: None, root: worker.state.0.display().to_string(), mount_point: None };
-    let seed = former.cloud_init.as_ref().map(|_| Volume::File(dir.file(format!("{id}.{SEED}"))));
-    dependents::check_other_vms(worker, seed.as_ref().as_slice(), Some(id))?;
-    if !worker.context.is_dry_run {
-        worker.channel.check_cancelled()?;
-        // The tombstone counts only once the record has no spec.
-        worker.state.write_file(id, TOMBSTONE, &[])?;
-        let record =
-            Record { format: FORMAT, qemu_user: (0, 0), spec: None, other: Some(former.clone()) };
-        worker.state.write(id, &record)?;
-        settle(worker, id).or_else(|why| {
-            fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}")
-        })?;
-        // After an external snapshot, the newest data is in a file that only the domain names.
-        let defined = vm.defined.iter().flat_map(|it| &it.disks).map(|it| it.path.clone());
-        let kept = vm.spec.disks.iter().map(Disk::path).chain(defined).filter(|_| keeps_disks);
-        for path in BTreeSet::from_iter(kept) {
-            worker.channel.report(format_args!("the volume {path} is kept"));
-        }
+    let deleted: Vec<&Disk> = former.disks.iter().collect();
+    check_deletable(worker, id, &deleted)?;
+    if former.cloud_init.is_some() {
+        check_seed_unused(worker, id)?;
+    }
+    if worker.context.is_dry_run {
+        return Ok(former.to_details());
+    }
+
+    worker.channel.check_cancelled()?;
+    // The tombstone counts only once the record has no spec.
+    worker.state.write_file(id, TOMBSTONE, &[])?;
+    let record =
+        Record { format: FORMAT, qemu_user: (0, 0), spec: None, other: Some(former.clone()) };
+    worker.state.write(id, &record)?;
+    if let Err(why) = settle(worker, id) {
+        fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");
+    }
+
+    if disks == Disks::Keep {
+        report_kept_volumes(worker, &vm);
     }
     Ok(former.to_details())
+}
+
+/// Checks that no other VM uses the cloud-init disk, as a copy that virt-clone has made does.
+fn check_seed_unused(worker: &Worker, id: &VmId) -> Result<()> {
+    let root = worker.state.0.display().to_string();
+    let dir = StorageDir { storage: None, root, mount_point: None };
+    let seed = Volume::File(dir.file(format!("{id}.{SEED}")));
+    dependents::check_other_vms(worker, &[&seed], Some(id))
+}
+
+fn report_kept_volumes(worker: &Worker, vm: &Vm) {
+    let mut paths: BTreeSet<String> = vm.spec.disks.iter().map(Disk::path).collect();
+    // After an external snapshot, the newest data is in a file that only the domain names.
+    if let Some(domain) = &vm.defined {
+        paths.extend(domain.disks.iter().map(|drive| drive.path.clone()));
+    }
+    for path in paths {
+        worker.channel.report(format_args!("the volume {path} is kept"));
+    }
 }
 
 /// Checks, while the VM is still whole, that these disks are there and that nothing else uses them.
 pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<()> {
     for volume in disks.iter().map(|disk| &disk.chain.volume) {
         // A file that is missing may only be on a file system that is not mounted.
-        let opened = open_volume(volume, OFlags::RDONLY).or_else(|why| {
-            fail!(Refused, "{why}; to go on without deleting this disk, use --keep-disks")
-        })?;
+        let opened = match open_volume(volume, OFlags::RDONLY) {
+            Ok(opened) => opened,
+            Err(why) => {
+                fail!(Refused, "{why}; to go on without deleting this disk, use --keep-disks")
+            }
+        };
         dependents::check_unused(worker, &[volume], Some(id))?;
-        // QEMU holds such locks while it has an image open, and a share passes them between hosts.
+        // QEMU holds fcntl locks while it has an image open, and a share passes them between hosts.
         if matches!(fcntl_getlk(&opened, &FlockType::WriteLock.into()), Ok(Some(_))) {
             fail!(
                 Refused,

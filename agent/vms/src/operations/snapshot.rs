@@ -1,4 +1,6 @@
 //! Checks and makes a change to the snapshots of a VM.
+//!
+//! [`crate::snapshots`] describes the steps, and what a crash at each of them leaves.
 
 use std::fs::File;
 
@@ -6,6 +8,7 @@ use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange};
 use peerage_guest::vm::{ByteSize, Consistency, VmDetails, VmErrorKind, VmId};
 use peerage_vm::plan::PlanHost as _;
 use peerage_vm::snapshot::{record_xml, request_xml, rolled_back_spec};
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
 use crate::disk_metadata::{DiskEditor, SNAPSHOT_TIMEOUT};
@@ -20,32 +23,37 @@ use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
 use crate::worker::{Worker, now_ms};
 
-/// What the tables of a snapshot may take.
+/// The space that the qcow2 tables of a snapshot may take.
 const OVERHEAD: ByteSize = ByteSize::mib(4);
 
-/// Returns the VM as it is afterwards, or as it would be.
+/// Takes, removes or rolls back to a snapshot. Returns the VM as it is afterwards, or as it would
+/// be.
 pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Result<VmDetails> {
     let (vm, lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     if read_records(worker, id)?.iter().any(|(_, is_external)| *is_external) {
         fail!(
             Refused,
-            "{} has an external snapshot, and mixing the two kinds can destroy a disk: delete it with virsh first",
+            "{} has an external snapshot, and mixing the two kinds can destroy a disk: delete it \
+             with virsh first",
             vm.spec.name
         );
     }
-    let all = list(worker, &vm)?;
+    let snapshots = list(worker, &vm)?;
     let name = change.name();
-    all.check(change)?;
+    snapshots.check(change)?;
     vm.check_own_disks()?;
+
     match change.clone() {
         SnapshotChange::Add { description, memory, .. } => {
-            let name = name.to_owned();
-            let parent = all.current;
-            add(
-                worker,
-                &vm,
-                &Snapshot { name, parent, description, memory, time_ms: now_ms(), problem: None },
-            )?;
+            let snapshot = Snapshot {
+                name: name.to_owned(),
+                parent: snapshots.current,
+                description,
+                memory,
+                time_ms: now_ms(),
+                problem: None,
+            };
+            add(worker, &vm, &snapshot)?;
         }
         SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, lock),
         SnapshotChange::Remove(_) if worker.context.is_dry_run => {}
@@ -62,70 +70,85 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
     let id = &vm.spec.id;
     let name = &snapshot.name;
     let editor = DiskEditor::new(worker, id)?;
-    // An undo would delete it.
+    // Undoing the operation would delete an existing snapshot of this name.
     for disk in &vm.spec.disks {
         if editor.inspect(disk)?.snapshots.contains(name) {
             fail!(
                 Exists,
-                "{} already has a snapshot {name}, which libvirt does not know: choose another name",
+                "{} already has a snapshot {name}, which libvirt does not know: choose another \
+                 name",
                 disk.name()
             );
         }
     }
-    // QEMU chooses the disk that gets the memory.
-    let memory =
-        vm.live.iter().filter(|_| snapshot.memory).map(|it| it.platform.memory.0).sum::<u64>();
-    for dir in spec.disks.iter().filter_map(|it| Some(&it.chain.volume.as_file()?.dir)) {
-        space::require(
-            dir.storage.as_ref().unwrap_or(&dir.root),
-            space::free_bytes(dir)?,
-            memory + OVERHEAD.0,
-        )?;
-    }
+    check_space(vm, &spec, snapshot)?;
     if worker.context.is_dry_run {
         return Ok(());
     }
+
+    // Until `take` has removed this intent, a failure or a crash deletes the partial snapshot.
     intent::record(worker, id, Action::Delete, name)?;
-    let take = || {
-        editor.snapshot_closed(&spec.disks, name)?;
-        if snapshot.memory {
-            worker.channel.report("saving the memory; the VM is paused meanwhile");
-            worker.libvirt.call_within(SNAPSHOT_TIMEOUT, async |it| {
-                it.create_snapshot(id, &request_xml(snapshot)).await
-            })?;
-        } else {
-            if vm.live.is_some()
-                && while_frozen(worker, id, &spec.name, || editor.snapshot_open(&spec.disks, name))?
-                    == Consistency::Frozen
-            {
-                worker.channel.report("the file systems were frozen");
-            }
-            let xml = record_xml(
-                snapshot,
-                &worker.libvirt.state(id)?.map(|it| it.xml).unwrap_or_default(),
-            )?;
-            worker.libvirt.call(async |it| it.record_snapshot(id, &xml).await)?;
-        }
-        let saved = SavedVm {
-            format: FORMAT,
-            files: StateFiles::read_firmware(&worker.state, &spec)?,
-            spec: spec.clone(),
-        };
-        worker.state.write_json(
-            id,
-            &SavedVm::extension(&read_record(worker, id, name)?),
-            &saved,
-        )?;
-        worker.state.remove_file(id, SNAPSHOT_INTENT)
-    };
-    take().map_err(|cause| match intent::finish(worker, id) {
-        Ok(()) => cause,
-        Err(why) => VmErrorKind::Interrupted.error(format_args!(
+    let Err(cause) = take(worker, vm, &spec, &editor, snapshot) else { return Ok(()) };
+    match intent::finish(worker, id) {
+        Ok(()) => Err(cause),
+        Err(why) => Err(VmErrorKind::Interrupted.error(format_args!(
             "{cause}; undoing the operation has failed too, and will be retried: {why}"
-        )),
-    })
+        ))),
+    }
 }
 
+/// Checks the free space. QEMU chooses the disk that gets the memory, so every disk's storage needs
+/// room for the memory.
+fn check_space(vm: &Vm, spec: &VmSpec, snapshot: &Snapshot) -> Result<()> {
+    let memory_bytes = match &vm.live {
+        Some(live) if snapshot.memory => live.platform.memory.0,
+        _ => 0,
+    };
+    for disk in &spec.disks {
+        let Some(file) = disk.chain.volume.as_file() else { continue };
+        let label = file.dir.storage.as_ref().unwrap_or(&file.dir.root);
+        space::require(label, space::free_bytes(&file.dir)?, memory_bytes + OVERHEAD.0)?;
+    }
+    Ok(())
+}
+
+/// Takes a snapshot of the disks in `spec`, and commits it by removing the intent.
+fn take(
+    worker: &Worker,
+    vm: &Vm,
+    spec: &VmSpec,
+    editor: &DiskEditor<'_>,
+    snapshot: &Snapshot,
+) -> Result<()> {
+    let id = &vm.spec.id;
+    let name = &snapshot.name;
+    editor.snapshot_closed(&spec.disks, name)?;
+    if snapshot.memory {
+        worker.channel.report("saving the memory; the VM is paused meanwhile");
+        worker.libvirt.call_within(SNAPSHOT_TIMEOUT, async |admin| {
+            admin.create_snapshot(id, &request_xml(snapshot)).await
+        })?;
+    } else {
+        if vm.live.is_some() {
+            let consistency =
+                while_frozen(worker, id, &spec.name, || editor.snapshot_open(&spec.disks, name))?;
+            if consistency == Consistency::Frozen {
+                worker.channel.report("the file systems were frozen");
+            }
+        }
+        let definition = worker.libvirt.state(id)?.map(|state| state.xml).unwrap_or_default();
+        let xml = record_xml(snapshot, &definition)?;
+        worker.libvirt.call(async |admin| admin.record_snapshot(id, &xml).await)?;
+    }
+
+    let files = StateFiles::read_firmware(&worker.state, spec)?;
+    let saved = SavedVm { format: FORMAT, files, spec: spec.clone() };
+    let record = read_record(worker, id, name)?;
+    worker.state.write_json(id, &SavedVm::extension(&record), &saved)?;
+    worker.state.remove_file(id, SNAPSHOT_INTENT)
+}
+
+/// Rolls a VM back. Starts it afterwards if it was running, or if the snapshot has its memory.
 fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetails> {
     let id = &vm.spec.id;
     vm.check_unchanged(false)?;
@@ -133,49 +156,18 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
     let editor = DiskEditor::new(worker, id)?;
     let host = Host::new(worker)?;
     let spec = rolled_back_spec(&vm.spec, &saved)?;
-    let limits = host.limits();
-    let now = &vm.spec.platform;
-    let then = &spec.platform;
-    if then.memory > limits.memory.max(now.memory) || then.cores > limits.cores.max(now.cores) {
-        fail!(
-            Refused,
-            "the snapshot has more memory or cores than this node allows: see [vms] in helper.toml"
-        );
-    }
-    for disk in &saved.disks {
-        let metadata = editor.inspect(disk)?;
-        if let Some(bitmap) = metadata.foreign_bitmaps.first() {
-            fail!(
-                Refused,
-                "{} has the dirty bitmap {bitmap:?} of another program, so QEMU cannot roll it back: remove that with `virsh checkpoint-delete` or `qemu-img bitmap`",
-                disk.name()
-            );
-        }
-        if !metadata.snapshots.iter().any(|it| it == name) {
-            fail!(
-                Refused,
-                "{} no longer has the snapshot {name}, so nothing was rolled back",
-                disk.name()
-            );
-        }
-    }
-    dependents::check_unused(
-        worker,
-        &Vec::from_iter(saved.disks.iter().map(|it| &it.chain.volume)),
-        Some(id),
-    )?;
-    for nic in spec.nics.iter().filter(|it| !it.is_libvirt_network && !vm.spec.nics.contains(it)) {
-        if let Err(why) = host.bridge(&nic.network) {
-            return Err(why.kind.error(format_args!(
-                "{why}; {} of the snapshot uses it, so make it available before the rollback",
-                nic.name()
-            )));
-        }
-    }
+
+    // A recorded rollback cannot be undone, so everything is checked first.
+    check_limits(&host, &vm.spec, &spec)?;
+    check_disks(&editor, &saved, name)?;
+    let volumes: Vec<_> = saved.disks.iter().map(|disk| &disk.chain.volume).collect();
+    dependents::check_unused(worker, &volumes, Some(id))?;
+    check_bridges(&host, &vm.spec, &spec)?;
     if worker.context.is_dry_run {
         return Ok(spec.to_details());
     }
-    for disk in vm.used_disks().filter(|it| saved.disk_at(&it.path()).is_none()) {
+
+    for disk in vm.used_disks().filter(|disk| saved.disk_at(&disk.path()).is_none()) {
         worker.channel.warn(format_args!(
             "{} is not in the snapshot, so it is detached and keeps its data",
             disk.name()
@@ -183,17 +175,74 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
     }
     intent::record(worker, id, Action::Rollback, name)?;
     intent::finish(worker, id)?;
+
     // The hook takes the lock at a start.
     drop(lock);
-    let started = match read_record(worker, id, name)?.memory {
-        true => worker
+    let has_memory = read_record(worker, id, name)?.memory;
+    let started = if has_memory {
+        worker
             .libvirt
-            .call_within(SNAPSHOT_TIMEOUT, async |it| it.revert_to_snapshot(id, name).await),
-        false if vm.live.is_some() => worker.libvirt.call(async |it| it.start(id).await),
-        false => Ok(()),
+            .call_within(SNAPSHOT_TIMEOUT, async |admin| admin.revert_to_snapshot(id, name).await)
+    } else if vm.live.is_some() {
+        worker.libvirt.call(async |admin| admin.start(id).await)
+    } else {
+        Ok(())
     };
-    started.or_else(|why| {
-        fail!(Failed, "the disks of {} were rolled back, but it did not start: {why}", spec.name)
-    })?;
+    if let Err(why) = started {
+        fail!(Failed, "the disks of {} were rolled back, but it did not start: {why}", spec.name);
+    }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Checks the memory and the cores against the node's limits. The VM may keep what it has now.
+fn check_limits(host: &Host<'_>, current: &VmSpec, rolled_back: &VmSpec) -> Result<()> {
+    let limits = host.limits();
+    let max_memory = limits.memory.max(current.platform.memory);
+    let max_cores = limits.cores.max(current.platform.cores);
+    if rolled_back.platform.memory > max_memory || rolled_back.platform.cores > max_cores {
+        fail!(
+            Refused,
+            "the snapshot has more memory or cores than this node allows: see [vms] in helper.toml"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that QEMU can roll each disk of `saved` back to the snapshot `name`.
+fn check_disks(editor: &DiskEditor<'_>, saved: &VmSpec, name: &str) -> Result<()> {
+    for disk in &saved.disks {
+        let metadata = editor.inspect(disk)?;
+        if let Some(bitmap) = metadata.foreign_bitmaps.first() {
+            fail!(
+                Refused,
+                "{} has the dirty bitmap {bitmap:?} of another program, so QEMU cannot roll it \
+                 back: remove that with `virsh checkpoint-delete` or `qemu-img bitmap`",
+                disk.name()
+            );
+        }
+        if !metadata.snapshots.iter().any(|snapshot| snapshot == name) {
+            fail!(
+                Refused,
+                "{} no longer has the snapshot {name}, so nothing was rolled back",
+                disk.name()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Checks the bridges of the network cards that the rollback adds or changes.
+fn check_bridges(host: &Host<'_>, current: &VmSpec, rolled_back: &VmSpec) -> Result<()> {
+    for nic in &rolled_back.nics {
+        if nic.is_libvirt_network || current.nics.contains(nic) {
+            continue;
+        }
+        if let Err(why) = host.bridge(&nic.network) {
+            return Err(why.kind.error(format_args!(
+                "{why}; {} of the snapshot uses it, so make it available before the rollback",
+                nic.name()
+            )));
+        }
+    }
+    Ok(())
 }

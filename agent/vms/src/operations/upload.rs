@@ -29,10 +29,13 @@ const BATCH_BYTES: u64 = 8 << 20;
 struct Upload<'a> {
     worker: &'a Worker,
     image: &'a ImageRef,
+    /// The hidden file that receives the data.
     partial: FileRef,
+    /// The announced size in bytes, if the sender knows it.
     size: Option<u64>,
 }
 
+/// Stores the data in `frames` as an image. An empty frame ends the data.
 pub(crate) fn receive(
     worker: &Worker,
     image: &ImageRef,
@@ -40,14 +43,15 @@ pub(crate) fn receive(
     sha256: Option<&str>,
     frames: &Receiver<Vec<u8>>,
 ) -> Result<Image> {
-    let expected = sha256.map(|it| it.trim().to_ascii_lowercase());
-    if expected.as_ref().is_some_and(|it| !image_files::is_sha256(it)) {
+    let expected = sha256.map(|checksum| checksum.trim().to_ascii_lowercase());
+    if expected.as_ref().is_some_and(|checksum| !image_files::is_sha256(checksum)) {
         fail!(
             Invalid,
             "a SHA-256 checksum has 64 hexadecimal digits: an MD5 or SHA-512 checksum cannot be \
              used"
         );
     }
+
     let file = locations::image_file(worker, image)?;
     let id = VmId::from_random(rand::random());
     let upload = Upload { worker, image, partial: partial_file(&file, &id), size };
@@ -57,23 +61,22 @@ pub(crate) fn receive(
     if worker.context.is_dry_run {
         return Ok(uninspected(image.name()));
     }
+
+    // The journal comes first, so that a recovery finds the hidden file.
     let _lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     worker.state.write_file(&id, UPLOAD, &serde_json::to_vec(&file).at(&id)?)?;
-    let stored = upload.write(frames).and_then(|actual| match expected {
-        Some(expected) if expected != actual => fail!(
-            Invalid,
-            "the SHA-256 of {image} is \
-            {actual}, but should be {expected}: the file is damaged, or is another version"
-        ),
-        _ => upload.publish(&file, actual),
-    });
-    match (stored, clean_up(worker, &id)) {
-        (Err(cause), Err(why)) => fail!(
+    let stored = upload.store(frames, &file, expected);
+    let cleaned_up = clean_up(worker, &id);
+    // Once the image is stored, a failed cleanup is left to a recovery.
+    if let Err(cause) = &stored
+        && let Err(why) = cleaned_up
+    {
+        fail!(
             Interrupted,
             "{cause}; undoing the operation has failed too, and will be retried: {why}"
-        ),
-        (stored, _) => stored,
+        );
     }
+    stored
 }
 
 /// Removes what an upload has left. The caller holds its lock.
@@ -94,6 +97,27 @@ pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
 }
 
 impl Upload<'_> {
+    /// Writes the frames, compares their checksum with `expected`, and publishes them as `file`.
+    fn store(
+        &self,
+        frames: &Receiver<Vec<u8>>,
+        file: &FileRef,
+        expected: Option<String>,
+    ) -> Result<Image> {
+        let image = self.image;
+        let actual = self.write(frames)?;
+        if let Some(expected) = expected
+            && expected != actual
+        {
+            fail!(
+                Invalid,
+                "the SHA-256 of {image} is {actual}, but should be {expected}: the file is \
+                 damaged, or is another version"
+            );
+        }
+        self.publish(file, actual)
+    }
+
     /// Writes the frames, and returns their checksum.
     fn write(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
         let channel = &self.worker.channel;
@@ -102,46 +126,60 @@ impl Upload<'_> {
         channel.send(&VmEvent::Ready {
             allows_local_downloads: self.worker.policy.vms.local_downloads,
         });
+
         let mut hash = Context::new(&SHA256);
         let mut length = 0;
         let mut flushed = 0;
-        while let Some(frame) =
-            Some(frames.recv().map_err(|_| cancelled())?).filter(|it| !it.is_empty())
-        {
+        loop {
+            let frame = frames.recv().map_err(|_| cancelled())?;
+            if frame.is_empty() {
+                break;
+            }
             self.check_limit(length + frame.len() as u64)?;
             hash.update(&frame);
             // The holes of a raw image stay holes.
-            if length < HEADER_BYTES as u64
-                || frame[0] != 0
-                || frame[1..] != frame[..frame.len() - 1]
-            {
+            if length < HEADER_BYTES as u64 || !is_all_zero(&frame) {
                 file.write_all_at(&frame, length).at(image)?;
             }
             length += frame.len() as u64;
-            self.size.inspect(|size| channel.progress(length, *size));
+            if let Some(size) = self.size {
+                channel.progress(length, size);
+            }
             if length - flushed >= BATCH_BYTES {
                 self.end_batch(&file, flushed, length)?;
                 flushed = length;
             }
         }
-        if let Some(size) = self.size.filter(|size| *size != length) {
+
+        if let Some(size) = self.size
+            && size != length
+        {
             fail!(Failed, "{image} should have {size} bytes, but {length} have arrived");
         }
-        file.set_len(length).and_then(|()| file.sync_all()).at(image)?;
-        // QEMU's user differs between hosts. An SMB share has fixed modes.
+        file.set_len(length).at(image)?;
+        file.sync_all().at(image)?;
+        // QEMU's user differs between hosts, so everyone may read the file. This can fail on an SMB
+        // share, which has fixed modes. QEMU's access is checked when a VM gets the image.
         let _ = fchmod(&file, 0o644.into());
         Ok(HEXLOWER.encode(hash.finish().as_ref()))
     }
 
+    /// Starts the writeback of the bytes from `start` to `end`, and checks the space for the rest.
     fn end_batch(&self, file: &File, start: u64, end: u64) -> Result<()> {
         // A wrong file is refused before gigabytes of it have been sent.
         if start == 0 {
             self.inspect()?;
         }
+        // This is only a hint. The sync at the end makes the data durable.
         let _ = fadvise(file, start, NonZeroU64::new(end - start), Advice::DontNeed);
-        self.check_space(self.size.map_or(BATCH_BYTES, |size| size.saturating_sub(end)))
+        let needed = match self.size {
+            Some(size) => size.saturating_sub(end),
+            None => BATCH_BYTES,
+        };
+        self.check_space(needed)
     }
 
+    /// Checks the complete image, and renames it to `file`.
     fn publish(&self, file: &FileRef, sha256: String) -> Result<Image> {
         let image = self.inspect()?;
         if let Some(format @ ImageFormat::Qcow2) = image.format {
@@ -154,13 +192,15 @@ impl Upload<'_> {
             QemuImg::new(&self.worker.channel, self.image.as_str())?
                 .check(&chain::open_verified(&chain)?)?;
         }
+
         let _lock = dependents::lock(&file.dir)?;
         self.worker.channel.check_cancelled()?;
         self.check_name_is_free(file)?;
         image_files::write_checksum(file, &image, &sha256)?;
-        let dir = files::open_dir(&file.dir, file.split().0, false)?;
-        let rename =
-            Replacement::in_dir(dir.as_fd(), file.split().1).temp_path(self.partial.split().1);
+        let (parent, name) = file.split();
+        let (_, partial_name) = self.partial.split();
+        let dir = files::open_dir(&file.dir, parent, false)?;
+        let rename = Replacement::in_dir(dir.as_fd(), name).temp_path(partial_name);
         rename.overwrite(false).durability(Durability::BestEffort).commit().at(self.image)?;
         Ok(Image { sha256: Some(sha256), ..image })
     }
@@ -170,7 +210,8 @@ impl Upload<'_> {
         if let Some(why) = &image.problem {
             fail!(Invalid, "{path} cannot be used: {why}", path = self.image);
         }
-        self.check_limit(image.virtual_size.0).map(|()| image)
+        self.check_limit(image.virtual_size.0)?;
+        Ok(image)
     }
 
     fn check_name_is_free(&self, file: &FileRef) -> Result<()> {
@@ -200,6 +241,12 @@ impl Upload<'_> {
     fn check_space(&self, bytes: u64) -> Result<()> {
         space::require(self.image.storage(), space::free_bytes(&self.partial.dir)?, bytes)
     }
+}
+
+/// Returns whether a frame, which must not be empty, has only zeros: the first byte is zero, and
+/// each byte equals the one before. Comparing slices is faster than a loop over the bytes.
+fn is_all_zero(frame: &[u8]) -> bool {
+    frame[0] == 0 && frame[1..] == frame[..frame.len() - 1]
 }
 
 fn partial_file(image: &FileRef, upload: &VmId) -> FileRef {

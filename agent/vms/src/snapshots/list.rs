@@ -3,7 +3,7 @@
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
 use peerage_guest::vm::{Firmware, ImageFormat, SnapshotName, VmId};
 use peerage_vm::snapshot::parse_snapshot;
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
@@ -25,14 +25,16 @@ pub(crate) struct SavedVm {
 }
 
 impl SavedVm {
-    /// Returns the extension of its file. With the time, it fits no later snapshot of that name.
+    /// Returns the extension of a snapshot's file. The extension includes the time in seconds, so
+    /// that a later snapshot of the same name does not match a stale file.
     pub(crate) fn extension(snapshot: &Snapshot) -> String {
-        let name = snapshot.name.parse::<SnapshotName>().map(|it| it.to_string());
+        let name = snapshot.name.parse::<SnapshotName>().map(|name| name.to_string());
         format!("{SAVED_PREFIX}{}-{}", name.unwrap_or_default(), snapshot.time_ms / 1000)
     }
 
     pub(crate) fn read(worker: &Worker, id: &VmId, name: &str) -> Result<Self> {
-        match worker.state.read_json(id, &Self::extension(&read_record(worker, id, name)?))? {
+        let record = read_record(worker, id, name)?;
+        match worker.state.read_json(id, &Self::extension(&record))? {
             Some(saved) => Ok(saved),
             None => fail!(Refused, "{FOREIGN}"),
         }
@@ -42,56 +44,63 @@ impl SavedVm {
 const FOREIGN: &str =
     "the snapshot was taken outside of peerage: roll back to it with `virsh snapshot-revert`";
 
+/// Returns libvirt's record of one snapshot.
 pub(crate) fn read_record(worker: &Worker, id: &VmId, name: &str) -> Result<Snapshot> {
-    Ok(parse_snapshot(&worker.libvirt.call(async |it| it.snapshot_xml(id, name).await)?)?.0)
+    let xml = worker.libvirt.call(async |admin| admin.snapshot_xml(id, name).await)?;
+    let (snapshot, _is_external) = parse_snapshot(&xml)?;
+    Ok(snapshot)
 }
 
 /// Returns libvirt's records, each with whether it is external.
 pub(crate) fn read_records(worker: &Worker, id: &VmId) -> Result<Vec<(Snapshot, bool)>> {
-    worker
-        .libvirt
-        .call(async |it| it.snapshots(id).await)?
-        .iter()
-        .map(|it| parse_snapshot(it))
-        .collect()
+    let documents = worker.libvirt.call(async |admin| admin.snapshots(id).await)?;
+    documents.iter().map(|xml| parse_snapshot(xml)).collect()
 }
 
+/// Returns a VM's snapshots, with the reasons why it cannot get another one.
 pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
     let id = &vm.spec.id;
-    let name = &vm.spec.name;
-    let snapshots = Vec::from_iter(read_records(worker, id)?.into_iter().map(|(it, _)| Snapshot {
-        problem: (!worker.state.has(id, &SavedVm::extension(&it))).then(|| FOREIGN.to_owned()),
-        ..it
-    }));
+    let mut snapshots = Vec::new();
+    for (snapshot, _is_external) in read_records(worker, id)? {
+        let is_ours = worker.state.has(id, &SavedVm::extension(&snapshot));
+        let problem = if is_ours { None } else { Some(FOREIGN.to_owned()) };
+        snapshots.push(Snapshot { problem, ..snapshot });
+    }
     Ok(SnapshotList {
-        current: worker.libvirt.call(async |it| it.current_snapshot(id).await)?,
-        unavailable: check_available(vm, snapshots.len()).err().map(|it| it.message),
-        memory_unavailable: match vm.spec.platform.firmware {
-            _ if vm.live.is_none() => {
-                Some(format!("{name} is stopped, so it has no memory to save"))
-            }
-            Firmware::Bios => None,
-            _ => Some(format!(
-                "{name} has UEFI firmware, whose variables libvirt cannot save with the memory: take the snapshot without memory"
-            )),
-        },
+        current: worker.libvirt.call(async |admin| admin.current_snapshot(id).await)?,
+        unavailable: check_available(vm, snapshots.len()).err().map(|error| error.message),
+        memory_unavailable: memory_obstacle(vm),
         snapshots,
     })
 }
 
+/// Returns why a snapshot cannot include the VM's memory, or `None` if it can.
+fn memory_obstacle(vm: &Vm) -> Option<String> {
+    let name = &vm.spec.name;
+    if vm.live.is_none() {
+        return Some(format!("{name} is stopped, so it has no memory to save"));
+    }
+    if vm.spec.platform.firmware != Firmware::Bios {
+        return Some(format!(
+            "{name} has UEFI firmware, whose variables libvirt cannot save with the memory: take \
+             the snapshot without memory"
+        ));
+    }
+    None
+}
+
+/// Checks that a VM with `count` snapshots can get another one.
 fn check_available(vm: &Vm, count: usize) -> Result<()> {
     let name = &vm.spec.name;
     vm.check_unchanged(false)?;
     if vm.spec.template {
         fail!(
             Refused,
-            "{name} is a template, whose disks cannot change: change a clone, or convert it to a VM first"
+            "{name} is a template, whose disks cannot change: change a clone, or convert it to a \
+             VM first"
         );
     }
-    if let Some(disk) = vm
-        .used_disks()
-        .find(|it| it.chain.format != ImageFormat::Qcow2 || it.chain.volume.as_file().is_none())
-    {
+    if let Some(disk) = vm.used_disks().find(|disk| !is_qcow2_file(disk)) {
         fail!(
             Refused,
             "{} is not a qcow2 file, so it cannot have snapshots: make a backup instead",
@@ -108,4 +117,8 @@ fn check_available(vm: &Vm, count: usize) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn is_qcow2_file(disk: &Disk) -> bool {
+    disk.chain.format == ImageFormat::Qcow2 && disk.chain.volume.as_file().is_some()
 }
