@@ -49,13 +49,48 @@ macro_rules! manages_access {
     };
 }
 
-manages_access!(AddRealm => RealmDetails, Post "access/realms", Recording::As("realm.add"), WRITE_TIMEOUT);
-manages_access!(SetRealm => RealmDetails, Patch "access/realms/{realm}", Recording::As("realm.set"), WRITE_TIMEOUT);
-manages_access!(RemoveRealm => RealmDetails, Delete "access/realms/{realm}", Recording::As("realm.remove"), WRITE_TIMEOUT);
-manages_access!(TestRealm => Vec<Finding>, Post "access/realms/{realm}/test", Recording::Never, WRITE_TIMEOUT);
-manages_access!(SyncRealm => RealmDetails, Post "access/realms/{realm}/sync", Recording::As("realm.sync"), 2 * SYNC_TIMEOUT + WRITE_TIMEOUT);
-manages_access!(LinkUser => UserDetails, Post "access/realms/{realm}/users", Recording::As("realm.link-user"), WRITE_TIMEOUT);
-manages_access!(UnlinkUser => UserDetails, Delete "access/realms/{realm}/users/{user}", Recording::As("realm.unlink-user"), WRITE_TIMEOUT);
+manages_access!(
+    AddRealm => RealmDetails,
+    Post "access/realms",
+    Recording::As("realm.add"),
+    WRITE_TIMEOUT
+);
+manages_access!(
+    SetRealm => RealmDetails,
+    Patch "access/realms/{realm}",
+    Recording::As("realm.set"),
+    WRITE_TIMEOUT
+);
+manages_access!(
+    RemoveRealm => RealmDetails,
+    Delete "access/realms/{realm}",
+    Recording::As("realm.remove"),
+    WRITE_TIMEOUT
+);
+manages_access!(
+    TestRealm => Vec<Finding>,
+    Post "access/realms/{realm}/test",
+    Recording::Never,
+    WRITE_TIMEOUT
+);
+manages_access!(
+    SyncRealm => RealmDetails,
+    Post "access/realms/{realm}/sync",
+    Recording::As("realm.sync"),
+    2 * SYNC_TIMEOUT + WRITE_TIMEOUT
+);
+manages_access!(
+    LinkUser => UserDetails,
+    Post "access/realms/{realm}/users",
+    Recording::As("realm.link-user"),
+    WRITE_TIMEOUT
+);
+manages_access!(
+    UnlinkUser => UserDetails,
+    Delete "access/realms/{realm}/users/{user}",
+    Recording::As("realm.unlink-user"),
+    WRITE_TIMEOUT
+);
 
 /// Lists the realms, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -114,14 +149,15 @@ impl FromStr for GroupRule {
 
     /// Splits at the last `=`, because a DN has others.
     fn from_str(text: &str) -> Result<Self, ApiError> {
-        let parts = text.rsplit_once('=').map(|(from, group)| (from.trim(), group.trim()));
-        let (from, group) =
-            parts.filter(|it| !it.0.is_empty() && !it.1.is_empty()).ok_or_else(|| {
-                ApiError::new(
-                    ErrorCode::BadRequest,
-                    "write a rule as PROVIDER_GROUP=GROUP, such as vm-admins=ops",
-                )
-            })?;
+        let (from, group) = text.rsplit_once('=').unwrap_or_default();
+        let from = from.trim();
+        let group = group.trim();
+        if from.is_empty() || group.is_empty() {
+            return Err(ApiError::new(
+                ErrorCode::BadRequest,
+                "write a rule as PROVIDER_GROUP=GROUP, such as vm-admins=ops",
+            ));
+        }
         Ok(Self { from: from.to_owned(), group: group.to_owned() })
     }
 }
@@ -258,12 +294,8 @@ pub struct UserRealm {
 impl UserDetails {
     /// Returns the user's own groups, and those from the realm.
     pub fn all_groups(&self) -> Vec<&str> {
-        self.user
-            .groups
-            .iter()
-            .chain(self.realm.iter().flat_map(|it| &it.groups))
-            .map(String::as_str)
-            .collect()
+        let mapped_groups = self.realm.iter().flat_map(|link| &link.groups);
+        self.user.groups.iter().chain(mapped_groups).map(String::as_str).collect()
     }
 }
 

@@ -23,6 +23,13 @@ const REVOCATION_DELAY_MS: u64 = 24 * 3_600_000;
 
 type Edits = Vec<(Path, Edit)>;
 
+/// What an update does to a user's sessions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sessions {
+    Keep,
+    End,
+}
+
 /// A person as the provider knows them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
@@ -34,7 +41,8 @@ pub struct Identity {
     pub mail: Option<String>,
     /// The provider's groups that a rule names.
     pub groups: ProviderGroups,
-    /// Whether the answer is from the fallback server, which may lag. It then gives an existing user nothing new.
+    /// Whether the answer is from the fallback server, which may lag. It then gives an existing
+    /// user nothing new.
     pub may_be_stale: bool,
 }
 
@@ -51,17 +59,20 @@ pub enum ProvisionError {
     },
     /// The name belongs to a user who is linked to another account.
     #[error(
-        "the user {0} belongs to another account at the provider: ask an administrator to rename or remove that user"
+        "the user {0} belongs to another account at the provider: ask an administrator to rename \
+         or remove that user"
     )]
     NameLinked(String),
     /// The user is linked to another account, and the link was not to be replaced.
     #[error(
-        "{0} is linked to another account, whose permissions the new one would get: if both are the same person, replace the link (`--replace`)"
+        "{0} is linked to another account, whose permissions the new one would get: if both are \
+         the same person, replace the link (`--replace`)"
     )]
     NeedsReplace(String),
     /// A local user has the name.
     #[error(
-        "{name} is a local user, which is not linked to the realm: if it is yours, ask an administrator to run `{command}`"
+        "{name} is a local user, which is not linked to the realm: if it is yours, ask an \
+         administrator to run `{command}`"
     )]
     NameTaken {
         /// The name.
@@ -71,12 +82,14 @@ pub enum ProvisionError {
     },
     /// The identity belongs to this other user.
     #[error(
-        "this account of the realm is already linked to the user {0}: remove or unlink that user first"
+        "this account of the realm is already linked to the user {0}: remove or unlink \
+         that user first"
     )]
     AlreadyLinked(String),
     /// The realm has [`REALM_USERS_MAX`] users.
     #[error(
-        "the realm has reached its limit of {REALM_USERS_MAX} users: ask an administrator to remove some"
+        "the realm has reached its limit of {REALM_USERS_MAX} users: ask an administrator \
+         to remove some"
     )]
     Full,
 }
@@ -99,17 +112,23 @@ pub struct RealmUsers<'a> {
 impl Realm {
     /// Returns the name of the user for a name at the provider, such as `ada@corp`.
     pub fn user_name(&self, login: &str) -> String {
-        let login = to_nfc(login);
-        let chars = login.trim_start_matches(|it: char| !it.is_alphanumeric()).chars();
-        let valid =
-            chars.map(|it| if it.is_alphanumeric() || "._-+@".contains(it) { it } else { '_' });
-        let login = String::from_iter(valid.take(ACCESS_NAME_CHARS_MAX - 1 - self.name.len()));
+        let login_chars_max = ACCESS_NAME_CHARS_MAX - 1 - self.name.len();
+        let login: String = to_nfc(login)
+            .trim_start_matches(|c: char| !c.is_alphanumeric())
+            .chars()
+            .map(|c| if c.is_alphanumeric() || "._-+@".contains(c) { c } else { '_' })
+            .take(login_chars_max)
+            .collect();
         format!("{}@{}", if login.is_empty() { "user" } else { &login }, self.name)
     }
 
     /// Returns the part of a name before this realm's suffix, if it has that suffix.
     pub fn login_in<'n>(&self, name: &'n str) -> Option<&'n str> {
-        name.rsplit_once('@').filter(|it| it.1.eq_ignore_ascii_case(&self.name)).map(|it| it.0)
+        let (login, suffix) = name.rsplit_once('@')?;
+        if !suffix.eq_ignore_ascii_case(&self.name) {
+            return None;
+        }
+        Some(login)
     }
 
     /// Returns the users with this subject. There are two if an administrator linked one during a
@@ -119,7 +138,7 @@ impl Realm {
             .realms()
             .users(&self.name)
             .filter(|(_, link)| link.is_of(self) && link.subject == subject);
-        let mut users = Vec::from_iter(links.filter_map(|(id, _)| access.account(&id)));
+        let mut users: Vec<_> = links.filter_map(|(id, _)| access.account(&id)).collect();
         users.sort_by_key(|user| user.id == self.user_id(subject, 0));
         users
     }
@@ -139,46 +158,40 @@ impl RealmUsers<'_> {
     /// [`ProvisionError`].
     pub fn sign_in(&self, identity: &Identity) -> Result<(UserId, Edits), ProvisionError> {
         let users = self.realm.users_with(self.access, &identity.subject);
-        if let Some(user) = users.first() {
-            return Ok((
-                user.id,
-                users
-                    .iter()
-                    .flat_map(|user| {
-                        self.update(user, Some(&identity.groups), identity.may_be_stale)
-                    })
-                    .collect(),
-            ));
+        if let Some(first) = users.first() {
+            let mut edits = Vec::new();
+            for user in &users {
+                edits.extend(self.update(user, Some(&identity.groups), identity.may_be_stale));
+            }
+            return Ok((first.id, edits));
         }
+
         let name = self.realm.user_name(&identity.login);
         let command = self.link_command(&name, identity);
-        // Someone whose user was removed may have left without the fallback server knowing.
-        let is_doubtful = identity.may_be_stale
-            && self
-                .replica
-                .document(&Subject::User(self.realm.user_id(&identity.subject, 0)).path())
-                .is_some();
-        match self.access.account_of(&name) {
-            Some(user) if self.access.realms().link(&user.id).is_some() => {
-                Err(ProvisionError::NameLinked(name))
+        if let Some(user) = self.access.account_of(&name) {
+            if self.access.realms().link(&user.id).is_some() {
+                return Err(ProvisionError::NameLinked(name));
             }
-            Some(_) => Err(ProvisionError::NameTaken { name, command }),
-            None if is_doubtful || self.realm.options.autocreate != Some(true) => {
-                Err(ProvisionError::NotLinked { name, command })
-            }
-            None => self.create(
-                name,
-                identity,
-                &RealmLink { signed_in_ms: self.signed_in_ms(), ..self.link_for(identity) },
-            ),
+            return Err(ProvisionError::NameTaken { name, command });
         }
+
+        // Someone whose user was removed may have left without the fallback server knowing.
+        let is_doubtful =
+            identity.may_be_stale && self.has_record(self.realm.user_id(&identity.subject, 0));
+        if is_doubtful || self.realm.options.autocreate != Some(true) {
+            return Err(ProvisionError::NotLinked { name, command });
+        }
+
+        let link = RealmLink { signed_in_ms: self.signed_in_ms(), ..self.link_for(identity) };
+        self.create(name, identity, &link)
     }
 
     /// Links the user of this name to an identity, and creates it if there is none. The user's
     /// password and sessions end. A link to another account is changed only with `replace`.
     ///
     /// # Errors
-    /// [`ProvisionError::AlreadyLinked`], [`ProvisionError::NeedsReplace`] or [`ProvisionError::Full`].
+    /// [`ProvisionError::AlreadyLinked`], [`ProvisionError::NeedsReplace`] or
+    /// [`ProvisionError::Full`].
     pub fn link(
         &self,
         name: &str,
@@ -186,46 +199,50 @@ impl RealmUsers<'_> {
         replace: bool,
     ) -> Result<(UserId, Edits), ProvisionError> {
         let account = self.access.account_named(name);
-        let link = self.link_for(identity);
-        match (self.realm.users_with(self.access, &identity.subject).first(), account) {
-            (Some(holder), Some(account)) if holder.id == account.id => {
-                Ok((account.id, Vec::new()))
+        if let Some(holder) = self.realm.users_with(self.access, &identity.subject).first() {
+            if account.is_some_and(|account| account.id == holder.id) {
+                return Ok((holder.id, Vec::new()));
             }
-            (Some(holder), _) => Err(ProvisionError::AlreadyLinked(holder.name.shown.clone())),
-            (None, None) => self.create(name.to_owned(), identity, &link),
-            (None, Some(account)) => {
-                let before = self.access.realms().link(&account.id);
-                let is_other = before
-                    .is_some_and(|it| (&it.realm, &it.subject) != (&link.realm, &link.subject));
-                if is_other && !replace {
-                    return Err(ProvisionError::NeedsReplace(account.name.shown.clone()));
-                }
-                let update = AccountUpdate {
-                    password: Some(String::new()),
-                    ..self.account_update(account, true, Some(&identity.groups))
-                };
-                let (path, mut edit) = self.edit(account.id, &update);
-                link.write(before, &mut edit);
-                // With OpenID Connect, the second factor is the provider's.
-                let codes = account.codes.as_ref().filter(|_| !self.realm.kind.is_directory());
-                edit.unset.extend(codes.into_iter().flat_map(|it| it.disable_edit().unset));
-
-                Ok((
-                    account.id,
-                    self.revoke_tokens(account.id)
-                        .filter(|_| is_other)
-                        .chain([(path, edit)])
-                        .collect(),
-                ))
-            }
+            return Err(ProvisionError::AlreadyLinked(holder.name.shown.clone()));
         }
+
+        let link = self.link_for(identity);
+        let Some(account) = account else {
+            return self.create(name.to_owned(), identity, &link);
+        };
+        let before = self.access.realms().link(&account.id);
+        let is_other_identity = before
+            .is_some_and(|before| before.realm != link.realm || before.subject != link.subject);
+        if is_other_identity && !replace {
+            return Err(ProvisionError::NeedsReplace(account.name.shown.clone()));
+        }
+
+        let update = AccountUpdate {
+            password: Some(String::new()),
+            ..self.account_update(account, Sessions::End, Some(&identity.groups))
+        };
+        let (path, mut edit) = self.edit(account.id, &update);
+        link.write(before, &mut edit);
+        // With OpenID Connect, the second factor is the provider's.
+        if !self.realm.kind.is_directory()
+            && let Some(codes) = &account.codes
+        {
+            edit.unset.extend(codes.disable_edit().unset);
+        }
+
+        let mut edits = Edits::new();
+        if is_other_identity {
+            edits.extend(self.revoke_tokens(account.id));
+        }
+        edits.push((path, edit));
+        Ok((account.id, edits))
     }
 
     /// Makes a user a local one, without a password, sessions or tokens.
     pub fn unlink(&self, account: &Account) -> Edits {
         let update = AccountUpdate {
             password: Some(String::new()),
-            ..self.account_update(account, true, None)
+            ..self.account_update(account, Sessions::End, None)
         };
         let (path, mut edit) = self.edit(account.id, &update);
         RealmLink::erase(&mut edit);
@@ -243,22 +260,35 @@ impl RealmUsers<'_> {
         let Some(before) = self.access.realms().link(&account.id) else { return Vec::new() };
         let mut link = before.after(groups, may_be_stale, self.stamp.at_ms);
         link.signed_in_ms = self.signed_in_ms();
+
         let is_mapped = |group: &String| self.realm.rules.iter().any(|rule| rule.from == *group);
+        let has_lost_group = before.groups.sure.difference(&link.groups.sure).any(is_mapped);
         // A return ends sessions too: the other side of a partition may have begun one.
-        let ends_sessions = before.groups.sure.difference(&link.groups.sure).any(is_mapped)
-            || before.left_ms != link.left_ms;
-        let (path, mut edit) = self.edit(
-            account.id,
-            &self.account_update(account, ends_sessions, groups.filter(|_| !may_be_stale)),
-        );
+        let has_left_or_returned = before.left_ms != link.left_ms;
+        let sessions =
+            if has_lost_group || has_left_or_returned { Sessions::End } else { Sessions::Keep };
+
+        let current_answer = if may_be_stale { None } else { groups };
+        let update = self.account_update(account, sessions, current_answer);
+        let (path, mut edit) = self.edit(account.id, &update);
         link.write(Some(before), &mut edit);
-        let before = before.by_primary();
-        let revokes = before
+
+        // Only the first server's answers revoke tokens, since the fallback server may lag.
+        let by_primary = before.by_primary();
+        let is_long_gone = by_primary
             .left_ms
-            .is_some_and(|it| self.stamp.at_ms.saturating_sub(it) >= REVOCATION_DELAY_MS)
-            || before.groups.maybe.iter().any(is_mapped) && link.groups.maybe.is_empty();
-        let edit = Some((path, edit)).filter(|it| !it.1.set.is_empty() || !it.1.unset.is_empty());
-        self.revoke_tokens(account.id).filter(|_| revokes && !may_be_stale).chain(edit).collect()
+            .is_some_and(|left_ms| self.stamp.at_ms.saturating_sub(left_ms) >= REVOCATION_DELAY_MS);
+        let has_lost_last_group =
+            by_primary.groups.maybe.iter().any(is_mapped) && link.groups.maybe.is_empty();
+
+        let mut edits = Edits::new();
+        if (is_long_gone || has_lost_last_group) && !may_be_stale {
+            edits.extend(self.revoke_tokens(account.id));
+        }
+        if !edit.set.is_empty() || !edit.unset.is_empty() {
+            edits.push((path, edit));
+        }
+        edits
     }
 
     /// Ends the sessions of all the realm's users.
@@ -272,13 +302,22 @@ impl RealmUsers<'_> {
 
     /// Removes the realm. Its users stay, without access, sessions or tokens.
     pub fn remove_realm(&self) -> Edits {
-        let tokens =
-            self.access.realms().users(&self.realm.name).flat_map(|(id, _)| self.revoke_tokens(id));
-        let exists = |path: &Path| {
-            self.replica.document(path).is_some_and(|it| it.fields().next().is_some())
-        };
-        let records = [self.realm.path(), RealmStatus::path(self.realm)].into_iter().filter(exists);
-        records.map(system_record::remove).chain(self.sign_out_all()).chain(tokens).collect()
+        let mut edits = Edits::new();
+        for path in [self.realm.path(), RealmStatus::path(self.realm)] {
+            let exists = self
+                .replica
+                .document(&path)
+                .is_some_and(|document| document.fields().next().is_some());
+            if exists {
+                edits.push(system_record::remove(path));
+            }
+        }
+
+        edits.extend(self.sign_out_all());
+        for (id, _) in self.access.realms().users(&self.realm.name) {
+            edits.extend(self.revoke_tokens(id));
+        }
+        edits
     }
 
     fn create(
@@ -290,24 +329,30 @@ impl RealmUsers<'_> {
         if self.access.realms().users(&self.realm.name).count() >= REALM_USERS_MAX {
             return Err(ProvisionError::Full);
         }
+
         let mut ids = (0..u32::MAX).map(|number| self.realm.user_id(&identity.subject, number));
-        let id = ids
-            .find(|id| self.replica.document(&Subject::User(*id).path()).is_none())
-            .ok_or(ProvisionError::Full)?;
+        let id = ids.find(|id| !self.has_record(*id)).ok_or(ProvisionError::Full)?;
         let mail = identity
             .mail
             .clone()
-            .filter(|it| it.len() <= COMMENT_CHARS_MAX && !it.contains(char::is_control));
-        // The user has no generation yet, so the sessions of both sides of a partition survive the merge.
+            .filter(|mail| mail.len() <= COMMENT_CHARS_MAX && !mail.contains(char::is_control));
+
+        // The user has no generation yet, so the sessions of both sides of a partition survive the
+        // merge.
         let mut edit = AccountUpdate { name: Some(name), mail, ..AccountUpdate::default() }
             .create_edit(self.stamp);
         link.write(None, &mut edit);
         Ok((id, vec![(Subject::User(id).path(), edit)]))
     }
 
+    /// Whether the replica has a record for this user, who may have been removed.
+    fn has_record(&self, user: UserId) -> bool {
+        self.replica.document(&Subject::User(user).path()).is_some()
+    }
+
     /// Returns the time of the sign-in with which an OpenID Connect provider has answered.
     fn signed_in_ms(&self) -> Option<u64> {
-        (!self.realm.kind.is_directory()).then_some(self.stamp.at_ms)
+        if self.realm.kind.is_directory() { None } else { Some(self.stamp.at_ms) }
     }
 
     fn link_for(&self, identity: &Identity) -> RealmLink {
@@ -320,39 +365,43 @@ impl RealmUsers<'_> {
     /// Returns the command that links an identity. The provider's text is quoted for a shell.
     fn link_command(&self, name: &str, identity: &Identity) -> String {
         let command = format!("peerage realm link {} {name}", self.realm.name);
-        let (option, value) = match self.realm.kind.is_directory() {
-            true if self.realm.login_in(name) == Some(&identity.login) => return command,
-            true => ("login", &identity.login),
-            false => ("subject", &identity.subject),
-        };
-        let value = value.replace(|it: char| it.is_control() || it == '`', "?");
+        let is_directory = self.realm.kind.is_directory();
+        if is_directory && self.realm.login_in(name) == Some(&identity.login) {
+            return command;
+        }
+
+        let (option, value) =
+            if is_directory { ("login", &identity.login) } else { ("subject", &identity.subject) };
+        let value = value.replace(|c: char| c.is_control() || c == '`', "?");
         format!("{command} --{option}='{}'", value.replace('\'', r"'\''"))
     }
 
     /// Returns the update that drops a user's own memberships in the groups that the rules manage.
-    /// They would outlast a removal from the provider's group. One stays while the `answer` is uncertain.
+    /// They would outlast a removal from the provider's group. A membership stays while the
+    /// `answer` is uncertain.
     fn account_update(
         &self,
         account: &Account,
-        ends_sessions: bool,
+        sessions: Sessions,
         answer: Option<&ProviderGroups>,
     ) -> AccountUpdate {
-        let is_decided = |group: &GroupId| {
-            answer.is_some_and(|answer| {
-                let maps = |names: &BTreeSet<String>| {
-                    self.realm
-                        .rules
-                        .iter()
-                        .any(|rule| rule.to == *group && names.contains(&rule.from))
-                };
-                self.realm.manages(group) && maps(&answer.sure) == maps(&answer.maybe)
-            })
-        };
-        AccountUpdate {
-            generation: ends_sessions.then(|| self.generation.to_owned()),
-            quits: account.groups.maybe.iter().copied().filter(is_decided).collect(),
-            ..AccountUpdate::default()
+        let mut update = AccountUpdate::default();
+        if sessions == Sessions::End {
+            update.generation = Some(self.generation.to_owned());
         }
+        if let Some(answer) = answer {
+            let memberships = account.groups.maybe.iter().copied();
+            update.quits = memberships.filter(|group| self.is_decided(group, answer)).collect();
+        }
+        update
+    }
+
+    /// Whether the rules manage a group, and `answer` says for certain if the user is a member.
+    fn is_decided(&self, group: &GroupId, answer: &ProviderGroups) -> bool {
+        let maps_to_group = |names: &BTreeSet<String>| {
+            self.realm.rules.iter().any(|rule| rule.to == *group && names.contains(&rule.from))
+        };
+        self.realm.manages(group) && maps_to_group(&answer.sure) == maps_to_group(&answer.maybe)
     }
 
     fn edit(&self, user: UserId, update: &AccountUpdate) -> (Path, Edit) {

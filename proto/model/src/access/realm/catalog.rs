@@ -25,28 +25,30 @@ pub struct Realms {
 impl Realms {
     /// Reads the record at `path` again, if it is a realm, a status or a CA.
     pub(in crate::access) fn reload(&mut self, replica: &Replica, path: &Path) {
-        let name_below = |prefix| {
-            path.as_str().strip_prefix(prefix).filter(|it| realm_name(it).as_deref() == Ok(it))
-        };
-        let record = || Record::from_document(replica.document(path)?);
-        if let Some(name) = name_below(REALM_RECORDS) {
+        let read_record = || Record::from_document(replica.document(path)?);
+        if let Some(name) = realm_name_below(path, REALM_RECORDS) {
             self.realms.remove(name);
-            self.realms.extend(
-                record()
-                    .and_then(|it| Realm::from_record(name, &it))
-                    .map(|it| (name.to_owned(), it.into())),
-            );
+            if let Some(record) = read_record()
+                && let Some(realm) = Realm::from_record(name, &record)
+            {
+                self.realms.insert(name.to_owned(), Arc::new(realm));
+            }
         } else if RealmTrust::reads(path) {
             self.trust = RealmTrust::approved(replica).into();
-        } else if let Some(name) = name_below(STATUS_RECORDS) {
+        } else if let Some(name) = realm_name_below(path, STATUS_RECORDS) {
             self.status.remove(name);
-            self.status.extend(record().map(|it| (name.to_owned(), RealmStatus::from_record(&it))));
+            if let Some(record) = read_record() {
+                self.status.insert(name.to_owned(), RealmStatus::from_record(&record));
+            }
         }
     }
 
+    /// Replaces a user's link with the link in `record`, if there is one.
     pub(in crate::access) fn load_user(&mut self, id: UserId, record: Option<&Record>) {
         self.links.remove(&id);
-        self.links.extend(record.and_then(RealmLink::from_record).map(|link| (id, link.into())));
+        if let Some(link) = record.and_then(RealmLink::from_record) {
+            self.links.insert(id, Arc::new(link));
+        }
     }
 
     /// Returns the realms, ordered by name.
@@ -76,17 +78,20 @@ impl Realms {
 
     /// Returns the users that are linked to the realm of this name.
     pub fn users<'a>(&'a self, realm: &'a str) -> impl Iterator<Item = (UserId, &'a RealmLink)> {
-        self.links.iter().filter(move |it| it.1.realm == realm).map(|(id, link)| (*id, &**link))
+        self.links
+            .iter()
+            .filter(move |(_, link)| link.realm == realm)
+            .map(|(id, link)| (*id, &**link))
     }
 
     /// Returns whether a user's realm gives access, or `None` for a local user.
     pub fn user_state(&self, user: &UserId) -> Option<RealmUserState> {
         let link = self.link(user)?;
-        Some(match self.of_user(user).filter(|it| it.is_in_use()) {
+        Some(match self.of_user(user) {
             None => RealmUserState::RealmDisabled,
+            Some(realm) if !realm.is_in_use() => RealmUserState::RealmDisabled,
             Some(_) if link.left_ms.is_some() => RealmUserState::Left,
             Some(realm) if !link.is_of(realm) => RealmUserState::NeedsLink,
-
             Some(_) => RealmUserState::Active,
         })
     }
@@ -99,31 +104,47 @@ impl Realms {
     /// Returns when a user's API tokens stop working without another sign-in, in Unix milliseconds.
     pub fn tokens_end_ms(&self, user: &UserId) -> Option<u64> {
         let lifetime_ms = self.of_user(user)?.token_lifetime()?.as_millis() as u64;
-        Some(self.link(user)?.signed_in_ms.unwrap_or_default().saturating_add(lifetime_ms))
+        let signed_in_ms = self.link(user)?.signed_in_ms.unwrap_or_default();
+        Some(signed_in_ms.saturating_add(lifetime_ms))
     }
 
     /// Returns when a user's realm ends a session, in Unix milliseconds.
     pub fn session_end_ms(&self, user: &UserId, begun_ms: u64) -> Option<u64> {
-        Some(begun_ms.saturating_add(self.of_user(user)?.session_lifetime()?.as_millis() as u64))
+        let lifetime_ms = self.of_user(user)?.session_lifetime()?.as_millis() as u64;
+        Some(begun_ms.saturating_add(lifetime_ms))
     }
 
     /// Returns the groups that the rules give a user: for certain, and possibly.
     pub fn mapped_groups(&self, user: &UserId) -> [BTreeSet<GroupId>; 2] {
-        let Some((link, realm)) = self.link(user).zip(self.of_user(user)) else {
-            return Default::default();
-        };
-        [&link.groups.sure, &link.groups.maybe].map(|groups| {
-            realm
-                .rules
-                .iter()
-                .filter(|rule| groups.contains(&rule.from))
-                .map(|rule| rule.to)
-                .collect()
-        })
+        let mut sure = BTreeSet::new();
+        let mut maybe = BTreeSet::new();
+        if let Some(link) = self.link(user)
+            && let Some(realm) = self.of_user(user)
+        {
+            for rule in &realm.rules {
+                if link.groups.sure.contains(&rule.from) {
+                    sure.insert(rule.to);
+                }
+                if link.groups.maybe.contains(&rule.from) {
+                    maybe.insert(rule.to);
+                }
+            }
+        }
+        [sure, maybe]
     }
 
     /// Returns the CAs that realms trust besides those of the host.
     pub fn trust(&self) -> &RealmTrust {
         &self.trust
     }
+}
+
+/// Returns what follows `prefix` in a path, if that is a realm's name in its normalized form.
+fn realm_name_below<'p>(path: &'p Path, prefix: &str) -> Option<&'p str> {
+    let name = path.as_str().strip_prefix(prefix)?;
+    let normalized = realm_name(name).ok()?;
+    if normalized != name {
+        return None;
+    }
+    Some(name)
 }

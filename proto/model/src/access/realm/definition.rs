@@ -23,9 +23,13 @@ pub const REALMS_MAX: usize = 16;
 /// Maximum number of mapping rules in a realm.
 pub const RULES_MAX: usize = 256;
 
-/// One field holds the whole definition, so that concurrent edits cannot merge into one that nobody wrote.
+/// One field holds the whole definition, so that concurrent edits cannot merge into one that nobody
+/// wrote.
 const DEFINITION: &str = "definition";
 const SECRET: &str = "secret";
+
+/// The length to which [`digest`] cuts a SHA-256 hash.
+const DIGEST_BYTES: usize = 16;
 
 /// Puts the members of a provider's group into one of the cluster's.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,20 +77,23 @@ struct Definition {
 impl Realm {
     /// Reads a record. An unknown option makes it unreadable, because it may be a restriction.
     pub(super) fn from_record(name: &str, record: &Record) -> Option<Self> {
-        let mut sides =
-            record.concurrent_values(DEFINITION).map(|it| Definition::deserialize(it).ok());
+        // The winning write must be a definition. It is then the first of the concurrent values.
+        let winner = record.value(DEFINITION)?;
         let Definition { r#type: kind, mut options, mut rules } =
-            record.value(DEFINITION).and(sides.next()?)?;
+            Definition::deserialize(winner).ok()?;
         options.validate(kind).ok()?;
+
         let is_contested = record.agreed_value(DEFINITION).is_none();
         // Whoever resolves a conflict starts from what both sides allowed.
         if is_contested {
             options.enabled = Some(false);
         }
-        for other in sides.flatten() {
+        for value in record.concurrent_values(DEFINITION).skip(1) {
+            let Ok(other) = Definition::deserialize(value) else { continue };
             options.autocreate = options.autocreate.min(other.options.autocreate);
             rules = &rules & &other.rules;
         }
+
         let options = options.with_defaults(kind);
         let secret = record.value(SECRET).cloned();
         Some(Self { name: name.to_owned(), kind, options, rules, secret, is_contested })
@@ -105,16 +112,20 @@ impl Realm {
     /// Returns the edit that stores the realm in place of `before`.
     pub fn edit(&self, before: Option<&Self>) -> (Path, Edit) {
         let (path, mut edit) = system_record::set(self.path(), DEFINITION, &self.definition());
-        match &self.secret {
-            secret if secret.as_ref() == before.and_then(|it| it.secret.as_ref()) => {}
-            Some(secret) => drop(edit.set.insert(Self::secret_field(), secret.clone())),
-            None => drop(edit.unset.insert(Self::secret_field())),
+        let old_secret = before.and_then(|realm| realm.secret.as_ref());
+        if self.secret.as_ref() != old_secret {
+            if let Some(secret) = &self.secret {
+                edit.set.insert(Self::secret_field(), secret.clone());
+            } else {
+                edit.unset.insert(Self::secret_field());
+            }
         }
         (path, edit)
     }
 
     fn definition(&self) -> Value {
-        json!({"type": self.kind, "options": self.options.with_defaults(self.kind).to_map(), "rules": self.rules})
+        let options = self.options.with_defaults(self.kind).to_map();
+        json!({"type": self.kind, "options": options, "rules": self.rules})
     }
 
     /// Returns a digest that changes with the definition and the secret.
@@ -127,13 +138,13 @@ impl Realm {
         self.options.enabled != Some(false)
     }
 
-    /// Returns what gives a user's subject its meaning: the issuer, or the directory's ID attribute.
+    /// Returns what gives a user's subject its meaning: the issuer, or the directory's ID
+    /// attribute.
     pub fn authority(&self) -> String {
-        self.options
-            .issuer
-            .clone()
-            .or_else(|| Some(self.options.id_attribute.as_ref()?.to_ascii_lowercase()))
-            .unwrap_or_default()
+        match &self.options.issuer {
+            Some(issuer) => issuer.clone(),
+            None => self.options.id_attribute.as_deref().unwrap_or_default().to_ascii_lowercase(),
+        }
     }
 
     /// Returns the provider's groups that the rules name.
@@ -163,5 +174,5 @@ impl Realm {
 }
 
 pub(super) fn digest(text: &str) -> String {
-    HEXLOWER.encode(&sha256(&[text.as_bytes()])[..16])
+    HEXLOWER.encode(&sha256(&[text.as_bytes()])[..DIGEST_BYTES])
 }

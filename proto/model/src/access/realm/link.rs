@@ -62,11 +62,19 @@ pub struct ProviderGroups {
 impl ProviderGroups {
     /// Returns the groups after an answer. An uncertain membership is kept, but never added.
     pub(in crate::access) fn after(&self, answer: &Self, may_be_stale: bool) -> Self {
-        let maybe = &answer.sure | &(&self.maybe & &answer.maybe);
-        match may_be_stale {
-            true => Self { sure: &answer.sure & &self.sure, maybe: &maybe | &self.maybe },
-            false => Self { sure: answer.sure.clone(), maybe },
+        let still_possible = &self.maybe & &answer.maybe;
+        let maybe = &answer.sure | &still_possible;
+        if may_be_stale {
+            // A stale answer grants no new privilege, and lifts no deny rule.
+            Self { sure: &answer.sure & &self.sure, maybe: &maybe | &self.maybe }
+        } else {
+            Self { sure: answer.sure.clone(), maybe }
         }
+    }
+
+    /// Merges concurrent writes. A group stays certain only if both writes say so.
+    fn merge(self, other: Self) -> Self {
+        Self { sure: &self.sure & &other.sure, maybe: &self.maybe | &other.maybe }
     }
 }
 
@@ -100,36 +108,34 @@ impl RealmLink {
         }
     }
 
+    /// Whether any concurrent write has put a link into the user's record.
     pub(in crate::access) fn is_in(record: &Record) -> bool {
         record.is_set_by_any(IDENTITY)
     }
 
     /// Returns `None` for a local or removed user.
     pub(super) fn from_record(record: &Record) -> Option<Self> {
-        if !Self::is_in(record) || record.concurrent_values(REMOVED).any(|it| it != REALM_MARK) {
+        if !Self::is_in(record) || record.concurrent_values(REMOVED).any(|mark| mark != REALM_MARK)
+        {
             return None;
         }
-        let text = |identity: Option<&Value>, name| {
-            identity.and_then(|it| it.get(name)?.as_str()).unwrap_or_default().to_owned()
-        };
+
         let identity = record.concurrent_values(IDENTITY).next();
         let groups = record
             .concurrent_values(GROUPS)
-            .map(|it| ProviderGroups::deserialize(it).unwrap_or_default());
+            .map(|value| ProviderGroups::deserialize(value).unwrap_or_default())
+            .reduce(ProviderGroups::merge)
+            .unwrap_or_default();
         Some(Self {
-            realm: text(identity, "name"),
-            authority: text(record.agreed_value(IDENTITY), "authority"),
-            subject: text(identity, "subject"),
-            groups: groups
-                .reduce(|a, b| ProviderGroups {
-                    sure: &a.sure & &b.sure,
-                    maybe: &a.maybe | &b.maybe,
-                })
-                .unwrap_or_default(),
-            left_ms: record.latest_time(LEFT).filter(|it| *it > 0),
+            realm: identity_text(identity, "name"),
+            authority: identity_text(record.agreed_value(IDENTITY), "authority"),
+            subject: identity_text(identity, "subject"),
+            groups,
+            // A user who has not left is stored with the time 0.
+            left_ms: record.latest_time(LEFT).filter(|time_ms| *time_ms > 0),
             primary_groups: record
                 .agreed_value(PRIMARY)
-                .and_then(|it| ProviderGroups::deserialize(it).ok()),
+                .and_then(|value| ProviderGroups::deserialize(value).ok()),
             signed_in_ms: record.latest_time(SIGNED_IN),
         })
     }
@@ -155,10 +161,12 @@ impl RealmLink {
         now_ms: u64,
     ) -> Self {
         let base = self.by_primary();
+        // The fallback server cannot bring back a user whom the first server has seen leave.
         if may_be_stale && base.left_ms.is_some() {
             return base;
         }
-        let link = match groups {
+
+        let mut link = match groups {
             Some(groups) => Self {
                 groups: base.groups.after(groups, may_be_stale),
                 left_ms: None,
@@ -166,31 +174,50 @@ impl RealmLink {
             },
             None => Self { left_ms: self.left_ms.or(Some(now_ms)), ..base.clone() },
         };
-        Self { primary_groups: (may_be_stale && link != base).then_some(base.groups), ..link }
+
+        // Remember the first server's answer for as long as the fallback server's differs.
+        let differs_from_primary = may_be_stale && link != base;
+        link.primary_groups = if differs_from_primary { Some(base.groups) } else { None };
+        link
     }
 
     /// Adds to `edit` the fields in which this link differs from `before`.
     pub(in crate::access) fn write(&self, before: Option<&Self>, edit: &mut Edit) {
-        let fields = |it: &Self| {
-            [
-                (
-                    IDENTITY,
-                    json!({"name": it.realm, "authority": it.authority, "subject": it.subject}),
-                ),
-                (GROUPS, json!(it.groups)),
-                (LEFT, json!(it.left_ms.unwrap_or_default())),
-                (PRIMARY, it.primary_groups.as_ref().map_or(json!(false), |it| json!(it))),
-                (SIGNED_IN, json!(it.signed_in_ms.unwrap_or_default())),
-                (REMOVED, json!(REALM_MARK)),
-            ]
+        let stored = before.map(Self::fields).unwrap_or_default();
+        for field in self.fields() {
+            if !stored.contains(&field) {
+                let (name, value) = field;
+                edit.set.insert(parse_field(name), value);
+            }
+        }
+    }
+
+    /// Returns the fields of the user's record that store this link.
+    fn fields(&self) -> Vec<(&'static str, Value)> {
+        let identity =
+            json!({"name": self.realm, "authority": self.authority, "subject": self.subject});
+        let primary_groups = match &self.primary_groups {
+            Some(groups) => json!(groups),
+            None => json!(false),
         };
-        let stored = Vec::from_iter(before.into_iter().flat_map(fields));
-        let changed = fields(self).into_iter().filter(|it| !stored.contains(it));
-        edit.set.extend(changed.map(|(name, value)| (parse_field(name), value)));
+        vec![
+            (IDENTITY, identity),
+            (GROUPS, json!(self.groups)),
+            (LEFT, json!(self.left_ms.unwrap_or_default())),
+            (PRIMARY, primary_groups),
+            (SIGNED_IN, json!(self.signed_in_ms.unwrap_or_default())),
+            (REMOVED, json!(REALM_MARK)),
+        ]
     }
 
     /// Adds to `edit` what makes the user a local one.
     pub(in crate::access) fn erase(edit: &mut Edit) {
         edit.unset.extend(LINK_FIELDS.map(parse_field));
     }
+}
+
+/// Returns one part of a stored identity, or an empty string if the part is missing.
+fn identity_text(identity: Option<&Value>, name: &str) -> String {
+    let Some(identity) = identity else { return String::new() };
+    identity[name].as_str().unwrap_or_default().to_owned()
 }

@@ -27,13 +27,18 @@ impl RealmType {
 
     /// Returns the name in the API.
     pub fn as_str(self) -> &'static str {
-        ["oidc", "ldap", "ad", "freeipa"][self as usize]
+        match self {
+            Self::Oidc => "oidc",
+            Self::Ldap => "ldap",
+            Self::Ad => "ad",
+            Self::Freeipa => "freeipa",
+        }
     }
 
     /// Parses a name. `openid` is Proxmox VE's.
     pub fn named(name: &str) -> Option<Self> {
         let name = if name == "openid" { "oidc" } else { name };
-        Self::ALL.into_iter().find(|it| it.as_str() == name)
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
 
     /// Whether the realm is an LDAP directory.
@@ -43,7 +48,7 @@ impl RealmType {
 
     /// Returns the text options of this type, each with its default, which may be empty.
     pub fn defaults(self) -> Vec<(&'static str, &'static str)> {
-        let [users, name, id, groups] = match self {
+        let [user_filter, user_attribute, id_attribute, group_filter] = match self {
             Self::Oidc => {
                 return vec![
                     ("issuer", ""),
@@ -61,7 +66,8 @@ impl RealmType {
                 "(|(objectClass=person)(objectClass=posixAccount))",
                 "uid",
                 "entryUUID",
-                "(|(objectClass=groupOfNames)(objectClass=groupOfUniqueNames)(objectClass=posixGroup))",
+                "(|(objectClass=groupOfNames)(objectClass=groupOfUniqueNames)\
+                 (objectClass=posixGroup))",
             ],
             Self::Ad => [
                 "(&(objectCategory=person)(objectClass=user))",
@@ -82,11 +88,11 @@ impl RealmType {
             ("fallback_server", ""),
             ("base_dn", ""),
             ("bind_dn", ""),
-            ("user_filter", users),
-            ("user_attribute", name),
-            ("id_attribute", id),
+            ("user_filter", user_filter),
+            ("user_attribute", user_attribute),
+            ("id_attribute", id_attribute),
             ("group_dn", ""),
-            ("group_filter", groups),
+            ("group_filter", group_filter),
             ("sync_interval", "5m"),
             ("comment", ""),
         ]
@@ -172,8 +178,9 @@ impl RealmOptions {
     /// Returns these options with the defaults of a type filled in.
     #[must_use]
     pub fn with_defaults(&self, kind: RealmType) -> Self {
-        let defaults = serde_json::from_value(Value::from_iter(kind.defaults()));
-        let defaults: Self = defaults.expect("the defaults name fields of this type");
+        let object: Value = kind.defaults().into_iter().collect();
+        let defaults: Self =
+            serde_json::from_value(object).expect("the defaults name fields of this type");
         Self { enabled: Some(true), autocreate: Some(false), ..Self::default() }
             .with_changes(&defaults)
             .with_changes(self)

@@ -6,6 +6,7 @@ use peerage_crdt::{Edit, Path};
 use peerage_types::id::NodeId;
 use peerage_types::time::DRIFT_MAX;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::definition::Realm;
 use crate::access::record::Record;
@@ -43,11 +44,11 @@ pub struct RealmStatus {
 impl RealmStatus {
     pub(super) fn from_record(record: &Record) -> Self {
         let read = |name| SyncRecord::deserialize(record.value(name)?).ok();
+        // A success writes `false` to this field, which also clears a concurrent failure.
+        let is_cleared = record.concurrent_values("failure").any(|value| value == false);
         Self {
             success: read("success"),
-            // A concurrent success clears a failure.
-            failure: read("failure")
-                .filter(|_| record.concurrent_values("failure").all(|it| it != false)),
+            failure: if is_cleared { None } else { read("failure") },
             sign_in_problem: record.text("sign_in_problem"),
         }
     }
@@ -70,17 +71,28 @@ impl RealmStatus {
 
     /// Returns the edit that records the result of a sign-in, unless it is the same as before.
     pub fn sign_in_edit(&self, realm: &Realm, problem: Option<&str>) -> Option<(Path, Edit)> {
-        let value = problem.map_or(serde_json::Value::from(false), Into::into);
-        (self.sign_in_problem.as_deref() != problem)
-            .then(|| system_record::set(Self::path(realm), "sign_in_problem", &value))
+        if self.sign_in_problem.as_deref() == problem {
+            return None;
+        }
+        let value = match problem {
+            Some(problem) => Value::from(problem),
+            None => Value::from(false),
+        };
+        Some(system_record::set(Self::path(realm), "sign_in_problem", &value))
     }
 
     /// Returns the age of the last complete sync of the realm as it is defined now. One that is
     /// dated in the future does not count.
     pub fn sync_age(&self, realm: &Realm, now_ms: u64) -> Option<Duration> {
-        let last = self.success.as_ref().filter(|it| it.revision == realm.revision())?;
-        (last.at_ms <= now_ms + DRIFT_MAX.as_millis() as u64)
-            .then(|| Duration::from_millis(now_ms.saturating_sub(last.at_ms)))
+        let last = self.success.as_ref()?;
+        if last.revision != realm.revision() {
+            return None;
+        }
+        let is_in_future = last.at_ms > now_ms + DRIFT_MAX.as_millis() as u64;
+        if is_in_future {
+            return None;
+        }
+        Some(Duration::from_millis(now_ms.saturating_sub(last.at_ms)))
     }
 
     /// Returns how long a node waits for others before it runs a sync that is due.
@@ -88,9 +100,11 @@ impl RealmStatus {
     /// The node of the last sync goes first. The others follow in groups that double in size, so a
     /// cluster with many nodes that cannot sync still finds one within a minute.
     pub fn takeover_delay(&self, me: NodeId, online: impl IntoIterator<Item = NodeId>) -> Duration {
-        let last = self.success.as_ref().map(|it| it.node);
+        let last = self.success.as_ref().map(|sync| sync.node);
+        // `false` sorts first, so the node of the last sync leads, and the others follow by ID.
         let key = |node: NodeId| (Some(node) != last, node);
         let rank = online.into_iter().filter(|node| key(*node) < key(me)).count();
-        TAKEOVER_STEP * (rank + 1).next_power_of_two().ilog2()
+        let steps = (rank + 1).next_power_of_two().ilog2();
+        TAKEOVER_STEP * steps
     }
 }

@@ -1,4 +1,5 @@
-//! The CAs that realms trust: copies of the `trust/` documents, which only those who manage access change.
+//! The CAs that realms trust: copies of the `trust/` documents, which only those who manage access
+//! change.
 //!
 //! Whoever adds a CA could pose as a provider, and whoever removes one stops the sync. Editing
 //! settings must allow neither.
@@ -7,6 +8,7 @@ use std::collections::BTreeMap;
 
 use peerage_crdt::{Edit, Path, Replica};
 use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::definition::digest;
 use crate::access::record::Record;
@@ -20,52 +22,57 @@ const COPY: &str = "copy";
 pub struct RealmTrust(pub BTreeMap<String, String>);
 
 impl RealmTrust {
+    /// Whether the record at `path` is an approved copy.
     pub(super) fn reads(path: &Path) -> bool {
         path.as_str().starts_with(RECORDS)
     }
 
-    /// Reads the approved copies. One on which concurrent writes disagree is left out.
+    /// Reads the approved copies. A copy on which concurrent writes disagree is left out.
     pub(super) fn approved(replica: &Replica) -> Self {
-        let records =
-            replica.documents(RECORDS).filter_map(|(_, document)| Record::from_document(document));
-        Self(
-            records
-                .filter_map(|record| {
-                    <(String, String)>::deserialize(record.agreed_value(COPY)?).ok()
-                })
-                .collect(),
-        )
+        let mut copies = BTreeMap::new();
+        for (_, document) in replica.documents(RECORDS) {
+            if let Some(record) = Record::from_document(document)
+                && let Some(copy) = record.agreed_value(COPY)
+                && let Ok((path, certificates)) = <(String, String)>::deserialize(copy)
+            {
+                copies.insert(path, certificates);
+            }
+        }
+        Self(copies)
     }
 
     /// Reads the enabled documents.
     pub fn in_settings(replica: &Replica) -> Self {
-        let enabled = replica
-            .documents("trust/")
-            .filter(|(_, document)| document.value("disable").is_none_or(|it| it != true));
-        Self(
-            enabled
-                .filter_map(|(path, document)| {
-                    Some((path.to_string(), document.value("certificates")?.as_str()?.to_owned()))
-                })
-                .collect(),
-        )
+        let mut enabled = BTreeMap::new();
+        for (path, document) in replica.documents("trust/") {
+            let is_disabled = matches!(document.value("disable"), Some(Value::Bool(true)));
+            if !is_disabled
+                && let Some(Value::String(certificates)) = document.value("certificates")
+            {
+                enabled.insert(path.to_string(), certificates.clone());
+            }
+        }
+        Self(enabled)
     }
 
     /// Returns the paths at which the two differ.
     pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
         let changed = self.0.keys().filter(|path| self.0.get(*path) != other.0.get(*path));
-        changed.chain(other.0.keys().filter(|path| !self.0.contains_key(*path))).map(String::as_str)
+        let added = other.0.keys().filter(|path| !self.0.contains_key(*path));
+        changed.chain(added).map(String::as_str)
     }
 
     /// Returns the edits that turn these approved copies into `target`.
     pub fn edits_to(&self, target: &Self) -> Vec<(Path, Edit)> {
-        let edit = |document: &str| {
+        let mut edits = Vec::new();
+        for document in self.differences(target) {
             let path = system_record::path(&format!("{RECORDS}{}", digest(document)));
-            match target.0.get(document) {
+            let edit = match target.0.get(document) {
                 Some(certificates) => system_record::set(path, COPY, &(document, certificates)),
                 None => system_record::remove(path),
-            }
-        };
-        self.differences(target).map(edit).collect()
+            };
+            edits.push(edit);
+        }
+        edits
     }
 }

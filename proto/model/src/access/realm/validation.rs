@@ -20,18 +20,21 @@ pub struct RealmError(pub String);
 pub fn realm_name(text: &str) -> Result<String, RealmError> {
     let name = text.trim().to_ascii_lowercase();
     let is_valid = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|it: char| it.is_ascii_alphabetic())
-        && name.ends_with(|it: char| it.is_ascii_alphanumeric())
-        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-    match is_valid {
-        true if RESERVED_NAMES.contains(&&*name) => {
-            Err(RealmError(format!("the name {name} is reserved for local users: choose another")))
-        }
-        true => Ok(name),
-        false => Err(RealmError(format!(
-            "the name of a realm has up to {NAME_BYTES_MAX} letters and digits, with '.', '_' or '-' between them, and begins with a letter"
-        ))),
+        && name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    if !is_valid {
+        return Err(RealmError(format!(
+            "the name of a realm has up to {NAME_BYTES_MAX} letters and digits, with '.', '_' or \
+             '-' between them, and begins with a letter"
+        )));
     }
+    if RESERVED_NAMES.contains(&name.as_str()) {
+        return Err(RealmError(format!(
+            "the name {name} is reserved for local users: choose another"
+        )));
+    }
+    Ok(name)
 }
 
 impl RealmOptions {
@@ -43,8 +46,9 @@ impl RealmOptions {
         let map = self.to_map();
         let known = kind.defaults();
         let type_name = kind.as_str();
-        for (name, text) in map.iter().filter_map(|(name, value)| Some((name, value.as_str()?))) {
-            if !known.iter().any(|it| it.0 == name) {
+        for (name, value) in &map {
+            let Some(text) = value.as_str() else { continue };
+            if !known.iter().any(|(option, _)| *option == name.as_str()) {
                 return Err(RealmError(format!(
                     "{name} has no effect in a realm of the type {type_name}: leave it out"
                 )));
@@ -55,7 +59,7 @@ impl RealmOptions {
                 )));
             }
             if name.ends_with("_attribute")
-                && !text.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+                && !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
             {
                 return Err(RealmError(format!(
                     "{name} must be the name of one attribute, such as uid"
@@ -67,17 +71,24 @@ impl RealmOptions {
                 )));
             }
         }
+
         if let Some(name) = kind.required().iter().find(|name| !map.contains_key(**name)) {
             return Err(RealmError(format!(
                 "{name} is required in a realm of the type {type_name}"
             )));
         }
+        self.validate_durations()
+    }
+
+    fn validate_durations(&self) -> Result<(), RealmError> {
         for (name, text, least, most) in [
             ("session_lifetime", &self.session_lifetime, "1s", "24h"),
             ("token_lifetime", &self.token_lifetime, "0s", "365d"),
             ("sync_interval", &self.sync_interval, "1s", "24h"),
         ] {
-            let [min, max] = [least, most].map(|it| humantime::parse_duration(it).ok());
+            let min = humantime::parse_duration(least).ok();
+            let max = humantime::parse_duration(most).ok();
+            // A malformed duration is `None`, which sorts below the minimum.
             if text.is_some() && !(min..=max).contains(&parse_duration(text.as_ref())) {
                 return Err(RealmError(format!(
                     "{name} must be a duration with a unit, from {least} to {most}"

@@ -14,7 +14,7 @@ fn corp() -> Realm {
 }
 
 fn ada(groups: &[&str]) -> Identity {
-    let sure = BTreeSet::from_iter(groups.iter().map(|it| (*it).to_owned()));
+    let sure: BTreeSet<_> = groups.iter().map(|name| (*name).to_owned()).collect();
     Identity {
         subject: "1".into(),
         login: "ada".into(),
@@ -53,7 +53,9 @@ impl Side {
             generation: "next",
         })
         .unwrap();
-        edits.into_iter().for_each(|(path, edit)| self.write_edit(path, edit));
+        for (path, edit) in edits {
+            self.write_edit(path, edit);
+        }
         id
     }
 
@@ -73,7 +75,7 @@ fn first_sign_ins_on_both_sides_end_with_one_user_and_keep_both_sessions() {
     other.sign_in(&["admins"]);
     let before = Access::of(&one.replica).account(&id).cloned().unwrap();
     one.sync_with(&mut other);
-    assert_eq!(Vec::from_iter(Access::of(&other.replica).accounts()), [&before]);
+    assert_eq!(Access::of(&other.replica).accounts().collect::<Vec<_>>(), [&before]);
     assert!(other.allows(id));
 }
 
@@ -143,21 +145,20 @@ fn realm_that_both_sides_changed_gives_no_access_until_it_is_saved() {
     });
     one.sync_with(&mut other);
     let merged = Access::of(&one.replica).realms().named("corp").cloned().unwrap();
-    assert!(
-        merged.options.comment.is_some()
-            && merged.rules.is_empty()
-            && merged.options.enabled == Some(false)
-            && !one.allows(id)
-    );
+    assert!(merged.options.comment.is_some());
+    assert!(merged.rules.is_empty());
+    assert_eq!(merged.options.enabled, Some(false));
+    assert!(!one.allows(id));
+
     one.store_realm(&corp());
     assert!(one.allows(id));
 }
 
 #[test]
 fn every_node_of_a_thousand_steps_in_within_a_minute_and_the_last_one_first() {
-    let nodes = Vec::from_iter(
-        (0..1000_u32).map(|it| NodeId(peerage_types::hash::sha256(&[&it.to_le_bytes()]))),
-    );
+    let nodes: Vec<_> = (0..1000_u32)
+        .map(|number| NodeId(peerage_types::hash::sha256(&[&number.to_le_bytes()])))
+        .collect();
     let success =
         SyncRecord { at_ms: NOW_MS, node: nodes[7], revision: corp().revision(), problem: None };
     let status = RealmStatus { success: Some(success), ..RealmStatus::default() };
@@ -183,14 +184,9 @@ fn tokens_of_a_leaver_are_revoked_after_a_day() {
     for (hours, tokens) in [(0, 1), (23, 1), (24, 0)] {
         let stamp = &AuditStamp { at_ms: NOW_MS + hours * 3_600_000, ..audit_stamp() };
         side.change_users(|users| {
-            Ok((
-                id,
-                RealmUsers { stamp, ..users }.update(
-                    users.access.account(&id).unwrap(),
-                    None,
-                    false,
-                ),
-            ))
+            let account = users.access.account(&id).unwrap();
+            let edits = RealmUsers { stamp, ..users }.update(account, None, false);
+            Ok((id, edits))
         });
         assert_eq!((side.allows(id), Access::of(&side.replica).tokens().count()), (false, tokens));
     }
