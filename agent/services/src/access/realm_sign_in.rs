@@ -1,16 +1,19 @@
-//! Authentication of the users of realms.
+//! Signs in the users of realms, with a directory's password or an OpenID Connect callback.
+//!
+//! The provider only says who someone is. That identity is then stored as a user of the cluster,
+//! who gets an ordinary session.
 
 use std::sync::Arc;
 
 use peerage_api::doctor::Finding;
 use peerage_cluster::preauth::Source;
 use peerage_model::access::{Access, Account, Bearer, Identity, Realm};
-use peerage_types::id::SessionId;
+use peerage_types::id::{SessionId, UserId};
 
 use super::passwords::Overloaded;
 use super::sessions::ClientInfo;
 use super::sign_in::{IssuedTicket, SignIn, SignInError, lock_ignoring_poison};
-use crate::realms::{Callback, Flow, PasswordCheck, UserQuery};
+use crate::realms::{Callback, Claims, Flow, PasswordCheck, Replication, UserQuery};
 
 impl SignIn {
     /// Returns the directory that checks the password for this name, if there is one. A local user
@@ -21,25 +24,28 @@ impl SignIn {
     ) -> Option<(&'a Arc<Realm>, UserQuery<'a>)> {
         let realms = access.realms();
         let account = access.account_of(name);
-        let link = account.and_then(|it| realms.link(&it.id));
-        if link.is_none()
-            && account.is_some_and(|it| it.password.is_some() || it.password_contested)
-        {
+        let link = account.and_then(|account| realms.link(&account.id));
+        let has_password =
+            account.is_some_and(|account| account.password.is_some() || account.password_contested);
+        if link.is_none() && has_password {
             return None;
         }
-        let usable =
-            |name| realms.named(name).filter(|it| it.is_in_use() && it.kind.is_directory());
-        let by_subject = link.and_then(|link| {
-            Some((
-                usable(&link.realm).filter(|it| link.is_of(it))?,
-                UserQuery::Subject(&link.subject),
-            ))
-        });
-        let by_login = name
-            .rsplit_once('@')
-            .and_then(|(login, realm)| Some((usable(realm)?, UserQuery::Login(login))));
-        // In the directory, the name of a linked user may have passed to another person.
-        by_login.filter(|(realm, _)| link.is_none_or(|it| it.realm == realm.name)).or(by_subject)
+
+        // The login is preferred to the link's subject, because in the directory, the name of a
+        // linked user may have passed to another person.
+        if let Some((login, realm_name)) = name.rsplit_once('@')
+            && let Some(realm) = enabled_directory(access, realm_name)
+            && link.is_none_or(|link| link.realm == realm.name)
+        {
+            return Some((realm, UserQuery::Login(login)));
+        }
+
+        let link = link?;
+        let realm = enabled_directory(access, &link.realm)?;
+        if !link.is_of(realm) {
+            return None;
+        }
+        Some((realm, UserQuery::Subject(&link.subject)))
     }
 
     /// Signs a user in with the password in a directory, and with a TOTP code if one is configured.
@@ -54,8 +60,12 @@ impl SignIn {
         let state = self.realms().state(realm);
         let source = Source::from(client.address);
         // A login that ends in the realm's suffix has two spellings, which share one limit.
-        let key = realm.login_in(name).filter(|it| realm.login_in(it).is_some()).unwrap_or(name);
+        let key = match realm.login_in(name) {
+            Some(login) if realm.login_in(login).is_some() => login,
+            _ => name,
+        };
         let attempt = lock_ignoring_poison(&state.attempts).begin(key, source, self.now().mono)?;
+
         let identity = match self.ask_directory(realm, query, password).await {
             PasswordCheck::Accepted(identity) => identity,
             PasswordCheck::Refused(why) => {
@@ -76,16 +86,19 @@ impl SignIn {
                 return Err(self.unavailable(realm, &cause));
             }
         };
+
         let account = self.provision(realm, identity, None).await?;
         let mut method = format!("the realm {}", realm.name);
         if account.codes.is_some() {
             method += " and ";
             method += &self.check_code(&account, code.unwrap_or_default(), Some(source)).await?;
         }
+
         lock_ignoring_poison(&state.attempts).refund(attempt);
         Ok(self.begin_realm_session(SessionId(rand::random()), account, &method, client))
     }
 
+    /// Asks the directory about a password, within the realm's limit of concurrent sign-ins.
     pub(super) async fn ask_directory(
         &self,
         realm: &Arc<Realm>,
@@ -93,16 +106,17 @@ impl SignIn {
         password: &str,
     ) -> PasswordCheck {
         let state = self.realms().state(realm);
-        let asked = async {
-            let _permit = state
-                .admit_sign_in()
-                .await
-                .ok_or_else(|| Finding::failed("connection", Overloaded.to_string(), ""))?;
-            Ok(self.realms().provider(realm).await?.authenticate(query, password).await)
+        let check = async {
+            let Some(_permit) = state.admit_sign_in().await else {
+                return Err(Finding::failed("connection", Overloaded.to_string(), ""));
+            };
+            let provider = self.realms().provider(realm).await?;
+            Ok(provider.authenticate(query, password).await)
         };
-        Box::pin(asked)
-            .await
-            .unwrap_or_else(|cause| PasswordCheck::Unavailable { cause, was_sent: false })
+        match Box::pin(check).await {
+            Ok(outcome) => outcome,
+            Err(cause) => PasswordCheck::Unavailable { cause, was_sent: false },
+        }
     }
 
     /// Returns the address at the provider to which the browser goes for this flow.
@@ -114,10 +128,12 @@ impl SignIn {
         let realm = self.oidc_realm(&flow.realm)?;
         let state = self.realms().state(&realm);
         let _permit = state.admit_redirect().await.ok_or(Overloaded)?;
-        let url = async {
-            self.realms().provider(&realm).await?.discover().await?.authorization_url(flow)
-        };
-        url.await.map(String::from).map_err(|finding| self.unavailable(&realm, &finding))
+
+        let unavailable = |finding| self.unavailable(&realm, &finding);
+        let provider = self.realms().provider(&realm).await.map_err(unavailable)?;
+        let oidc = provider.discover().await.map_err(unavailable)?;
+        let url = oidc.authorization_url(flow).map_err(unavailable)?;
+        Ok(String::from(url))
     }
 
     /// Signs a user in with the callback that `flow` expects.
@@ -138,22 +154,21 @@ impl SignIn {
             client.address.into(),
             self.now().mono,
         )?;
+
         if self.has_seen_session(&flow.session()) {
             return Err(SignInError::Barred(
                 "this sign-in was already completed: sign in again".to_owned(),
             ));
         }
+
         let permit = state.admit_sign_in().await.ok_or(Overloaded)?;
         let (identity, warning) = self.read_identity(&realm, flow, callback).await?;
         drop(permit);
+
         let account = self.provision(&realm, identity, warning).await?;
         lock_ignoring_poison(&state.attempts).refund(attempt);
-        Ok(self.begin_realm_session(
-            flow.session(),
-            account,
-            &format!("the realm {}", realm.name),
-            client,
-        ))
+        let method = format!("the realm {}", realm.name);
+        Ok(self.begin_realm_session(flow.session(), account, &method, client))
     }
 
     /// Returns who has signed in, and what was missing from the provider's answer.
@@ -176,36 +191,41 @@ impl SignIn {
             self.report_realm_failure(realm, why);
             SignInError::Barred(describe(&finding))
         })?;
-        let read = oidc.read_claims(flow, &tokens).await.and_then(|claims| {
-            let identity = claims.to_identity()?;
-            let is_new =
-                realm.users_with(&self.rights().policy().access, &identity.subject).is_empty();
-            claims
-                .missing_name()
-                .filter(|_| is_new)
-                .map_or(Ok((identity, claims.missing_groups())), Err)
-        });
-        let why = match read {
-            Ok(read) => return Ok(read),
+
+        let result = match oidc.read_claims(flow, &tokens).await {
+            Ok(claims) => self.identity_from_claims(realm, &claims),
+            Err(finding) => Err(finding),
+        };
+        let why = match result {
+            Ok((identity, warning)) => return Ok((identity, warning)),
             Err(finding) => describe(&finding),
         };
-        // `realm test` cannot see a token, so it shows what the last sign-in saw.
+
+        // `realm test` cannot see a token, so the problem is recorded for that command to show.
         let problem = why.clone();
-        let recorded = self.realms().commit(realm, false, move |users| {
-            (
-                (),
-                Vec::from_iter(
-                    users
-                        .access
-                        .realms()
-                        .status(users.realm)
-                        .sign_in_edit(users.realm, Some(&problem)),
-                ),
-            )
+        let recorded = self.realms().commit(realm, Replication::Background, move |users| {
+            let status = users.access.realms().status(users.realm);
+            let status_edit = status.sign_in_edit(users.realm, Some(&problem));
+            ((), status_edit.into_iter().collect())
         });
         recorded.await.map_err(SignInError::Barred)?;
         self.report_realm_failure(realm, &why);
         Err(SignInError::Barred(why))
+    }
+
+    /// Returns the identity, with a warning if the groups claim is missing. Only a new user needs
+    /// the username claim.
+    fn identity_from_claims(
+        &self,
+        realm: &Realm,
+        claims: &Claims<'_>,
+    ) -> Result<(Identity, Option<Finding>), Finding> {
+        let identity = claims.to_identity()?;
+        let is_new = realm.users_with(&self.rights().policy().access, &identity.subject).is_empty();
+        if is_new && let Some(finding) = claims.missing_name() {
+            return Err(finding);
+        }
+        Ok((identity, claims.missing_groups()))
     }
 
     /// Stores what the provider says about a user, and returns the user if it may sign in.
@@ -216,30 +236,37 @@ impl SignIn {
         warning: Option<Finding>,
     ) -> Result<Account, SignInError> {
         let name = realm.user_name(&identity.login);
-        let committed = self.realms().commit(realm, true, move |users| {
-            let status = users
-                .access
-                .realms()
-                .status(users.realm)
-                .sign_in_edit(users.realm, warning.as_ref().map(describe).as_deref());
-            match users.sign_in(&identity) {
-                Ok((id, edits)) => (Ok(id), edits.into_iter().chain(status).collect()),
-                Err(error) => (Err(error.to_string()), Vec::from_iter(status)),
-            }
+        let committed = self.realms().commit(realm, Replication::Awaited, move |users| {
+            let status = users.access.realms().status(users.realm);
+            let problem = warning.as_ref().map(describe);
+            let status_edit = status.sign_in_edit(users.realm, problem.as_deref());
+            let (result, mut edits) = match users.sign_in(&identity) {
+                Ok((id, edits)) => (Ok(id), edits),
+                Err(error) => (Err(error.to_string()), Vec::new()),
+            };
+            edits.extend(status_edit);
+            (result, edits)
         });
-        let account = committed.await.flatten().and_then(|id| {
-            let policy = self.rights().policy();
-            let account = policy.access.account(&id).ok_or("there is no such user")?;
-            policy
-                .access
-                .realms()
-                .refusal(&id)
-                .map_or(Ok(()), |_| Err("your realm no longer gives you access"))?;
-            account.check(policy.now_ms).map(|()| account.clone())
-        });
-        account
-            .inspect_err(|why| self.report_failure_of(&name, None, why))
-            .map_err(SignInError::Barred)
+
+        let account = match committed.await.flatten() {
+            Ok(id) => self.active_realm_account(id),
+            Err(why) => Err(why),
+        };
+        if let Err(why) = &account {
+            self.report_failure_of(&name, None, why);
+        }
+        account.map_err(SignInError::Barred)
+    }
+
+    /// Returns the account of a realm's user, or why that user may not sign in.
+    fn active_realm_account(&self, id: UserId) -> Result<Account, String> {
+        let policy = self.rights().policy();
+        let account = policy.access.account(&id).ok_or("there is no such user")?;
+        if policy.access.realms().refusal(&id).is_some() {
+            return Err("your realm no longer gives you access".to_owned());
+        }
+        account.check(policy.now_ms)?;
+        Ok(account.clone())
     }
 
     fn begin_realm_session(
@@ -255,25 +282,30 @@ impl SignIn {
 
     fn oidc_realm(&self, name: &str) -> Result<Arc<Realm>, SignInError> {
         let access = self.rights().policy().access;
-        let realm =
-            access.realms().named(name).filter(|it| it.is_in_use() && !it.kind.is_directory());
-        realm
-            .cloned()
-            .ok_or_else(|| SignInError::Barred("the realm is disabled or removed".to_owned()))
+        match access.realms().named(name) {
+            Some(realm) if realm.is_in_use() && !realm.kind.is_directory() => Ok(realm.clone()),
+            _ => Err(SignInError::Barred("the realm is disabled or removed".to_owned())),
+        }
     }
 
-    /// The cause goes to the events only, because the caller may be anyone.
+    /// Reports a provider's failure, and returns the error for the user. The cause goes to the
+    /// events only, because the caller may be anyone.
     pub(super) fn unavailable(&self, realm: &Realm, finding: &Finding) -> SignInError {
         self.report_realm_failure(realm, &finding.message);
         let name = &realm.name;
         SignInError::Barred(format!(
-            "the realm {name} is not available: try again later, or ask an administrator to run `peerage realm test {name}`"
+            "the realm {name} is not available: try again later, or ask an administrator to run \
+             `peerage realm test {name}`"
         ))
     }
 
     fn report_realm_failure(&self, realm: &Realm, why: &str) {
         self.report_failure_of(&format!("a user of {}", realm.name), None, why);
     }
+}
+
+fn enabled_directory<'a>(access: &'a Access, name: &str) -> Option<&'a Arc<Realm>> {
+    access.realms().named(name).filter(|realm| realm.is_in_use() && realm.kind.is_directory())
 }
 
 fn describe(finding: &Finding) -> String {

@@ -14,6 +14,8 @@ mod sync;
 mod validation;
 
 pub(crate) use ldap::{PasswordCheck, UserQuery};
+pub(crate) use oidc::Claims;
 pub use oidc::{Callback, FLOW_LIFETIME, Flow, redirect_url};
 pub use service::RealmService;
+pub(crate) use service::Replication;
 pub use validation::{check_realm_syntax, web_origin};

@@ -6,7 +6,6 @@ use std::time::Duration;
 use peerage_api::doctor::Finding;
 use peerage_crdt::Replica;
 use peerage_model::access::{Attempts, BoundSecret, Realm, RealmTrust};
-
 use peerage_node::membership::Membership;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
@@ -26,14 +25,21 @@ const EXCERPT_CHARS_MAX: usize = 200;
 pub(crate) struct RealmState {
     pub(crate) attempts: Mutex<Attempts>,
     sign_ins: Semaphore,
-    /// Anyone can begin a sign-in with OpenID Connect, which must not hold up those that are ending.
+    /// Anyone can begin a sign-in with OpenID Connect, which must not hold up those that are
+    /// ending.
     redirects: Semaphore,
     /// Held during a sync, so that an older answer cannot overwrite a newer one.
     pub(super) sync: Semaphore,
     /// When the second server last answered after the first had failed.
     pub(super) failed_over: Mutex<Option<Instant>>,
-    /// The certificates from `trust/`, and the client that trusts them.
-    egress: Mutex<(String, Egress)>,
+    egress: Mutex<CachedEgress>,
+}
+
+/// The certificates from `trust/`, and the client that trusts them.
+#[derive(Default)]
+struct CachedEgress {
+    certificates: String,
+    egress: Egress,
 }
 
 impl Default for RealmState {
@@ -60,13 +66,14 @@ impl RealmState {
         timeout(QUEUE_TIMEOUT, self.redirects.acquire()).await.ok()?.ok()
     }
 
+    /// Returns a client that trusts these certificates. It is rebuilt only when they change.
     fn egress_trusting(&self, certificates: String) -> Egress {
         let mut cached = self.egress.lock().unwrap_or_else(PoisonError::into_inner);
-        if cached.0 != certificates {
-            let egress = cached.1.also_trusting(&certificates);
-            *cached = (certificates, egress);
+        if cached.certificates != certificates {
+            let egress = cached.egress.also_trusting(&certificates);
+            *cached = CachedEgress { certificates, egress };
         }
-        cached.1.clone()
+        cached.egress.clone()
     }
 }
 
@@ -90,17 +97,17 @@ impl Provider {
         now_ms: u64,
     ) -> Result<Self, Finding> {
         let stored = realm.clone();
-        let name = &realm.name;
         let read = membership
             .replica
             .read(move |replica| (open_secret(replica, &stored), RealmTrust::in_settings(replica)));
         let (secret, in_settings) = read.await.map_err(node_failure)?;
+
         let access = membership.replica.views().borrow().access.clone();
         let approved = access.realms().trust();
-        let paths = Vec::from_iter(approved.differences(&in_settings)).join(", ");
-        let unapproved = (!paths.is_empty()).then(|| Finding::warning("certificate", format!("realms do not follow the last change of {paths}, because no administrator has approved it"), format!("check the change, and run `peerage realm set {name} --approve-trust`")));
-        let certificates = Vec::from_iter(approved.0.values().map(String::as_str)).join("\n");
+        let unapproved = unapproved_trust_warning(&realm.name, approved, &in_settings);
+        let certificates = approved.0.values().map(String::as_str).collect::<Vec<_>>().join("\n");
         let egress = state.egress_trusting(certificates).for_cluster(membership.replica.clone());
+
         Ok(Self {
             realm: realm.clone(),
             state,
@@ -114,30 +121,28 @@ impl Provider {
     /// Describes a failure of the connection to `address`, given the error of [`Egress`].
     pub(super) fn connection_failure(&self, address: &str, why: &str) -> Finding {
         let message = format!("{address}: {why}");
-        if let Some(unapproved) = self.unapproved.clone().filter(|_| why.contains("UnknownIssuer"))
-        {
-            return Finding::failed(
+        if why.contains("UnknownIssuer") {
+            let remedy = match self.unapproved.clone() {
+                Some(warning) => [warning.message, warning.remedy.unwrap_or_default()].join("; "),
+                None => {
+                    "add the CA: `peerage settings set trust/NAME certificates=@FILE`".to_owned()
+                }
+            };
+            Finding::failed("certificate", message, remedy)
+        } else if why.contains("certificate") {
+            Finding::failed(
                 "certificate",
                 message,
-                [unapproved.message, unapproved.remedy.unwrap_or_default()].join("; "),
-            );
-        }
-        match why {
-            _ if why.contains("UnknownIssuer") => Finding::failed(
-                "certificate",
-                message,
-                "add the CA: `peerage settings set trust/NAME certificates=@FILE`",
-            ),
-            _ if why.contains("certificate") => Finding::failed(
-                "certificate",
-                message,
-                "use a name that the certificate has as an alternative name, or reissue it with one; also compare its dates with this node's clock",
-            ),
-            _ => Finding::failed(
+                "use a name that the certificate has as an alternative name, or reissue it with \
+                 one; also compare its dates with this node's clock",
+            )
+        } else {
+            Finding::failed(
                 "connection",
                 message,
-                "check the address with its scheme and port, the firewall, and that the server runs",
-            ),
+                "check the address with its scheme and port, the firewall, and that \
+                 the server runs",
+            )
         }
     }
 
@@ -166,6 +171,27 @@ impl Provider {
     }
 }
 
+/// Returns a warning for the realm `name` if the approved CAs differ from those in the settings.
+fn unapproved_trust_warning(
+    name: &str,
+    approved: &RealmTrust,
+    in_settings: &RealmTrust,
+) -> Option<Finding> {
+    let paths = approved.differences(in_settings).collect::<Vec<_>>().join(", ");
+    if paths.is_empty() {
+        return None;
+    }
+    Some(Finding::warning(
+        "certificate",
+        format!(
+            "realms do not follow the last change of {paths}, because no administrator \
+             has approved it"
+        ),
+        format!("check the change, and run `peerage realm set {name} --approve-trust`"),
+    ))
+}
+
+/// Decrypts the realm's secret. Fails if the realm has an address that the secret is not bound to.
 fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, Finding> {
     let Some(sealed) = &realm.secret else { return Ok(None) };
     let name = &realm.name;
@@ -176,14 +202,18 @@ fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, Findi
             format!("enter it again: `peerage realm set {name} --secret-stdin`"),
         )
     };
-    let opened = replica.open(&realm.path(), &Realm::secret_field(), sealed).ok();
-    let secret: BoundSecret = opened
-        .and_then(|it| serde_json::from_value(it).ok())
-        .ok_or_else(|| failed("this node cannot decrypt the realm's secret"))?;
-    match realm.options.destinations().iter().all(|it| secret.destinations.contains(it)) {
-        true => Ok(Some(secret.value)),
-        false => Err(failed("the realm's secret was entered for another server")),
+
+    let unreadable = || failed("this node cannot decrypt the realm's secret");
+    let plaintext =
+        replica.open(&realm.path(), &Realm::secret_field(), sealed).map_err(|_| unreadable())?;
+    let secret: BoundSecret = serde_json::from_value(plaintext).map_err(|_| unreadable())?;
+
+    for address in realm.options.destinations() {
+        if !secret.destinations.contains(&address) {
+            return Err(failed("the realm's secret was entered for another server"));
+        }
     }
+    Ok(Some(secret.value))
 }
 
 /// Describes a failure of this node, and not of the provider.
@@ -193,7 +223,7 @@ pub(super) fn node_failure(why: impl ToString) -> Finding {
 
 /// Shortens a provider's text, and removes what a terminal or a page would interpret.
 pub(super) fn excerpt(text: &str) -> String {
-    text.chars().filter(|it| !it.is_control() && *it != '`').take(EXCERPT_CHARS_MAX).collect()
+    text.chars().filter(|c| !c.is_control() && *c != '`').take(EXCERPT_CHARS_MAX).collect()
 }
 
 /// Returns an option that is required or has a default.

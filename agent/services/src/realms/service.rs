@@ -13,6 +13,16 @@ use super::provider::{Provider, RealmState, node_failure};
 
 const NO_CLUSTER: &str = "this node is not in a cluster";
 
+/// Whether a commit waits for other nodes to receive its edits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replication {
+    /// The online nodes get a moment to receive the edits, because a load balancer sends the next
+    /// request to any of them.
+    Awaited,
+    /// No receipts are requested.
+    Background,
+}
+
 /// Talks to the providers of all realms. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct RealmService {
@@ -56,11 +66,13 @@ impl RealmService {
             Ok(provider) => provider,
             Err(finding) => return vec![finding],
         };
-        let findings = match realm.kind.is_directory() {
-            true => provider.check_directory(login).await,
-            false => provider.check_oidc(redirect_url).await,
+        let mut findings = if realm.kind.is_directory() {
+            provider.check_directory(login).await
+        } else {
+            provider.check_oidc(redirect_url).await
         };
-        findings.into_iter().chain(provider.unapproved).collect()
+        findings.extend(provider.unapproved);
+        findings
     }
 
     /// Looks up a user in a directory.
@@ -72,12 +84,11 @@ impl RealmService {
     }
 
     /// Commits the edits that `decide` derives from an answer of the provider, unless the realm has
-    /// changed since the provider was asked. With `is_awaited`, the online nodes get a moment to
-    /// receive them, because a load balancer sends the next request to any of them.
+    /// changed since the provider was asked.
     pub(crate) async fn commit<T: Send + 'static>(
         &self,
         realm: &Arc<Realm>,
-        is_awaited: bool,
+        replication: Replication,
         decide: impl FnOnce(RealmUsers<'_>) -> (T, Edits) + Send + 'static,
     ) -> Result<T, String> {
         let membership = self.node.membership().ok_or(NO_CLUSTER)?;
@@ -86,8 +97,11 @@ impl RealmService {
             AuditStamp { by: membership.me, actor: actor.clone(), at_ms: self.node.now().wall_ms };
         let realm = realm.clone();
         let generation = format!("{:016x}", rand::random::<u64>());
+
         let transaction = move |replica: &Replica, views: &Views| {
-            views.access.realms().named(&realm.name).filter(|it| **it == realm).ok_or(())?;
+            if views.access.realms().named(&realm.name) != Some(&realm) {
+                return Err(());
+            }
             let (result, edits) = decide(RealmUsers {
                 replica,
                 access: &views.access,
@@ -95,17 +109,18 @@ impl RealmService {
                 stamp: &stamp,
                 generation: &generation,
             });
-            Ok(((result, !edits.is_empty()), edits))
+            let has_edits = !edits.is_empty();
+            Ok(((result, has_edits), edits))
         };
-        let ((result, has_edits), written) =
-            membership.replica.transact(actor, is_awaited, transaction).await.map_err(|error| {
-                match error {
-                    TransactionError::Decided(()) => {
-                        "the realm was changed in the meantime: try again".to_owned()
-                    }
-                    TransactionError::Failed(why) => why.to_string(),
-                }
-            })?;
+
+        let is_awaited = replication == Replication::Awaited;
+        let outcome = membership.replica.transact(actor, is_awaited, transaction).await;
+        let ((result, has_edits), written) = outcome.map_err(|error| match error {
+            TransactionError::Decided(()) => {
+                "the realm was changed in the meantime: try again".to_owned()
+            }
+            TransactionError::Failed(why) => why.to_string(),
+        })?;
         if has_edits {
             crate::replication::wait_for_online_members(&membership, written).await;
         }

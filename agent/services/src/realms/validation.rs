@@ -15,15 +15,17 @@ pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), RealmError> {
         let problem = match name.as_str() {
             "server" | "fallback_server" if Server::parse(text).is_none() => {
                 format!(
-                    "{name} must be ldaps://HOST, or ldap://HOST for StartTLS, with an optional port"
+                    "{name} must be ldaps://HOST, or ldap://HOST for StartTLS, with an \
+                     optional port"
                 )
             }
             "user_filter" | "group_filter" if !is_filter(text) => {
                 format!(
-                    "{name} must be an LDAP filter with balanced parentheses, such as (objectClass=person)"
+                    "{name} must be an LDAP filter with balanced parentheses, such as \
+                     (objectClass=person)"
                 )
             }
-            "user_filter" if ["%s", "{0}", "{user", "%u"].iter().any(|it| text.contains(it)) => {
+            "user_filter" if has_placeholder(text) => {
                 format!("{name} takes no placeholder: the name is matched with user_attribute")
             }
             "issuer" if text.contains("/.well-known/") => {
@@ -51,12 +53,25 @@ fn is_filter(text: &str) -> bool {
         && ldap3::parse_filter(text).is_ok()
 }
 
-/// Returns the address of a web UI as a browser spells it, or `None` if it is not an HTTPS origin.
-pub fn web_origin(text: &str) -> Option<String> {
-    https_url(text).filter(|url| url.path() == "/").map(|url| url.origin().ascii_serialization())
+fn has_placeholder(filter: &str) -> bool {
+    ["%s", "{0}", "{user", "%u"].iter().any(|placeholder| filter.contains(placeholder))
 }
 
+/// Returns the address of a web UI as a browser spells it, or `None` if it is not an HTTPS origin.
+pub fn web_origin(text: &str) -> Option<String> {
+    let url = https_url(text)?;
+    if url.path() != "/" {
+        return None;
+    }
+    Some(url.origin().ascii_serialization())
+}
+
+/// Parses an HTTPS URL that has no query, fragment or credentials.
 fn https_url(text: &str) -> Option<Url> {
     let is_plain = text.starts_with("https://") && !text.contains(['?', '#', ' ']);
-    Url::parse(text).ok().filter(|url| is_plain && !url.authority().contains('@'))
+    let url = Url::parse(text).ok()?;
+    if !is_plain || url.authority().contains('@') {
+        return None;
+    }
+    Some(url)
 }

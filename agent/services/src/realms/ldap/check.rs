@@ -16,9 +16,13 @@ impl Provider {
             checks.push(async move {
                 let mut findings = Vec::new();
                 let result = self
-                    .on_server(address, QUERY_TIMEOUT, |it| it.check(login, &mut findings))
+                    .on_server(address, QUERY_TIMEOUT, |directory| {
+                        directory.check(login, &mut findings)
+                    })
                     .await;
-                findings.extend(result.err());
+                if let Err(failure) = result {
+                    findings.push(failure);
+                }
                 findings
             });
         }
@@ -27,6 +31,7 @@ impl Provider {
 }
 
 impl Directory<'_> {
+    /// Adds the result of each check to `findings`, and returns the first failure.
     async fn check(
         mut self,
         login: Option<&str>,
@@ -34,34 +39,36 @@ impl Directory<'_> {
     ) -> Result<(), Finding> {
         let address = self.address;
         let realm = &self.provider.realm;
+        // Opening the connection has already checked the certificate and the search account.
         findings.push(Finding::ok("certificate", format!("{address} has a trusted certificate")));
-        findings.extend(
-            realm
-                .options
-                .bind_dn
-                .as_ref()
-                .map(|_| Finding::ok("bind", format!("{address} accepts the search account"))),
-        );
+        if realm.options.bind_dn.is_some() {
+            findings.push(Finding::ok("bind", format!("{address} accepts the search account")));
+        }
+
         self.check_users_are_visible().await?;
         findings.push(Finding::ok("filter", format!("{address} has users who match the filter")));
+
         self.check_groups_are_visible().await?;
         let warnings = GroupResolver::new(&mut self).await?.warnings;
         if warnings.is_empty() && !realm.rules.is_empty() {
             findings.push(Finding::ok("groups", format!("{address} has the groups of all rules")));
         }
         findings.extend(warnings);
+
         let Some(login) = login else { return Ok(()) };
         let user = self.find_user(UserQuery::Login(login)).await??;
         let dn = excerpt(&user.dn);
-        let groups = Vec::from_iter(self.identity_of(&user).await?.groups.sure).join("; ");
-        findings.push(match groups.is_empty() {
-            true => Finding::warning(
+        let identity = self.identity_of(&user).await?;
+        let groups = identity.groups.sure.into_iter().collect::<Vec<_>>().join("; ");
+        if groups.is_empty() {
+            findings.push(Finding::warning(
                 "user",
                 format!("{dn} is in no mapped group"),
                 "add the user to one in the directory, or add a rule",
-            ),
-            false => Finding::ok("user", format!("{dn} is in these mapped groups: {groups}")),
-        });
+            ));
+        } else {
+            findings.push(Finding::ok("user", format!("{dn} is in these mapped groups: {groups}")));
+        }
         Ok(())
     }
 }

@@ -74,29 +74,33 @@ impl Provider {
         })?
     }
 
+    /// Locks the time at which the second server last took over from the first.
     pub(super) fn failed_over(&self) -> MutexGuard<'_, Option<Instant>> {
         self.state.failed_over.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `work` on the preferred server, and after an error on the other.
+    /// Runs `work` on the preferred server, and after an error on the other. If both fail, returns
+    /// the preferred server's error.
     pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, Finding>>>(
         &'p self,
         limit: Duration,
         work: impl Fn(Directory<'p>) -> F,
     ) -> Result<T, Finding> {
         let servers = self.servers();
-        let first =
-            usize::from(self.failed_over().is_some_and(|it| it.elapsed() < FALLBACK_PERIOD))
-                % servers.len();
-        match self.on_server(servers[first], limit, &work).await {
-            Err(error) if servers.len() > 1 => {
-                let result =
-                    self.on_server(servers[1 - first], limit, &work).await.map_err(|_| error)?;
-                *self.failed_over() = (first == 0).then(Instant::now);
-                Ok(result)
-            }
-            result => result,
-        }
+        let has_failed_over =
+            self.failed_over().is_some_and(|since| since.elapsed() < FALLBACK_PERIOD);
+        let has_fallback = servers.len() > 1;
+        let prefers_fallback = has_fallback && has_failed_over;
+        let (preferred, other) = if prefers_fallback { (1, 0) } else { (0, 1) };
+
+        let first_error = match self.on_server(servers[preferred], limit, &work).await {
+            Err(error) if has_fallback => error,
+            result => return result,
+        };
+
+        let result = self.on_server(servers[other], limit, &work).await.map_err(|_| first_error)?;
+        *self.failed_over() = if prefers_fallback { None } else { Some(Instant::now()) };
+        Ok(result)
     }
 }
 
@@ -120,34 +124,40 @@ impl<'p> Directory<'p> {
         let provider = self.provider;
         let address = self.address;
         let failed = |why: String| Finding::failed("bind", why, provider.secret_remedy("bind_dn"));
-        let (dn, password) = match (&provider.realm.options.bind_dn, option(&provider.secret)) {
-            (None, _) => ("", ""),
-            (Some(_), "") => return Err(failed("the search account has no password".to_owned())),
-            (Some(dn), password) => (dn.as_str(), password),
-        };
-        match self.bind(dn, password).await? {
-            result if result.rc == SUCCESS => Ok(()),
-            result => {
-                Err(failed(format!("{address} refused the search account: {}", describe(&result))))
+        let secret = option(&provider.secret);
+        let (dn, password) = match &provider.realm.options.bind_dn {
+            None => ("", ""),
+            Some(_) if secret.is_empty() => {
+                return Err(failed("the search account has no password".to_owned()));
             }
+            Some(dn) => (dn.as_str(), secret),
+        };
+
+        let result = self.bind(dn, password).await?;
+        if result.rc != SUCCESS {
+            let why = format!("{address} refused the search account: {}", describe(&result));
+            return Err(failed(why));
         }
+        Ok(())
     }
 
-    /// Returns whether this is the entry's password. The connection is then no longer the search account's.
+    /// Returns whether this is the entry's password. The connection is then no longer the search
+    /// account's.
     pub(super) async fn verify_password(
         &mut self,
         entry: &Entry,
         password: &str,
     ) -> Result<bool, Finding> {
-        // Either one would make it an anonymous bind, which succeeds (RFC 4513, section 5.1).
+        // An empty password or DN makes an anonymous bind, which succeeds (RFC 4513, section 5.1).
         if password.is_empty() || password.starts_with('\0') || entry.dn.is_empty() {
             return Ok(false);
         }
-        match self.bind(&entry.dn, password).await? {
-            result if result.rc == SUCCESS || BIND_REFUSED.contains(&result.rc) => {
-                Ok(result.rc == SUCCESS)
-            }
-            result => Err(self.provider.connection_failure(self.address, &describe(&result))),
+
+        let result = self.bind(&entry.dn, password).await?;
+        match result.rc {
+            SUCCESS => Ok(true),
+            code if BIND_REFUSED.contains(&code) => Ok(false),
+            _ => Err(self.provider.connection_failure(self.address, &describe(&result))),
         }
     }
 
@@ -170,11 +180,7 @@ impl<'p> Directory<'p> {
             let (entries, result) =
                 self.request(base, Scope::Subtree, filter, attributes, &[]).await?;
             all.extend(entries);
-            let page = result
-                .ctrls
-                .iter()
-                .find(|it| matches!(it, Control(Some(ControlType::PagedResults), _)));
-            cookie = page.map(|it| it.1.parse::<PagedResults>().cookie).unwrap_or_default();
+            cookie = next_page_cookie(&result);
             if cookie.is_empty() {
                 return Ok(all);
             }
@@ -189,14 +195,19 @@ impl<'p> Directory<'p> {
         attributes: &[&str],
     ) -> Result<Vec<Entry>, Finding> {
         self.ldap.with_search_options(SearchOptions::new().sizelimit(SAMPLE_ENTRIES));
-        Ok(self.request(base, Scope::Subtree, filter, attributes, &[SIZE_LIMIT_EXCEEDED]).await?.0)
+        let (entries, _) =
+            self.request(base, Scope::Subtree, filter, attributes, &[SIZE_LIMIT_EXCEEDED]).await?;
+        Ok(entries)
     }
 
     /// Returns the entry `dn`, if it exists and matches.
     pub(super) async fn read(&mut self, dn: &str, filter: &str) -> Result<Option<Entry>, Finding> {
-        Ok(self.request(dn, Scope::Base, filter, NO_ATTRIBUTES, &NO_SUCH_ENTRY).await?.0.pop())
+        let (mut entries, _) =
+            self.request(dn, Scope::Base, filter, NO_ATTRIBUTES, &NO_SUCH_ENTRY).await?;
+        Ok(entries.pop())
     }
 
+    /// Sends one search request. The `tolerated` result codes count as success.
     async fn request(
         &mut self,
         base: &str,
@@ -205,7 +216,7 @@ impl<'p> Directory<'p> {
         attributes: &[&str],
         tolerated: &[u32],
     ) -> Result<(Vec<Entry>, LdapResult), Finding> {
-        let attributes = Vec::from_iter(attributes.iter().map(|it| (*it).to_owned()));
+        let attributes: Vec<_> = attributes.iter().map(|name| (*name).to_owned()).collect();
         let answer =
             self.ldap.with_timeout(QUERY_TIMEOUT).search(base, scope, filter, attributes).await;
         let SearchResult(entries, result) = answer.map_err(|_| self.connection_lost())?;
@@ -218,7 +229,9 @@ impl<'p> Directory<'p> {
                 "check base_dn and group_dn, and the permissions and limits of the search account",
             ));
         }
-        Ok((entries.into_iter().map(|it| SearchEntry::construct(it).into()).collect(), result))
+
+        let entries = entries.into_iter().map(SearchEntry::construct).map(Entry::from).collect();
+        Ok((entries, result))
     }
 
     fn connection_lost(&self) -> Finding {
@@ -226,8 +239,19 @@ impl<'p> Directory<'p> {
     }
 }
 
+/// Returns the cookie that requests the next page. The cookie is empty after the last page.
+fn next_page_cookie(result: &LdapResult) -> Vec<u8> {
+    for control in &result.ctrls {
+        if let Control(Some(ControlType::PagedResults), raw) = control {
+            return raw.parse::<PagedResults>().cookie;
+        }
+    }
+    Vec::new()
+}
+
 /// Returns a result's code and name, and the server's text.
 fn describe(result: &LdapResult) -> String {
     let whole = result.to_string();
-    excerpt(format!("{} {}", whole.split(',').next().unwrap_or_default(), result.text).trim())
+    let code_and_name = whole.split(',').next().unwrap_or_default();
+    excerpt(format!("{} {}", code_and_name, result.text).trim())
 }

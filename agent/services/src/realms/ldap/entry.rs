@@ -28,6 +28,8 @@ const ACCOUNT_DISABLED: u64 = 2;
 const TICKS_PER_SECOND: u64 = 10_000_000;
 const SECONDS_BEFORE_1970: u64 = 11_644_473_600;
 
+const SECONDS_PER_DAY: u64 = 86_400;
+
 /// Marks a lock by an administrator (slapo-ppolicy(5)). Any other value is a lockout after wrong
 /// passwords, which anyone can cause.
 const LOCKED_FOR_GOOD: &str = "000001010000Z";
@@ -40,13 +42,15 @@ pub(super) struct Entry {
 
 impl From<SearchEntry> for Entry {
     fn from(entry: SearchEntry) -> Self {
-        let texts = entry
-            .attrs
-            .into_iter()
-            .map(|(name, values)| (name, values.into_iter().map(String::into_bytes).collect()));
-        let attributes =
-            texts.chain(entry.bin_attrs).map(|(name, values)| (name.to_ascii_lowercase(), values));
-        Self { dn: entry.dn, attributes: attributes.collect() }
+        let mut attributes = BTreeMap::new();
+        for (name, texts) in entry.attrs {
+            let values: Vec<_> = texts.into_iter().map(String::into_bytes).collect();
+            attributes.insert(name.to_ascii_lowercase(), values);
+        }
+        for (name, values) in entry.bin_attrs {
+            attributes.insert(name.to_ascii_lowercase(), values);
+        }
+        Self { dn: entry.dn, attributes }
     }
 }
 
@@ -56,7 +60,7 @@ impl Entry {
     }
 
     pub(super) fn texts(&self, name: &str) -> impl Iterator<Item = &str> + use<'_> {
-        self.values(name).filter_map(|it| str::from_utf8(it).ok())
+        self.values(name).filter_map(|value| str::from_utf8(value).ok())
     }
 
     pub(super) fn number(&self, name: &str) -> Option<u64> {
@@ -65,23 +69,38 @@ impl Entry {
 
     /// Whether the account is disabled, or has expired at `now_s`.
     pub(super) fn is_disabled(&self, now_s: u64) -> bool {
-        // Generalized times in UTC sort as text.
-        let now = format!("{:.19}Z", rfc3339(now_s * 1000)).replace(['-', ':', 'T'], "");
-        self.number("userAccountControl").is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
-            || self.number("accountExpires").is_some_and(|ticks| {
-                ticks != 0 && ticks / TICKS_PER_SECOND <= now_s + SECONDS_BEFORE_1970
-            })
-            || self.texts("nsAccountLock").any(|it| it.eq_ignore_ascii_case("true"))
-            || self.texts("pwdAccountLockedTime").any(|it| it == LOCKED_FOR_GOOD)
-            || self.number("shadowExpire").is_some_and(|day| day != 0 && day <= now_s / 86_400)
-            || self
-                .texts("pwdEndTime")
-                .chain(self.texts("krbPrincipalExpiration"))
-                .any(|end| *end <= *now)
+        self.is_locked_by_administrator() || self.has_expired(now_s)
     }
 
-    /// Returns the name under which a `posixGroup` lists the user. Of several, only that in the DN
-    /// counts, since users may be able to add others to their own entries.
+    fn is_locked_by_administrator(&self) -> bool {
+        self.number("userAccountControl").is_some_and(|flags| flags & ACCOUNT_DISABLED != 0)
+            || self.texts("nsAccountLock").any(|value| value.eq_ignore_ascii_case("true"))
+            || self.texts("pwdAccountLockedTime").any(|time| time == LOCKED_FOR_GOOD)
+    }
+
+    fn has_expired(&self, now_s: u64) -> bool {
+        // In both numeric attributes, 0 counts as "never".
+        if let Some(ticks) = self.number("accountExpires")
+            && ticks != 0
+            && ticks / TICKS_PER_SECOND <= now_s + SECONDS_BEFORE_1970
+        {
+            return true;
+        }
+        if let Some(day) = self.number("shadowExpire")
+            && day != 0
+            && day <= now_s / SECONDS_PER_DAY
+        {
+            return true;
+        }
+
+        // Generalized times in UTC sort as text.
+        let now = format!("{:.19}Z", rfc3339(now_s * 1000)).replace(['-', ':', 'T'], "");
+        let mut end_times = self.texts("pwdEndTime").chain(self.texts("krbPrincipalExpiration"));
+        end_times.any(|end| end <= now.as_str())
+    }
+
+    /// Returns the `uid` under which a `posixGroup` lists the user. If there are several, only the
+    /// `uid` in the DN counts, since users may be able to add others to their own entries.
     pub(super) fn posix_name(&self) -> Option<&str> {
         let dn = self.dn.to_lowercase();
         let is_single = self.values("uid").count() == 1;
@@ -93,17 +112,22 @@ impl Entry {
     /// user's own SID with another last part.
     pub(super) fn primary_group_sid(&self) -> Option<Vec<u8>> {
         let (domain, _) = self.values("objectSid").next()?.split_last_chunk::<4>()?;
-        Some([domain, &u32::try_from(self.number("primaryGroupID")?).ok()?.to_le_bytes()].concat())
+        let group_id = u32::try_from(self.number("primaryGroupID")?).ok()?;
+        Some([domain, &group_id.to_le_bytes()].concat())
     }
 }
 
 /// Escapes a value for a filter (RFC 4515, section 3). Stored subjects have this form.
 pub(super) fn escape(value: impl AsRef<[u8]>) -> String {
-    let escape_byte = |byte: &u8| match byte.is_ascii_alphanumeric() || *byte == b'-' {
-        true => char::from(*byte).to_string(),
-        false => format!("\\{byte:02x}"),
-    };
-    value.as_ref().iter().map(escape_byte).collect()
+    let mut escaped = String::new();
+    for &byte in value.as_ref() {
+        if byte.is_ascii_alphanumeric() || byte == b'-' {
+            escaped.push(char::from(byte));
+        } else {
+            escaped += &format!("\\{byte:02x}");
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

@@ -32,17 +32,19 @@ impl GroupResolver {
         let mut resolver = Self::default();
         let filter = option(&realm.options.group_filter);
         for name in realm.provider_groups() {
-            let mut found = match name.contains('=') {
-                true => directory.read_group(name).await?.into_iter().collect(),
-                false => {
-                    directory
-                        .search(base, &format!("(&{filter}(cn={}))", escape(name)), NO_ATTRIBUTES)
-                        .await?
-                }
+            let mut groups: Vec<Entry> = if name.contains('=') {
+                // The rule names the group by its DN.
+                directory.read_group(name).await?.into_iter().collect()
+            } else {
+                let by_name = format!("(&{filter}(cn={}))", escape(name));
+                directory.search(base, &by_name, NO_ATTRIBUTES).await?
             };
-            match (found.pop(), found.pop()) {
-                (Some(group), None) => drop(resolver.mapped.insert(name.to_owned(), group.dn)),
-                (None, _) => resolver.warnings.push(Finding::warning(
+
+            match groups.len() {
+                1 => {
+                    resolver.mapped.insert(name.to_owned(), groups.remove(0).dn);
+                }
+                0 => resolver.warnings.push(Finding::warning(
                     "groups",
                     format!(
                         "the directory has no group {name} below {base}, so its rule matches nobody"
@@ -62,8 +64,8 @@ impl GroupResolver {
         Ok(resolver)
     }
 
-    /// Returns the mapped groups that a user is in, directly or through others. One that was not
-    /// found is uncertain: it may have been deleted, but also moved or hidden.
+    /// Returns the mapped groups that a user is in, directly or through others. A group that was
+    /// not found is uncertain: it may have been deleted, but also moved or hidden.
     pub(super) async fn groups_of(
         &mut self,
         directory: &mut Directory<'_>,
@@ -72,48 +74,38 @@ impl GroupResolver {
         if directory.provider.realm.rules.is_empty() {
             return Ok(ProviderGroups::default());
         }
-        let other_terms = match directory.provider.realm.kind {
-            RealmType::Ldap => {
-                let primary = user
-                    .number("gidNumber")
-                    .map(|gid| format!("(&(objectClass=posixGroup)(gidNumber={gid}))"));
-                user.posix_name()
-                    .map(|uid| format!("(memberUid={})", escape(uid)))
-                    .into_iter()
-                    .chain(primary)
-                    .collect()
+
+        let kind = directory.provider.realm.kind;
+        let other_terms = membership_terms(kind, user);
+        let sure_dns = self.ancestors(directory, &user.dn, &other_terms).await?;
+
+        // A further `uid` grants nothing, and neither does it lift the deny rules of the first.
+        let aliases = alias_terms(kind, user);
+        let maybe_dns = if aliases.is_empty() {
+            sure_dns.clone()
+        } else {
+            self.ancestors(directory, &user.dn, &(other_terms + &aliases)).await?
+        };
+
+        let mut groups = ProviderGroups::default();
+        for name in directory.provider.realm.provider_groups() {
+            let Some(dn) = self.mapped.get(name) else {
+                groups.maybe.insert(name.to_owned());
+                continue;
+            };
+            let dn = dn.to_lowercase();
+            if sure_dns.contains(&dn) {
+                groups.sure.insert(name.to_owned());
             }
-            _ => user
-                .primary_group_sid()
-                .map(|sid| format!("(objectSid={})", escape(sid)))
-                .unwrap_or_default(),
-        };
-        let sure = self.ancestors(directory, &user.dn, &other_terms).await?;
-        // Another name grants nothing, and neither does it lift the deny rules of the first.
-        let aliases = user.texts("uid").filter(|it| {
-            directory.provider.realm.kind == RealmType::Ldap && Some(*it) != user.posix_name()
-        });
-        let aliases = String::from_iter(aliases.map(|uid| format!("(memberUid={})", escape(uid))));
-        let maybe = match aliases.is_empty() {
-            true => sure.clone(),
-            false => self.ancestors(directory, &user.dn, &(other_terms + &aliases)).await?,
-        };
-        let names = directory.provider.realm.provider_groups();
-        let select = |dns: BTreeSet<String>, if_unknown| {
-            names
-                .iter()
-                .filter(|name| {
-                    self.mapped
-                        .get(**name)
-                        .map_or(if_unknown, |dn| dns.contains(&dn.to_lowercase()))
-                })
-                .map(|name| (*name).to_owned())
-                .collect()
-        };
-        Ok(ProviderGroups { sure: select(sure, false), maybe: select(maybe, true) })
+            if maybe_dns.contains(&dn) {
+                groups.maybe.insert(name.to_owned());
+            }
+        }
+        Ok(groups)
     }
 
-    /// Returns the lowercase DNs of the groups that have this member or match `other_terms`, and of their parents.
+    /// Returns the lowercase DNs of the groups that have this member or match `other_terms`, and of
+    /// their parents.
     async fn ancestors(
         &mut self,
         directory: &mut Directory<'_>,
@@ -132,6 +124,34 @@ impl GroupResolver {
         }
         Ok(seen)
     }
+}
+
+/// Returns the filter terms for a user's groups that do not list the user's DN: POSIX groups, and
+/// the primary group.
+fn membership_terms(kind: RealmType, user: &Entry) -> String {
+    let mut terms = String::new();
+    if kind == RealmType::Ldap {
+        if let Some(uid) = user.posix_name() {
+            terms += &format!("(memberUid={})", escape(uid));
+        }
+        if let Some(gid) = user.number("gidNumber") {
+            terms += &format!("(&(objectClass=posixGroup)(gidNumber={gid}))");
+        }
+    } else if let Some(sid) = user.primary_group_sid() {
+        terms += &format!("(objectSid={})", escape(sid));
+    }
+    terms
+}
+
+/// Returns the filter terms for the groups that list a `uid` other than the user's POSIX name.
+fn alias_terms(kind: RealmType, user: &Entry) -> String {
+    if kind != RealmType::Ldap {
+        return String::new();
+    }
+    user.texts("uid")
+        .filter(|uid| Some(*uid) != user.posix_name())
+        .map(|uid| format!("(memberUid={})", escape(uid)))
+        .collect()
 }
 
 impl<'p> Directory<'p> {
@@ -161,13 +181,20 @@ impl<'p> Directory<'p> {
 
     /// Returns the group `dn` as the server spells it, if it is below the base.
     async fn read_group(&mut self, dn: &str) -> Result<Option<Entry>, Finding> {
-        let group = self.read(dn, option(&self.provider.realm.options.group_filter)).await?;
-        let fold = |dn: &str| dn.to_lowercase().replace(' ', "");
+        let filter = option(&self.provider.realm.options.group_filter);
+        let Some(group) = self.read(dn, filter).await? else { return Ok(None) };
+
+        let normalize = |dn: &str| dn.to_lowercase().replace(' ', "");
         let base = self.group_base();
-        // A base with escapes has several spellings.
-        Ok(group.filter(|it| base.contains('\\') || fold(&it.dn).ends_with(&fold(base))))
+        // A base with escapes has several spellings, so it is not compared.
+        if base.contains('\\') || normalize(&group.dn).ends_with(&normalize(base)) {
+            Ok(Some(group))
+        } else {
+            Ok(None)
+        }
     }
 
+    /// Returns the DNs of the groups that list the DN `member` or match `other_terms`.
     async fn groups_with(
         &mut self,
         member: &str,
@@ -180,13 +207,8 @@ impl<'p> Directory<'p> {
         } else {
             String::new()
         };
-        let found = self
-            .search(
-                self.group_base(),
-                &format!("(|(member={dn}){unique}{other_terms})"),
-                NO_ATTRIBUTES,
-            )
-            .await?;
-        Ok(found.into_iter().map(|it| it.dn).collect())
+        let filter = format!("(|(member={dn}){unique}{other_terms})");
+        let groups = self.search(self.group_base(), &filter, NO_ATTRIBUTES).await?;
+        Ok(groups.into_iter().map(|group| group.dn).collect())
     }
 }

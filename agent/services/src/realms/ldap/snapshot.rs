@@ -17,6 +17,7 @@ const BATCH_USERS: usize = 250;
 /// If most users are gone at once, and they are at least this many, a fault is the likelier cause.
 const MASS_DEPARTURE_MIN: usize = 3;
 
+/// What one server says about the linked users.
 #[derive(Default)]
 pub(in crate::realms) struct DirectorySnapshot {
     /// The groups of each subject, or `None` for a user who has left.
@@ -30,7 +31,7 @@ pub(in crate::realms) struct DirectorySnapshot {
 }
 
 impl Provider {
-    /// With `force`, an empty answer is believed.
+    /// Reads the state of the linked users. With `force`, an empty answer is believed.
     pub(in crate::realms) async fn read_snapshot(
         &self,
         links: &[&RealmLink],
@@ -49,40 +50,60 @@ impl Directory<'_> {
         force: bool,
     ) -> Result<DirectorySnapshot, Finding> {
         let mut users = self.read_users(links).await?;
-        let mut snapshot = DirectorySnapshot::default();
-        snapshot.may_be_stale = self.is_fallback();
         if users.is_empty() && !force {
             self.check_users_are_visible().await?;
         }
-        let active = BTreeSet::from_iter(
-            links.iter().filter(|it| it.left_ms.is_none()).map(|it| &it.subject),
-        );
-        let missing = active.iter().filter(|it| !users.contains_key(**it)).count();
-        let count = active.len();
-        if missing >= MASS_DEPARTURE_MIN && missing > count / 2 && !force {
-            let address = self.address;
-            snapshot.failure = Some(Finding::failed(
-                "filter",
-                format!("{address} no longer shows {missing} of the realm's {count} users"),
-                "check base_dn, user_filter and the permissions of the search account",
-            ));
+        let mut snapshot =
+            DirectorySnapshot { may_be_stale: self.is_fallback(), ..DirectorySnapshot::default() };
+        if !force {
+            snapshot.failure = self.detect_mass_departure(links, &users);
         }
+        let is_mass_departure = snapshot.failure.is_some();
+
         for link in links {
-            if users
-                .get(&link.subject)
-                .map_or(snapshot.failure.is_none(), |it| it.is_disabled(self.provider.now_s))
-            {
+            let has_left = match users.get(&link.subject) {
+                Some(entry) => entry.is_disabled(self.provider.now_s),
+                // If most users vanish at once, suspect the filter and keep their access.
+                None => !is_mass_departure,
+            };
+            if has_left {
                 snapshot.answers.insert(link.subject.clone(), None);
             }
         }
         users.retain(|subject, _| !snapshot.answers.contains_key(subject));
+
         // Those who have left lose their access even if the groups of the others are unknown.
-        match self.add_groups(&users, force, &mut snapshot).await {
-            Err(finding) if finding.check == "connection" => Err(finding),
-            result => {
-                Ok(DirectorySnapshot { failure: snapshot.failure.or(result.err()), ..snapshot })
+        if let Err(finding) = self.add_groups(&users, force, &mut snapshot).await {
+            if finding.check == "connection" {
+                return Err(finding);
+            }
+            if !is_mass_departure {
+                snapshot.failure = Some(finding);
             }
         }
+        Ok(snapshot)
+    }
+
+    /// Returns a failure if `users` lacks most of the linked users who had not left before.
+    fn detect_mass_departure(
+        &self,
+        links: &[&RealmLink],
+        users: &BTreeMap<String, Entry>,
+    ) -> Option<Finding> {
+        let active: BTreeSet<_> =
+            links.iter().filter(|link| link.left_ms.is_none()).map(|link| &link.subject).collect();
+        let missing = active.iter().filter(|subject| !users.contains_key(**subject)).count();
+        let count = active.len();
+        if missing < MASS_DEPARTURE_MIN || missing <= count / 2 {
+            return None;
+        }
+
+        let address = self.address;
+        Some(Finding::failed(
+            "filter",
+            format!("{address} no longer shows {missing} of the realm's {count} users"),
+            "check base_dn, user_filter and the permissions of the search account",
+        ))
     }
 
     /// Returns the entries of the linked users, by subject.
@@ -92,13 +113,17 @@ impl Directory<'_> {
     ) -> Result<BTreeMap<String, Entry>, Finding> {
         let attribute = option(&self.provider.realm.options.id_attribute);
         let mut users = BTreeMap::new();
-        for batch in Vec::from_iter(links.iter().map(|it| it.subject.as_str())).chunks(BATCH_USERS)
-        {
+        let subjects: Vec<_> = links.iter().map(|link| link.subject.as_str()).collect();
+        for batch in subjects.chunks(BATCH_USERS) {
             for user in self.users_with_subjects(batch).await? {
                 // One entry that has gained a second value must not stop the sync of all.
                 let linked =
-                    user.values(attribute).map(escape).find(|it| batch.contains(&it.as_str()));
-                users.insert(linked.map_or_else(|| self.subject_of(&user), Ok)?, user);
+                    user.values(attribute).map(escape).find(|id| batch.contains(&id.as_str()));
+                let subject = match linked {
+                    Some(subject) => subject,
+                    None => self.subject_of(&user)?,
+                };
+                users.insert(subject, user);
             }
         }
         Ok(users)
@@ -117,12 +142,13 @@ impl Directory<'_> {
             let groups = resolver.groups_of(self, user).await?;
             answers.push((subject.clone(), groups));
         }
-        if answers.iter().all(|it| it.1.sure.is_empty()) && !force {
+        if answers.iter().all(|(_, groups)| groups.sure.is_empty()) && !force {
             self.check_groups_are_visible().await?;
         }
-        snapshot
-            .answers
-            .extend(answers.into_iter().map(|(subject, groups)| (subject, Some(groups))));
+
+        for (subject, groups) in answers {
+            snapshot.answers.insert(subject, Some(groups));
+        }
         snapshot.warning = resolver.warnings.into_iter().next();
         Ok(())
     }

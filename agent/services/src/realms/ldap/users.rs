@@ -39,30 +39,34 @@ pub(crate) enum PasswordCheck {
 }
 
 impl Provider {
+    /// Finds a user, and checks the password by binding as that user.
     pub(crate) async fn authenticate(&self, query: UserQuery<'_>, password: &str) -> PasswordCheck {
         let was_sent = &AtomicBool::new(false);
         let work = |mut directory| async move {
             let user = match Directory::find_user(&mut directory, query).await? {
                 Ok(user) => user,
-                // An unknown name is not repeated, because people type passwords into that field.
-                Err(finding) => {
-                    return Ok(PasswordCheck::Refused(
-                        (finding.check == "user").then_some(finding.message),
-                    ));
+                Err(finding) if finding.check == "user" => {
+                    return Ok(PasswordCheck::Refused(Some(finding.message)));
                 }
+                // An unknown name is not repeated, because people type passwords into that field.
+                Err(_) => return Ok(PasswordCheck::Refused(None)),
             };
+
             was_sent.store(true, Relaxed);
             if !directory.verify_password(&user, password).await? {
                 return Ok(PasswordCheck::Refused(None));
             }
+
             directory.bind_search_account().await?;
             directory.identity_of(&user).await.map(PasswordCheck::Accepted)
         };
-        self.with_failover(QUERY_TIMEOUT, work).await.unwrap_or_else(|cause| {
-            PasswordCheck::Unavailable { cause, was_sent: was_sent.load(Relaxed) }
-        })
+        match self.with_failover(QUERY_TIMEOUT, work).await {
+            Ok(outcome) => outcome,
+            Err(cause) => PasswordCheck::Unavailable { cause, was_sent: was_sent.load(Relaxed) },
+        }
     }
 
+    /// Returns the identity of an enabled user, without checking a password.
     pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, Finding> {
         let work = |mut directory| async move {
             let user = Directory::find_user(&mut directory, UserQuery::Login(login)).await??;
@@ -79,28 +83,29 @@ impl<'p> Directory<'p> {
         query: UserQuery<'_>,
     ) -> Result<Result<Entry, Finding>, Finding> {
         let attribute = option(&self.provider.realm.options.user_attribute);
-        let (name, mut found) = match query {
+        let (name, mut users) = match query {
             UserQuery::Subject(subject) => (subject, self.users_with_subjects(&[subject]).await?),
             UserQuery::Login(login) => {
-                let mut found = self.users_named(login).await?;
+                let mut users = self.users_named(login).await?;
                 // If the realm is named after a domain, its suffix may be part of the login.
-                if found.is_empty() && !login.contains('@') {
-                    found =
+                if users.is_empty() && !login.contains('@') {
+                    users =
                         self.users_named(&format!("{login}@{}", self.provider.realm.name)).await?;
                 }
-                (login, found)
+                (login, users)
             }
         };
+
         let name = excerpt(name);
         let address = self.address;
-        Ok(match (found.pop(), found.pop()) {
-            (Some(user), None) if !user.is_disabled(self.provider.now_s) => Ok(user),
-            (Some(_), None) => Err(Finding::failed(
+        Ok(match users.len() {
+            1 if !users[0].is_disabled(self.provider.now_s) => Ok(users.remove(0)),
+            1 => Err(Finding::failed(
                 "user",
                 format!("{name} is disabled or has expired on {address}"),
                 "enable the account in the directory",
             )),
-            (None, _) => Err(Finding::failed(
+            0 => Err(Finding::failed(
                 "filter",
                 format!("{address} has no user with {attribute}={name}"),
                 FILTER_REMEDY,
@@ -115,10 +120,10 @@ impl<'p> Directory<'p> {
 
     async fn users_named(&mut self, login: &str) -> Result<Vec<Entry>, Finding> {
         let attribute = option(&self.provider.realm.options.user_attribute);
-        let mut found = self.search_users(&format!("({attribute}={})", escape(login))).await?;
+        let mut users = self.search_users(&format!("({attribute}={})", escape(login))).await?;
         // A server also matches other spellings, each of which would get its own rate limit.
-        found.retain(|user| user.texts(attribute).any(|it| same_name(it, login)));
-        Ok(found)
+        users.retain(|user| user.texts(attribute).any(|name| same_name(name, login)));
+        Ok(users)
     }
 
     pub(super) async fn users_with_subjects(
@@ -126,8 +131,8 @@ impl<'p> Directory<'p> {
         subjects: &[&str],
     ) -> Result<Vec<Entry>, Finding> {
         let attribute = option(&self.provider.realm.options.id_attribute);
-        let terms =
-            String::from_iter(subjects.iter().map(|subject| format!("({attribute}={subject})")));
+        let terms: String =
+            subjects.iter().map(|subject| format!("({attribute}={subject})")).collect();
         self.search_users(&format!("(|{terms})")).await
     }
 
@@ -138,9 +143,10 @@ impl<'p> Directory<'p> {
         let base = option(&options.base_dn);
         let filter =
             format!("(&{}({}=*))", option(&options.user_filter), option(&options.user_attribute));
-        let own = option(&options.bind_dn).replace(' ', "");
+        let search_account = option(&options.bind_dn).replace(' ', "");
         let sample = self.sample(base, &filter, &self.user_attributes()).await?;
-        let other = sample.into_iter().find(|it| !same_name(&it.dn.replace(' ', ""), &own));
+        let other =
+            sample.into_iter().find(|user| !same_name(&user.dn.replace(' ', ""), &search_account));
         let user = other.ok_or_else(|| {
             Finding::failed(
                 "filter",
@@ -148,14 +154,19 @@ impl<'p> Directory<'p> {
                 FILTER_REMEDY,
             )
         })?;
-        match self.users_with_subjects(&[&self.subject_of(&user)?]).await?.len() {
-            1 => Ok(()),
-            _ => Err(self.unusable_id(&user)),
+
+        let subject = self.subject_of(&user)?;
+        if self.users_with_subjects(&[&subject]).await?.len() != 1 {
+            return Err(self.unusable_id(&user));
         }
+        Ok(())
     }
 
+    /// Returns the escaped value of the user's ID attribute, which must have exactly one value.
     pub(super) fn subject_of(&self, user: &Entry) -> Result<String, Finding> {
-        match Vec::from_iter(user.values(option(&self.provider.realm.options.id_attribute)))[..] {
+        let attribute = option(&self.provider.realm.options.id_attribute);
+        let ids: Vec<_> = user.values(attribute).collect();
+        match ids[..] {
             [id] if (1..=ID_BYTES_MAX).contains(&id.len()) => Ok(escape(id)),
             _ => Err(self.unusable_id(user)),
         }
@@ -167,10 +178,12 @@ impl<'p> Directory<'p> {
         if self.users_with_subjects(&[&subject]).await?.len() != 1 {
             return Err(self.unusable_id(user));
         }
+
         let groups = GroupResolver::new(self).await?.groups_of(self, user).await?;
         if groups.sure.is_empty() {
             self.check_groups_are_visible().await?;
         }
+
         let first = |name| user.texts(name).next().map(str::to_owned);
         Ok(Identity {
             subject,
@@ -193,21 +206,15 @@ impl<'p> Directory<'p> {
 
     async fn search_users(&mut self, term: &str) -> Result<Vec<Entry>, Finding> {
         let options = &self.provider.realm.options;
-        self.search(
-            option(&options.base_dn),
-            &format!("(&{}{term})", option(&options.user_filter)),
-            &self.user_attributes(),
-        )
-        .await
+        let filter = format!("(&{}{term})", option(&options.user_filter));
+        self.search(option(&options.base_dn), &filter, &self.user_attributes()).await
     }
 
     fn user_attributes(&self) -> Vec<&'p str> {
         let options = &self.provider.realm.options;
-        let mut names = [
-            &USER_ATTRIBUTES[..],
-            &[option(&options.user_attribute), option(&options.id_attribute)],
-        ]
-        .concat();
+        let mut names: Vec<&str> = USER_ATTRIBUTES.to_vec();
+        names.push(option(&options.user_attribute));
+        names.push(option(&options.id_attribute));
         names.sort_unstable();
         names.dedup();
         names

@@ -1,7 +1,9 @@
 //! The checks of an OpenID Connect provider that need no user, for `realm test` and `doctor`.
 
+use hyper::Response;
 use hyper::header::LOCATION;
 use peerage_api::doctor::{Finding, Level};
+use serde_json::Value;
 
 use super::client::{LOG_REMEDY, OidcClient, is_code_refused, refusal, response_time_s};
 use super::flow::Flow;
@@ -10,15 +12,20 @@ use crate::realms::provider::{Provider, option};
 
 impl Provider {
     pub(in crate::realms) async fn check_oidc(&self, redirect_url: Option<&str>) -> Vec<Finding> {
+        let client = match self.discover().await {
+            Ok(client) => client,
+            Err(failure) => return vec![failure],
+        };
         let mut findings = Vec::new();
-        let result =
-            async { self.discover().await?.check(redirect_url, &mut findings).await }.await;
-        findings.extend(result.err());
+        if let Err(failure) = client.check(redirect_url, &mut findings).await {
+            findings.push(failure);
+        }
         findings
     }
 }
 
 impl OidcClient<'_> {
+    /// Adds the result of each check to `findings`. Returns a problem that prevents further checks.
     async fn check(
         mut self,
         redirect_url: Option<&str>,
@@ -29,95 +36,116 @@ impl OidcClient<'_> {
         let address = option(&realm.options.issuer);
         findings.push(Finding::ok("certificate", format!("{address} has a trusted certificate")));
         findings.push(Finding::ok("issuer", "the discovery document names the same issuer"));
-        findings.push(match self.fetch_keys().await?.iter().any(is_usable_key) {
-            true => Finding::ok("keys", "the provider publishes a supported signing key"),
-            false => Finding::failed(
+
+        if self.fetch_keys().await?.iter().any(is_usable_key) {
+            findings.push(Finding::ok("keys", "the provider publishes a supported signing key"));
+        } else {
+            findings.push(Finding::failed(
                 "keys",
                 "the provider publishes no supported signing key",
                 ALGORITHM_REMEDY,
-            ),
-        });
+            ));
+        }
+
         // A node without a web UI has no redirect address, and signs nobody in.
         let Some(redirect_url) = redirect_url else { return Ok(()) };
         let flow = Flow::new(&realm.name, redirect_url.to_owned(), "/", 0);
-        findings.push(self.check_redirect(&flow).await.unwrap_or_else(|finding| finding));
-        let response =
-            self.request_tokens(&flow, "peerage-realm-test").await.map_err(|finding| {
-                // Some providers refuse the client because of its redirect address.
-                match finding.check == "client"
-                    && findings.last().is_some_and(|it| it.level != Level::Ok)
-                {
-                    true => Finding::warning(
-                        "client",
-                        finding.message,
-                        "check client_id, register the redirect address, and test again",
-                    ),
-                    false => finding,
-                }
-            })?;
-        findings.push(match is_code_refused(&response) {
-            true => {
-                Finding::ok("client", "the provider did not refuse the client ID and its secret")
+        let redirect = self.check_redirect(&flow).await.unwrap_or_else(|finding| finding);
+        let is_redirect_accepted = redirect.level == Level::Ok;
+        findings.push(redirect);
+
+        let response = match self.request_tokens(&flow, "peerage-realm-test").await {
+            Ok(response) => response,
+            // Some providers refuse the client because of its redirect address.
+            Err(finding) if finding.check == "client" && !is_redirect_accepted => {
+                return Err(Finding::warning(
+                    "client",
+                    finding.message,
+                    "check client_id, register the redirect address, and test again",
+                ));
             }
-            false => Finding::warning(
-                "client",
-                format!(
-                    "the provider does not reveal whether it accepts the client ({})",
-                    response.status()
-                ),
-                LOG_REMEDY,
-            ),
-        });
+            Err(finding) => return Err(finding),
+        };
+        findings.push(check_client(&response));
+
         // No cache answers a POST, so this date is current.
-        findings.extend(response_time_s(&response).map(|time_s| match time_s.abs_diff(now_s) {
-            seconds if seconds < CLOCK_LEEWAY_S => {
-                Finding::ok("clock", "the provider's clock is close enough to this node's")
-            }
-            seconds => Finding::failed(
-                "clock",
-                format!("the provider's clock differs from this node's by {seconds} s"),
-                CLOCK_REMEDY,
-            ),
-        }));
+        if let Some(provider_time_s) = response_time_s(&response) {
+            findings.push(check_clock(provider_time_s, now_s));
+        }
         Ok(())
     }
 
+    /// Checks that the provider knows the flow's redirect address.
+    ///
     /// With `prompt=none`, a provider redirects at once, but only to an address that it knows.
     async fn check_redirect(&mut self, flow: &Flow) -> Result<Finding, Finding> {
         let mut request = self.authorization_url(flow)?;
         let url = &flow.redirect_url;
         request.query_pairs_mut().append_pair("prompt", "none");
         let response = self.get(request.as_str(), None).await?;
-        let location = response.headers().get(LOCATION).and_then(|it| it.to_str().ok());
-        let Some(query) = location.and_then(|it| it.strip_prefix(url.as_str())?.get(1..)) else {
+
+        let Some(query) = redirect_query(&response, url) else {
             let remedy =
                 "register it for this client ID, or set public_url to the address that users open";
-            return Ok(match response.status().is_client_error() {
-                true => Finding::failed(
-                    "redirect",
-                    format!("the provider refuses the redirect address {url}"),
-                    remedy,
-                ),
-                false => Finding::warning(
-                    "redirect",
-                    format!("the provider did not confirm the redirect address {url}"),
-                    remedy,
-                ),
-            });
-        };
-        let value = |name| {
-            url::form_urlencoded::parse(query.as_bytes())
-                .find(|it| it.0 == name)
-                .unwrap_or_default()
-                .1
-        };
-        Ok(match &*value("error") {
-            error @ ("invalid_scope" | "unauthorized_client" | "unsupported_response_type") => {
-                refusal(error, &value("error_description"))
+            if response.status().is_client_error() {
+                let message = format!("the provider refuses the redirect address {url}");
+                return Ok(Finding::failed("redirect", message, remedy));
             }
-            _ => {
-                Finding::ok("redirect", format!("the provider accepts the redirect address {url}"))
-            }
-        })
+            let message = format!("the provider did not confirm the redirect address {url}");
+            return Ok(Finding::warning("redirect", message, remedy));
+        };
+
+        let error = query_parameter(query, "error");
+        if matches!(
+            error.as_str(),
+            "invalid_scope" | "unauthorized_client" | "unsupported_response_type"
+        ) {
+            return Ok(refusal(&error, &query_parameter(query, "error_description")));
+        }
+        Ok(Finding::ok("redirect", format!("the provider accepts the redirect address {url}")))
     }
+}
+
+/// Judges the response to a token request with a made-up code. The check passes if the provider
+/// objects to the code rather than to the client.
+fn check_client(response: &Response<Value>) -> Finding {
+    if is_code_refused(response) {
+        return Finding::ok("client", "the provider did not refuse the client ID and its secret");
+    }
+    Finding::warning(
+        "client",
+        format!(
+            "the provider does not reveal whether it accepts the client ({})",
+            response.status()
+        ),
+        LOG_REMEDY,
+    )
+}
+
+fn check_clock(provider_time_s: u64, now_s: u64) -> Finding {
+    let seconds = provider_time_s.abs_diff(now_s);
+    if seconds < CLOCK_LEEWAY_S {
+        return Finding::ok("clock", "the provider's clock is close enough to this node's");
+    }
+    Finding::failed(
+        "clock",
+        format!("the provider's clock differs from this node's by {seconds} s"),
+        CLOCK_REMEDY,
+    )
+}
+
+/// Returns what follows `url` and one separator in the response's `Location` header.
+fn redirect_query<'r>(response: &'r Response<Value>, url: &str) -> Option<&'r str> {
+    let location = response.headers().get(LOCATION)?.to_str().ok()?;
+    location.strip_prefix(url)?.get(1..)
+}
+
+/// Returns the decoded value of a parameter, or an empty string if it is missing.
+fn query_parameter(query: &str, name: &str) -> String {
+    for (key, value) in url::form_urlencoded::parse(query.as_bytes()) {
+        if key == name {
+            return value.into_owned();
+        }
+    }
+    String::new()
 }

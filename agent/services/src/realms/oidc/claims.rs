@@ -1,5 +1,7 @@
 //! Reads a user's identity from the claims of the ID token and of the UserInfo endpoint.
 
+use std::collections::BTreeSet;
+
 use peerage_api::doctor::Finding;
 use peerage_model::access::{Identity, ProviderGroups, Realm};
 use serde_json::Value;
@@ -29,35 +31,50 @@ impl Claims<'_> {
     /// Returns a text. An e-mail address does not count if the provider says that it is unverified.
     fn text(&self, name: &str) -> Option<&str> {
         let is_unverified = name == "email"
-            && self.get("email_verified").is_some_and(|it| it == false || it == "false");
-        self.get(name)?.as_str().filter(|it| !it.is_empty() && !is_unverified)
+            && self
+                .get("email_verified")
+                .is_some_and(|verified| verified == false || verified == "false");
+        let text = self.get(name)?.as_str()?;
+        if text.is_empty() || is_unverified {
+            return None;
+        }
+        Some(text)
     }
 
     /// Describes the lack of the claim after which a new user is named.
     pub(crate) fn missing_name(&self) -> Option<Finding> {
         let name = option(&self.realm.options.username_claim);
-        self.text(name).is_none().then(|| match self.get(name) {
-            Some(_) => Finding::failed(
+        if self.text(name).is_some() {
+            return None;
+        }
+        if self.get(name).is_some() {
+            return Some(Finding::failed(
                 "claim",
                 format!("the claim {name} is empty, unverified or not a text"),
                 CLAIM_REMEDY,
-            ),
-            None => self.user_info_error.clone().unwrap_or_else(|| self.missing(name)),
-        })
+            ));
+        }
+        match &self.user_info_error {
+            Some(error) => Some(error.clone()),
+            None => Some(self.missing(name)),
+        }
     }
 
-    /// Describes the lack of the groups claim, if the realm has rules. Some providers omit an empty one.
+    /// Describes the lack of the groups claim, if the realm has rules. Some providers omit the
+    /// claim when it is empty.
     pub(crate) fn missing_groups(&self) -> Option<Finding> {
         let name = option(&self.realm.options.groups_claim);
-        (self.get(name).is_none() && !self.realm.rules.is_empty()).then(|| self.missing(name))
+        if self.get(name).is_some() || self.realm.rules.is_empty() {
+            return None;
+        }
+        Some(self.missing(name))
     }
 
     fn missing(&self, name: &str) -> Finding {
         let objects = [&self.id_token, &self.user_info].into_iter().filter_map(Value::as_object);
-        let names = std::collections::BTreeSet::from_iter(
-            objects.flat_map(|it| it.keys()).map(String::as_str),
-        );
-        let sent = excerpt(&Vec::from_iter(names).join(", "));
+        let names: BTreeSet<_> =
+            objects.flat_map(|object| object.keys()).map(String::as_str).collect();
+        let sent = excerpt(&names.into_iter().collect::<Vec<_>>().join(", "));
         Finding::failed(
             "claim",
             format!("the claim {name} is missing; the provider sent {sent}"),
@@ -67,10 +84,11 @@ impl Claims<'_> {
 
     pub(crate) fn to_identity(&self) -> Result<Identity, Finding> {
         let options = &self.realm.options;
-        let subject = self.id_token["sub"].as_str();
-        let subject = subject
-            .filter(|it| (1..=SUBJECT_BYTES_MAX).contains(&it.len()))
-            .ok_or_else(|| self.missing("sub"))?;
+        let subject = match self.id_token["sub"].as_str() {
+            Some(subject) if (1..=SUBJECT_BYTES_MAX).contains(&subject.len()) => subject,
+            _ => return Err(self.missing("sub")),
+        };
+
         let claim = option(&options.groups_claim);
         // Entra ID replaces more than 200 groups with a reference to its own API.
         if self.missing_groups().is_some() && !self.id_token["_claim_names"][claim].is_null() {
@@ -80,51 +98,67 @@ impl Claims<'_> {
                 "have it send only the groups that are assigned to this application",
             ));
         }
-        let sent = match self.get(claim) {
-            // Zitadel's roles are the keys of an object.
-            Some(Value::Object(roles)) => roles
-                .iter()
-                .filter(|it| it.1.is_object() || it.1 == true)
-                .map(|it| it.0.as_str())
-                .collect(),
-            groups => groups.map(strings).unwrap_or_default(),
-        };
-        let select = |all: bool| {
-            self.realm
-                .provider_groups()
-                .into_iter()
-                .filter(|it| all || sent.contains(it))
-                .map(str::to_owned)
-                .collect()
-        };
+
         Ok(Identity {
             subject: subject.to_owned(),
             login: self.text(option(&options.username_claim)).unwrap_or_default().to_owned(),
             mail: self.text("email").map(str::to_owned),
-            // A missing claim may be an empty one, or a mistake in the configuration.
-            groups: ProviderGroups {
-                sure: select(false),
-                maybe: select(self.get(claim).is_none()),
-            },
+            groups: self.groups(claim),
             may_be_stale: false,
         })
+    }
+
+    /// Returns the user's groups according to `claim`, as far as the realm's rules name them.
+    fn groups(&self, claim: &str) -> ProviderGroups {
+        let value = self.get(claim);
+        let sent: Vec<&str> = match value {
+            // Zitadel's roles are the keys of an object.
+            Some(Value::Object(roles)) => roles
+                .iter()
+                .filter(|(_, role)| role.is_object() || role.as_bool() == Some(true))
+                .map(|(name, _)| name.as_str())
+                .collect(),
+            Some(list) => strings(list),
+            None => Vec::new(),
+        };
+
+        let mut groups = ProviderGroups::default();
+        for name in self.realm.provider_groups() {
+            let is_member = sent.contains(&name);
+            if is_member {
+                groups.sure.insert(name.to_owned());
+            }
+            // A missing claim may be an empty one, or a mistake in the configuration.
+            if is_member || value.is_none() {
+                groups.maybe.insert(name.to_owned());
+            }
+        }
+        groups
     }
 }
 
 /// Returns the claim at a path with dots. A name may have dots too, as a URL or a host name does.
 fn find<'v>(claims: &'v Value, path: &str) -> Option<&'v Value> {
-    let nested = || {
-        path.match_indices('.').find_map(|(at, _)| find(claims.get(&path[..at])?, &path[at + 1..]))
-    };
-    claims.get(path).filter(|it| !it.is_null()).or_else(nested)
+    if let Some(value) = claims.get(path)
+        && !value.is_null()
+    {
+        return Some(value);
+    }
+    for (dot, _) in path.match_indices('.') {
+        if let Some(parent) = claims.get(&path[..dot])
+            && let Some(value) = find(parent, &path[dot + 1..])
+        {
+            return Some(value);
+        }
+    }
+    None
 }
 
-/// Reads a list of strings. One with a single item may be just that string.
+/// Reads a list of strings. A list with a single item may be written as just that string.
 pub(super) fn strings(value: &Value) -> Vec<&str> {
-    value
-        .as_array()
-        .map_or(std::slice::from_ref(value), Vec::as_slice)
-        .iter()
-        .filter_map(Value::as_str)
-        .collect()
+    match value {
+        Value::Array(items) => items.iter().filter_map(Value::as_str).collect(),
+        Value::String(text) => vec![text.as_str()],
+        _ => Vec::new(),
+    }
 }

@@ -42,11 +42,14 @@ impl Provider {
             metadata: Value::Null,
         };
         let (head, metadata) = client.get(&url, None).await?.into_parts();
-        match metadata["issuer"].as_str().filter(|_| head.status.is_success()) {
-            Some(own) if own == issuer => Ok(OidcClient { metadata, ..client }),
-            Some(own) => Err(Finding::failed(
+
+        let declared_issuer =
+            if head.status.is_success() { metadata["issuer"].as_str() } else { None };
+        match declared_issuer {
+            Some(declared) if declared == issuer => Ok(OidcClient { metadata, ..client }),
+            Some(declared) => Err(Finding::failed(
                 "issuer",
-                format!("the provider's issuer is {}, and not {issuer}", excerpt(own)),
+                format!("the provider's issuer is {}, and not {issuer}", excerpt(declared)),
                 "set issuer to exactly that URL, including any final slash",
             )),
             None => Err(Finding::failed(
@@ -63,13 +66,18 @@ impl<'p> OidcClient<'p> {
     pub(crate) fn authorization_url(&self, flow: &Flow) -> Result<Url, Finding> {
         let mut url = self.endpoint("authorization_endpoint")?;
         let options = &self.provider.realm.options;
-        let scopes =
-            option(&options.scopes).split([',', ' ']).filter(|it| !["", "openid"].contains(it));
+        let mut scopes = vec!["openid"];
+        for scope in option(&options.scopes).split([',', ' ']) {
+            if !scope.is_empty() && scope != "openid" {
+                scopes.push(scope);
+            }
+        }
+
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", option(&options.client_id)),
             ("redirect_uri", &flow.redirect_url),
-            ("scope", &Vec::from_iter(["openid"].into_iter().chain(scopes)).join(" ")),
+            ("scope", &scopes.join(" ")),
             ("state", &flow.state()),
             ("nonce", &flow.nonce()),
             ("code_challenge", &flow.challenge()),
@@ -84,7 +92,7 @@ impl<'p> OidcClient<'p> {
         flow: &Flow,
         callback: &Callback,
     ) -> Result<Value, Finding> {
-        // RFC 9207.
+        // A callback that names its issuer must name the realm's (RFC 9207).
         if callback.iss.is_some() && callback.iss != self.provider.realm.options.issuer {
             return Err(Finding::failed(
                 "issuer",
@@ -95,6 +103,7 @@ impl<'p> OidcClient<'p> {
         if let Some(error) = &callback.error {
             return Err(refusal(error, &callback.error_description));
         }
+
         let response = self.request_tokens(flow, &callback.code).await?;
         match response.body()["error"].as_str() {
             None if response.status().is_success() => Ok(response.into_body()),
@@ -125,10 +134,10 @@ impl<'p> OidcClient<'p> {
             now_s: self.provider.now_s,
         };
         let id_token = expectation.validate(tokens["id_token"].as_str().unwrap_or_default())?;
+
         let mut claims = Claims { realm, id_token, user_info: Value::Null, user_info_error: None };
-        if claims.missing_groups().or(claims.missing_name()).is_some()
-            && self.metadata["userinfo_endpoint"].is_string()
-        {
+        let is_incomplete = claims.missing_groups().is_some() || claims.missing_name().is_some();
+        if is_incomplete && self.metadata["userinfo_endpoint"].is_string() {
             match self.fetch_user_info(tokens, &claims.id_token["sub"], &expectation).await {
                 Ok(user_info) => claims.user_info = user_info,
                 // An outage must not look like the loss of all groups.
@@ -139,40 +148,46 @@ impl<'p> OidcClient<'p> {
         Ok(claims)
     }
 
+    /// Returns the claims of the UserInfo endpoint, which must be about `subject`.
     async fn fetch_user_info(
         &mut self,
         tokens: &Value,
         subject: &Value,
         expectation: &Expectation<'_>,
     ) -> Result<Value, Finding> {
-        let (head, body) = self
-            .get(self.endpoint("userinfo_endpoint")?.as_str(), tokens["access_token"].as_str())
-            .await?
-            .into_parts();
-        let body = body
-            .as_str()
-            .and_then(|token| expectation.verify_signature(token).ok())
-            .unwrap_or(body);
-        match head.status.is_success() && body["sub"] == *subject {
-            true => Ok(body),
-            false => Err(Finding::failed(
+        let url = self.endpoint("userinfo_endpoint")?;
+        let response = self.get(url.as_str(), tokens["access_token"].as_str()).await?;
+        let (head, mut body) = response.into_parts();
+
+        // The endpoint may send a signed JWT instead of plain JSON.
+        if let Some(token) = body.as_str()
+            && let Ok(claims) = expectation.verify_signature(token)
+        {
+            body = claims;
+        }
+
+        if !head.status.is_success() || body["sub"] != *subject {
+            return Err(Finding::failed(
                 "claim",
                 format!("the UserInfo endpoint sent no claims about this user ({})", head.status),
-                "have the provider put the groups into the ID token, or send UserInfo as plain JSON",
-            )),
+                "have the provider put the groups into the ID token, or send UserInfo \
+                 as plain JSON",
+            ));
         }
+        Ok(body)
     }
 
     pub(super) async fn fetch_keys(&mut self) -> Result<Vec<Value>, Finding> {
-        let (head, body) = self.get(self.endpoint("jwks_uri")?.as_str(), None).await?.into_parts();
-        match head.status.is_success() {
-            true => Ok(body["keys"].as_array().cloned().unwrap_or_default()),
-            false => Err(Finding::failed(
+        let url = self.endpoint("jwks_uri")?;
+        let (head, body) = self.get(url.as_str(), None).await?.into_parts();
+        if !head.status.is_success() {
+            return Err(Finding::failed(
                 "keys",
                 format!("the provider did not send its keys ({})", head.status),
                 LOG_REMEDY,
-            )),
+            ));
         }
+        Ok(body["keys"].as_array().cloned().unwrap_or_default())
     }
 
     /// Sends a token request. A client is often registered for only one way to authenticate, and a
@@ -182,6 +197,21 @@ impl<'p> OidcClient<'p> {
         flow: &Flow,
         code: &str,
     ) -> Result<Response<Value>, Finding> {
+        for request in self.token_requests(flow, code)? {
+            let response = self.send(request).await?;
+            if !is_client_refused(&response) {
+                return Ok(response);
+            }
+        }
+        Err(Finding::failed(
+            "client",
+            "the provider refused the client ID or its secret",
+            self.provider.secret_remedy("client_id"),
+        ))
+    }
+
+    /// Returns one token request for each way to authenticate the client, in the order to try them.
+    fn token_requests(&self, flow: &Flow, code: &str) -> Result<Vec<WebRequest>, Finding> {
         let url = self.endpoint("token_endpoint")?;
         let provider = self.provider;
         let encode = |text: &str| url_encoded(text, false);
@@ -198,55 +228,40 @@ impl<'p> OidcClient<'p> {
                 format!("{form}{more}"),
             )
         };
+
         let id = encode(option(&provider.realm.options.client_id));
-        let offers = |method| {
-            strings(&self.metadata["token_endpoint_auth_methods_supported"]).contains(&method)
+        let Some(secret) = provider.secret.as_deref().map(encode) else {
+            return Ok(vec![post(&format!("&client_id={id}"))]);
         };
-        let requests = match provider.secret.as_deref().map(encode) {
-            None => vec![post(&format!("&client_id={id}"))],
-            Some(secret) => {
-                let mut basic = post("");
-                let in_form = post(&format!("&client_id={id}&client_secret={secret}"));
-                basic.headers.push((
-                    "authorization".into(),
-                    ["Basic", &BASE64.encode(format!("{id}:{secret}").as_bytes())].join(" "),
-                ));
-                match (offers("client_secret_basic"), offers("client_secret_post")) {
-                    (true, true) => vec![basic, in_form],
-                    (false, true) => vec![in_form],
-                    (_, false) => vec![basic],
-                }
-            }
-        };
-        for request in requests {
-            let response = self.send(request).await?;
-            let is_refused = match response.body()["error"].as_str() {
-                Some("invalid_client" | "unauthorized_client") => true,
-                _ => response.status() == StatusCode::UNAUTHORIZED && !is_code_refused(&response),
-            };
-            if !is_refused {
-                return Ok(response);
-            }
+
+        let credentials = BASE64.encode(format!("{id}:{secret}").as_bytes());
+        let mut basic = post("");
+        basic.headers.push(("authorization".into(), ["Basic", &credentials].join(" ")));
+        let in_form = post(&format!("&client_id={id}&client_secret={secret}"));
+
+        let methods = strings(&self.metadata["token_endpoint_auth_methods_supported"]);
+        if !methods.contains(&"client_secret_post") {
+            Ok(vec![basic])
+        } else if methods.contains(&"client_secret_basic") {
+            Ok(vec![basic, in_form])
+        } else {
+            Ok(vec![in_form])
         }
-        Err(Finding::failed(
-            "client",
-            "the provider refused the client ID or its secret",
-            provider.secret_remedy("client_id"),
-        ))
     }
 
+    /// Returns a URL from the discovery document. Only HTTPS is accepted.
     fn endpoint(&self, name: &str) -> Result<Url, Finding> {
-        let url = self.metadata[name]
-            .as_str()
-            .and_then(|it| Url::parse(it).ok())
-            .filter(|it| it.scheme() == "https");
-        url.ok_or_else(|| {
-            Finding::failed(
-                "issuer",
-                format!("the discovery document has no https:// URL as its {name}"),
-                "if the provider is behind a proxy, configure its public address",
-            )
-        })
+        if let Some(text) = self.metadata[name].as_str()
+            && let Ok(url) = Url::parse(text)
+            && url.scheme() == "https"
+        {
+            return Ok(url);
+        }
+        Err(Finding::failed(
+            "issuer",
+            format!("the discovery document has no https:// URL as its {name}"),
+            "if the provider is behind a proxy, configure its public address",
+        ))
     }
 
     pub(super) async fn get(
@@ -254,23 +269,27 @@ impl<'p> OidcClient<'p> {
         url: &str,
         token: Option<&str>,
     ) -> Result<Response<Value>, Finding> {
-        let headers = Vec::from_iter(
-            token.map(|token| ("authorization".to_owned(), ["Bearer", token].join(" "))),
-        );
-        self.send(WebRequest {
+        let mut headers = Vec::new();
+        if let Some(token) = token {
+            headers.push(("authorization".to_owned(), ["Bearer", token].join(" ")));
+        }
+        let request = WebRequest {
             method: "GET".into(),
             headers,
             ..WebRequest::post(url.to_owned(), "", String::new())
-        })
-        .await
+        };
+        self.send(request).await
     }
 
-    /// Sends a request. A body that is a JWT becomes a string, and any other that is not JSON null.
+    /// Sends a request, and parses the response's body. A JWT becomes a JSON string. Any other body
+    /// that is not JSON becomes null.
     async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, Finding> {
         request.headers.push(("accept".into(), "application/json,*/*;q=0.1".into()));
         let provider = self.provider;
         let address = excerpt(request.url.split('?').next().unwrap_or_default());
-        // A token request cannot be repeated, so it must not meet a connection that is being closed.
+
+        // A token request cannot be repeated, so it must not meet a connection that is being
+        // closed.
         self.session.disconnect();
         let sending = async {
             self.session
@@ -279,25 +298,38 @@ impl<'p> OidcClient<'p> {
                 .map_err(|why| provider.connection_failure(&address, &why))
         };
         let response = provider.within(REQUEST_TIMEOUT, &address, Box::pin(sending)).await?;
+
         let is_jwt = response
             .headers()
             .get(CONTENT_TYPE)
-            .is_some_and(|it| it.as_bytes().starts_with(b"application/jwt"));
-        Ok(response.map(|body| match is_jwt {
-            true => String::from_utf8_lossy(&body).trim().into(),
-            false => serde_json::from_slice(&body).unwrap_or_default(),
+            .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/jwt"));
+        Ok(response.map(|body| {
+            if is_jwt {
+                String::from_utf8_lossy(&body).trim().into()
+            } else {
+                serde_json::from_slice(&body).unwrap_or_default()
+            }
         }))
     }
 }
 
-/// The second error is Glewlwyd's.
+/// Whether the token endpoint has refused the client ID or its secret.
+fn is_client_refused(response: &Response<Value>) -> bool {
+    match response.body()["error"].as_str() {
+        Some("invalid_client" | "unauthorized_client") => true,
+        _ => response.status() == StatusCode::UNAUTHORIZED && !is_code_refused(response),
+    }
+}
+
+/// Whether the token endpoint has refused the code. Glewlwyd calls that error `invalid_code`.
 pub(super) fn is_code_refused(response: &Response<Value>) -> bool {
     matches!(response.body()["error"].as_str(), Some("invalid_grant" | "invalid_code"))
 }
 
 /// Returns the provider's time from a response, in Unix seconds.
 pub(super) fn response_time_s(response: &Response<Value>) -> Option<u64> {
-    let date = httpdate::parse_http_date(response.headers().get(DATE)?.to_str().ok()?).ok()?;
+    let header = response.headers().get(DATE)?.to_str().ok()?;
+    let date = httpdate::parse_http_date(header).ok()?;
     Some(date.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 

@@ -53,7 +53,8 @@ impl Flow {
 
     /// Parses the value of a cookie.
     pub fn from_cookie(value: &str) -> Option<Self> {
-        serde_json::from_slice(&BASE64URL_NOPAD.decode(value.as_bytes()).ok()?).ok()
+        let json = BASE64URL_NOPAD.decode(value.as_bytes()).ok()?;
+        serde_json::from_slice(&json).ok()
     }
 
     /// Returns the value of the cookie.
@@ -84,11 +85,13 @@ impl Flow {
         BASE64URL_NOPAD.encode(&sha256(&[self.verifier().as_bytes()]))
     }
 
-    /// Returns the ID of the one session that the flow can begin, even if a provider accepts a code twice.
+    /// Returns the ID of the one session that the flow can begin, even if a provider accepts a code
+    /// twice.
     pub(crate) fn session(&self) -> SessionId {
         SessionId(*self.derive("session").first_chunk().expect("a hash is longer than an ID"))
     }
 
+    /// Hashes the whole flow, so that each purpose gets a value of its own.
     fn derive(&self, purpose: &str) -> [u8; 32] {
         sha256(&[json!([purpose, self]).to_string().as_bytes()])
     }

@@ -17,6 +17,9 @@ pub(super) const CLOCK_REMEDY: &str = "synchronize the clocks of this node and o
 pub(super) const ALGORITHM_REMEDY: &str =
     "have the provider sign this client's ID tokens with RS256 or ES256, without encryption";
 
+/// The first byte of an elliptic-curve point that is given by both of its coordinates.
+const UNCOMPRESSED_POINT: u8 = 4;
+
 /// A signature algorithm of RFC 7518. There is none with a shared key, and no `none`.
 #[derive(Clone, Copy)]
 enum Algorithm {
@@ -44,31 +47,62 @@ impl Algorithm {
         has_type && is_unset_or("use", "sig") && is_unset_or("alg", name)
     }
 
+    /// Returns `Some` if the key is well-formed and the signature is valid.
     fn verify(self, key: &Value, message: &[u8], signature: &[u8]) -> Option<()> {
-        // Some providers add or omit leading zeros.
-        let number = |name: &str| {
-            Some(Vec::from_iter(decode(key[name].as_str()?)?.into_iter().skip_while(|it| *it == 0)))
-        };
         match self {
-            Self::Rsa(parameters) => RsaPublicKeyComponents { n: number("n")?, e: number("e")? }
-                .verify(parameters, message, signature)
-                .ok(),
+            Self::Rsa(parameters) => {
+                let public_key =
+                    RsaPublicKeyComponents { n: key_number(key, "n")?, e: key_number(key, "e")? };
+                public_key.verify(parameters, message, signature).ok()
+            }
             Self::Ecdsa(algorithm, _, length) => {
-                let padded = |name| {
-                    number(name)
-                        .and_then(|it| Some([vec![0; length.checked_sub(it.len())?], it].concat()))
-                };
-                let uncompressed_point = [vec![4], padded("x")?, padded("y")?].concat();
-                UnparsedPublicKey::new(algorithm, uncompressed_point)
-                    .verify(message, signature)
-                    .ok()
+                let x = key_coordinate(key, "x", length)?;
+                let y = key_coordinate(key, "y", length)?;
+                let point = [vec![UNCOMPRESSED_POINT], x, y].concat();
+                UnparsedPublicKey::new(algorithm, point).verify(message, signature).ok()
             }
         }
     }
 }
 
+/// Returns a big-endian number of a key without its leading zeros, which some providers add or
+/// omit.
+fn key_number(key: &Value, name: &str) -> Option<Vec<u8>> {
+    let bytes = decode(key[name].as_str()?)?;
+    Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+}
+
+/// Returns a coordinate of a key, padded with leading zeros to `length` bytes.
+fn key_coordinate(key: &Value, name: &str, length: usize) -> Option<Vec<u8>> {
+    let number = key_number(key, name)?;
+    let padding = vec![0; length.checked_sub(number.len())?];
+    Some([padding, number].concat())
+}
+
 pub(super) fn is_usable_key(key: &Value) -> bool {
     ALGORITHMS.iter().any(|(name, algorithm)| algorithm.fits(name, key))
+}
+
+/// The parts of a JWT whose signature has not been checked yet.
+struct UnverifiedToken<'t> {
+    header: Value,
+    claims: Value,
+    /// The encoded header and claims, which the signature covers.
+    signed: &'t str,
+    signature: Vec<u8>,
+}
+
+impl<'t> UnverifiedToken<'t> {
+    fn parse(token: &'t str) -> Option<Self> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        let header = decode_json(header)?;
+        // `crit` lists extensions that the recipient must understand, and none is supported.
+        if !header["crit"].is_null() {
+            return None;
+        }
+        Some(Self { header, claims: decode_json(claims)?, signed, signature: decode(signature)? })
+    }
 }
 
 /// What an ID token must match.
@@ -92,15 +126,17 @@ impl Expectation<'_> {
                 "have the provider use one issuer in its discovery document and its tokens",
             ));
         }
-        if !strings(&claims["aud"]).contains(&self.client_id)
-            || !claims["azp"].is_null() && claims["azp"] != self.client_id
-        {
+
+        let is_in_audience = strings(&claims["aud"]).contains(&self.client_id);
+        let is_for_other_party = !claims["azp"].is_null() && claims["azp"] != self.client_id;
+        if !is_in_audience || is_for_other_party {
             return Err(Finding::failed(
                 "audience",
                 "the audience of the ID token is another client",
                 "check client_id",
             ));
         }
+
         if claims["nonce"] != self.nonce {
             return Err(Finding::failed(
                 "nonce",
@@ -108,6 +144,7 @@ impl Expectation<'_> {
                 "sign in again",
             ));
         }
+
         let now_s = self.now_s as f64;
         let leeway_s = CLOCK_LEEWAY_S as f64;
         if claims["exp"].as_f64().is_none_or(|expiry| expiry + leeway_s <= now_s) {
@@ -117,11 +154,11 @@ impl Expectation<'_> {
                 CLOCK_REMEDY,
             ));
         }
-        if ["iat", "nbf"]
+        let starts_later = ["iat", "nbf"]
             .iter()
             .filter_map(|name| claims[name].as_f64())
-            .any(|start| start - leeway_s > now_s)
-        {
+            .any(|start| start - leeway_s > now_s);
+        if starts_later {
             return Err(Finding::failed(
                 "clock",
                 "the ID token is not valid yet by this node's clock",
@@ -131,21 +168,20 @@ impl Expectation<'_> {
         Ok(claims)
     }
 
+    /// Returns the claims of a JWT that one of the keys has signed. The claims are not checked.
     pub(super) fn verify_signature(&self, token: &str) -> Result<Value, Finding> {
-        let json = |part| serde_json::from_slice::<Value>(&decode(part)?).ok();
-        let parts = token.rsplit_once('.').and_then(|(signed, signature)| {
-            let (header, claims) = signed.split_once('.')?;
-            Some((
-                json(header).filter(|it| it["crit"].is_null())?,
-                json(claims)?,
-                signed,
-                decode(signature)?,
-            ))
-        });
-        let (header, claims, signed, signature) = parts.ok_or_else(|| {
-            Finding::failed("algorithm", "the provider sent no signed ID token", ALGORITHM_REMEDY)
-        })?;
-        let Some((name, algorithm)) = ALGORITHMS.iter().find(|it| header["alg"] == it.0) else {
+        let Some(UnverifiedToken { header, claims, signed, signature }) =
+            UnverifiedToken::parse(token)
+        else {
+            return Err(Finding::failed(
+                "algorithm",
+                "the provider sent no signed ID token",
+                ALGORITHM_REMEDY,
+            ));
+        };
+
+        let supported = ALGORITHMS.iter().find(|(name, _)| header["alg"] == *name);
+        let Some((name, algorithm)) = supported else {
             let name = excerpt(header["alg"].as_str().unwrap_or_default());
             return Err(Finding::failed(
                 "algorithm",
@@ -153,18 +189,26 @@ impl Expectation<'_> {
                 ALGORITHM_REMEDY,
             ));
         };
-        let mut keys = self.keys.iter().filter(|key| {
-            algorithm.fits(name, key) && (header["kid"].is_null() || header["kid"] == key["kid"])
-        });
-        match keys.find_map(|key| algorithm.verify(key, signed.as_bytes(), &signature)) {
-            Some(()) => Ok(claims),
-            None => Err(Finding::failed(
-                "signature",
-                "the signature of the ID token matches none of the provider's keys",
-                "have the provider publish its signing key; an RSA key needs at least 2048 bits",
-            )),
+
+        for key in self.keys {
+            let matches_key_id = header["kid"].is_null() || header["kid"] == key["kid"];
+            if algorithm.fits(name, key)
+                && matches_key_id
+                && algorithm.verify(key, signed.as_bytes(), &signature).is_some()
+            {
+                return Ok(claims);
+            }
         }
+        Err(Finding::failed(
+            "signature",
+            "the signature of the ID token matches none of the provider's keys",
+            "have the provider publish its signing key; an RSA key needs at least 2048 bits",
+        ))
     }
+}
+
+fn decode_json(text: &str) -> Option<Value> {
+    serde_json::from_slice(&decode(text)?).ok()
 }
 
 fn decode(text: &str) -> Option<Vec<u8>> {

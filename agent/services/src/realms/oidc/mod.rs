@@ -10,4 +10,5 @@ mod client;
 mod flow;
 mod id_token;
 
+pub(crate) use claims::Claims;
 pub use flow::{Callback, FLOW_LIFETIME, Flow, redirect_url};
