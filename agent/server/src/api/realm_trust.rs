@@ -1,8 +1,9 @@
 //! Passes an administrator's changes under `trust/` on to the realms.
 
-use peerage_crdt::Replica;
+use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Area, Resource, Verb};
 use peerage_node::replica::Edits;
+use serde_json::Value;
 
 use super::write_options::{RevertScope, WriteOptions};
 
@@ -13,42 +14,61 @@ use super::write_options::{RevertScope, WriteOptions};
 pub(super) fn approval_edits(replica: &Replica, edits: &Edits, options: WriteOptions) -> Edits {
     let author = options.visibility;
     let realms = options.visibility.policy.access.realms();
-    let documents = Vec::from_iter(
-        edits
-            .iter()
-            .filter(|(path, edit)| path.as_str().starts_with("trust/") && edit.until_ms.is_none()),
-    );
+    let documents: Vec<_> = edits
+        .iter()
+        .filter(|(path, edit)| path.as_str().starts_with("trust/") && edit.until_ms.is_none())
+        .collect();
     let is_denied = |resource| author.authorize(Verb::modify(Area::Access).on(resource)).is_err();
     if documents.is_empty()
         || realms.all().next().is_none()
-        || [Resource::Root, Resource::Access].into_iter().any(is_denied)
+        || is_denied(Resource::Root)
+        || is_denied(Resource::Access)
     {
         return Vec::new();
     }
+
     let mut trust = realms.trust().clone();
     for (path, edit) in documents {
-        let stored = |field| replica.document(path)?.value(field);
-        let written = |field| {
-            edit.set
-                .get(field)
-                .or(stored(field).filter(|_| !edit.remove && !edit.unset.contains(field)))
-        };
-        if ["certificates", "disable"].into_iter().all(|field| stored(field) == written(field)) {
+        let certificates = FieldChange::new(replica, path, edit, "certificates");
+        let disable = FieldChange::new(replica, path, edit, "disable");
+        if !certificates.is_changed() && !disable.is_changed() {
             continue;
         }
-        let is_new = options.revert == RevertScope::None
-            && stored("certificates") != written("certificates");
-        match written("certificates")
-            .and_then(|it| it.as_str())
-            .filter(|_| written("disable").is_none_or(|it| it != true))
-        {
-            Some(certificates) if is_new => {
-                drop(trust.0.insert(path.to_string(), certificates.to_owned()))
-            }
-            certificates => {
-                trust.0.retain(|other, copy| other != path.as_str() || certificates == Some(copy))
-            }
+
+        let is_new = options.revert == RevertScope::None && certificates.is_changed();
+        let is_disabled = matches!(disable.after, Some(Value::Bool(true)));
+        let active_pem = match certificates.after {
+            Some(Value::String(pem)) if !is_disabled => Some(pem),
+            _ => None,
+        };
+        if is_new && let Some(pem) = active_pem {
+            trust.0.insert(path.to_string(), pem.clone());
+        } else if trust.0.get(path.as_str()) != active_pem {
+            // The write approves nothing, and a copy that no longer matches is withdrawn.
+            trust.0.remove(path.as_str());
         }
     }
     realms.trust().edits_to(&trust)
+}
+
+/// The value of a document's field before and after an edit.
+struct FieldChange<'a> {
+    before: Option<&'a Value>,
+    after: Option<&'a Value>,
+}
+
+impl<'a> FieldChange<'a> {
+    fn new(replica: &'a Replica, path: &Path, edit: &'a Edit, field: &str) -> Self {
+        let before = replica.document(path).and_then(|document| document.value(field));
+        let after = match edit.set.get(field) {
+            Some(value) => Some(value),
+            None if edit.remove || edit.unset.contains(field) => None,
+            None => before,
+        };
+        Self { before, after }
+    }
+
+    fn is_changed(&self) -> bool {
+        self.before != self.after
+    }
 }

@@ -14,21 +14,26 @@ use super::details::{bad_request, find_realm, provider_error};
 use crate::api::members::list_members;
 use crate::api::{Agent, ApiResult, Serve};
 
-/// It is below the time that a client waits for all checks of a node.
+/// Timeout for the checks of one realm. It is below the time that a client waits for all checks of
+/// a node.
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(7);
 
 impl Serve<TestRealm> for Agent {
     async fn serve(&self, _: &Caller, request: TestRealm) -> ApiResult<Vec<Finding>> {
         let realm = find_realm(&self.access(), &request.realm)?;
-        match (realm.kind.is_directory(), &request.login, &request.url) {
-            (false, Some(_), _) => return Err(bad_request("only a directory can look up a login")),
-            (true, _, Some(_)) => return Err(bad_request("a directory has no redirect address")),
-            (.., Some(url)) if web_origin(url).is_none() => {
+        if !realm.kind.is_directory() && request.login.is_some() {
+            return Err(bad_request("only a directory can look up a login"));
+        }
+        if let Some(url) = &request.url {
+            if realm.kind.is_directory() {
+                return Err(bad_request("a directory has no redirect address"));
+            }
+            if web_origin(url).is_none() {
                 return Err(bad_request("the URL must be https://HOST, with an optional port"));
             }
-            _ => {}
         }
-        let login = request.login.as_deref().map(|it| realm.login_in(it).unwrap_or(it));
+
+        let login = request.login.as_deref().map(|name| realm.login_in(name).unwrap_or(name));
         let mut findings = self.check_realm(&realm, login, request.url).await;
         if !realm.is_in_use() {
             findings.push(Finding::warning(
@@ -46,15 +51,23 @@ impl Serve<SyncRealm> for Agent {
         let realm = find_realm(&self.access(), &request.realm)?;
         if !realm.kind.is_directory() || !realm.is_in_use() {
             return Err(bad_request(
-                "only a directory that is enabled can be synced; OpenID Connect updates a user at each sign-in",
+                "only a directory that is enabled can be synced; OpenID Connect updates a user \
+                 at each sign-in",
             ));
         }
-        Box::pin(self.sign_in.realms().sync(&realm, request.force)).await.map_err(|mut finding| {
-            if finding.check == "filter" {
-                finding.remedy = finding.remedy.map(|remedy| format!("{remedy}; if that answer is right, run `peerage realm sync {} --force`", realm.name));
+
+        let result = Box::pin(self.sign_in.realms().sync(&realm, request.force)).await;
+        if let Err(mut finding) = result {
+            if finding.check == "filter"
+                && let Some(remedy) = &finding.remedy
+            {
+                finding.remedy = Some(format!(
+                    "{remedy}; if that answer is right, run `peerage realm sync {} --force`",
+                    realm.name
+                ));
             }
-            provider_error(finding)
-        })?;
+            return Err(provider_error(finding));
+        }
         Ok(self.realm_to_api(caller, &realm))
     }
 }
@@ -62,71 +75,82 @@ impl Serve<SyncRealm> for Agent {
 impl Agent {
     /// Returns the problems of each enabled realm, or one finding if it has none.
     pub(in crate::api) async fn check_realms(&self, caller: &Caller) -> Vec<Finding> {
-        let realms = Vec::from_iter(
-            self.access().realms().all().filter(|it| it.is_in_use() || it.is_contested).cloned(),
-        );
-        if !realms.is_empty()
-            && self
-                .visibility_filter(caller)
-                .authorize(Verb::audit(Area::Access).on(Resource::Access))
-                .is_err()
-        {
+        let realms: Vec<_> = self
+            .access()
+            .realms()
+            .all()
+            .filter(|realm| realm.is_in_use() || realm.is_contested)
+            .cloned()
+            .collect();
+        let audit_access = Verb::audit(Area::Access).on(Resource::Access);
+        if !realms.is_empty() && self.visibility_filter(caller).authorize(audit_access).is_err() {
             return vec![Finding::warning(
                 "skipped",
                 "the realms could not be checked without the privilege access.audit",
                 "run this again as root",
             )];
         }
-        let check = |realm: Arc<Realm>| async move {
-            let name = &realm.name;
-            let checked = timeout(DOCTOR_TIMEOUT, self.check_realm(&realm, None, None)).await;
-            let mut findings = checked.unwrap_or_else(|_| {
-                vec![Finding::failed(
-                    "connection",
-                    "the provider did not answer in time",
-                    format!("run `peerage realm test {name}`"),
-                )]
-            });
-            findings.retain(|it| it.level != Level::Ok);
-            if findings.is_empty() {
-                return vec![Finding::ok("realm", format!("the realm {name} passes its checks"))];
-            }
-            findings
-                .into_iter()
-                .map(|it| Finding {
-                    message: format!("{name} ({}): {}", it.check, it.message),
-                    check: "realm".to_owned(),
-                    ..it
-                })
-                .collect()
-        };
-        join_all(realms.into_iter().map(check)).await.concat()
+
+        let checks = realms.into_iter().map(|realm| self.check_realm_for_doctor(realm));
+        join_all(checks).await.concat()
     }
 
+    /// Returns a realm's problems, each labelled with the realm, or one finding if it has none.
+    async fn check_realm_for_doctor(&self, realm: Arc<Realm>) -> Vec<Finding> {
+        let name = &realm.name;
+        let checked = timeout(DOCTOR_TIMEOUT, self.check_realm(&realm, None, None)).await;
+        let mut findings = checked.unwrap_or_else(|_| {
+            vec![Finding::failed(
+                "connection",
+                "the provider did not answer in time",
+                format!("run `peerage realm test {name}`"),
+            )]
+        });
+
+        findings.retain(|finding| finding.level != Level::Ok);
+        if findings.is_empty() {
+            return vec![Finding::ok("realm", format!("the realm {name} passes its checks"))];
+        }
+        for finding in &mut findings {
+            finding.message = format!("{name} ({}): {}", finding.check, finding.message);
+            finding.check = "realm".to_owned();
+        }
+        findings
+    }
+
+    /// Checks a realm's provider, and adds the recorded problems that the check did not find.
     async fn check_realm(
         &self,
         realm: &Arc<Realm>,
         login: Option<&str>,
         url: Option<String>,
     ) -> Vec<Finding> {
-        let chosen = url.or(realm.options.public_url.clone());
-        let own = || list_members(&self.node).into_iter().find(|it| it.is_self)?.web;
-        let redirect = chosen
-            .clone()
-            .or_else(own)
-            .and_then(|it| Some(redirect_url(&web_origin(&it)?, &realm.name)));
+        let mut web_url = url.or(realm.options.public_url.clone());
+        let uses_node_url = web_url.is_none();
+        if uses_node_url {
+            let this_node = list_members(&self.node).into_iter().find(|member| member.is_self);
+            web_url = this_node.and_then(|member| member.web);
+        }
+        let origin = web_url.as_deref().and_then(web_origin);
+        let redirect = origin.map(|origin| redirect_url(&origin, &realm.name));
+
         let mut findings =
             Box::pin(self.sign_in.realms().check(realm, login, redirect.as_deref())).await;
-        // Users may open this node only under another name.
-        for finding in findings.iter_mut().filter(|it| it.check == "redirect" && chosen.is_none()) {
-            finding.level = finding.level.min(Level::Warning);
+        // Users may open this node only under another name, so the provider need not know this one.
+        for finding in &mut findings {
+            if uses_node_url && finding.check == "redirect" {
+                finding.level = finding.level.min(Level::Warning);
+            }
         }
+
         for mut problem in self.known_problems(realm) {
             // A failed sync is in the past, and its cause may just have been fixed.
             if problem.check == "sync" {
                 problem.level = Level::Warning;
             }
-            if findings.iter().all(|it| !problem.message.ends_with(&it.message)) {
+            let is_duplicate =
+                findings.iter().any(|finding| problem.message.ends_with(&finding.message));
+            if !is_duplicate {
                 findings.push(problem);
             }
         }

@@ -8,7 +8,7 @@ use peerage_api::doctor::Finding;
 use peerage_api::realms::{GroupRule, ListRealms, RealmDetails};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, Realm};
+use peerage_model::access::{Access, Caller, Realm, RealmStatus};
 use peerage_services::realms::{redirect_url, web_origin};
 
 use crate::api::access::write::not_found_error;
@@ -31,20 +31,6 @@ impl Agent {
 
     pub(super) fn realm_to_api(&self, caller: &Caller, realm: &Realm) -> RealmDetails {
         let access = self.access();
-        let users = || access.realms().users(&realm.name);
-        let signed_in_ms = users().filter_map(|it| it.1.signed_in_ms).max().filter(|it| *it > 0);
-        let origins: BTreeSet<_> = match &realm.options.public_url {
-            _ if realm.kind.is_directory() => BTreeSet::new(),
-            Some(url) => [url.clone()].into(),
-            None => {
-                let visibility = self.visibility_filter(caller);
-                list_members(&self.node)
-                    .into_iter()
-                    .filter(|it| visibility.is_visible(it))
-                    .filter_map(|it| it.web)
-                    .collect()
-            }
-        };
         RealmDetails {
             realm: realm.name.clone(),
             kind: realm.kind,
@@ -53,23 +39,41 @@ impl Agent {
             rules: realm
                 .rules
                 .iter()
-                .map(|it| GroupRule { from: it.from.clone(), group: access.name_of_group(&it.to) })
+                .map(|rule| GroupRule {
+                    from: rule.from.clone(),
+                    group: access.name_of_group(&rule.to),
+                })
                 .collect(),
-            redirect_urls: origins
-                .iter()
-                .filter_map(|it| Some(redirect_url(&web_origin(it)?, &realm.name)))
-                .collect(),
+            redirect_urls: self.realm_redirect_urls(caller, realm),
             trusted_cas: access.realms().trust().0.keys().cloned().collect(),
-            users: users().count() as u32,
-            last_success: access
-                .realms()
-                .status(realm)
-                .success
-                .map(|it| it.at_ms)
-                .or(signed_in_ms)
-                .map(rfc3339),
+            users: access.realms().users(&realm.name).count() as u32,
+            last_success: last_success_ms(&access, realm).map(rfc3339),
             problems: self.known_problems(realm),
         }
+    }
+
+    /// Returns the addresses to register with an OpenID Connect provider: one for the public URL,
+    /// or else one for each member that the caller may see.
+    fn realm_redirect_urls(&self, caller: &Caller, realm: &Realm) -> Vec<String> {
+        if realm.kind.is_directory() {
+            return Vec::new();
+        }
+        let web_urls: BTreeSet<String> = match &realm.options.public_url {
+            Some(url) => [url.clone()].into(),
+            None => {
+                let visibility = self.visibility_filter(caller);
+                list_members(&self.node)
+                    .into_iter()
+                    .filter(|member| visibility.is_visible(member))
+                    .filter_map(|member| member.web)
+                    .collect()
+            }
+        };
+        web_urls
+            .iter()
+            .filter_map(|url| web_origin(url))
+            .map(|origin| redirect_url(&origin, &realm.name))
+            .collect()
     }
 
     /// Returns what the replica shows to be wrong, without asking the provider.
@@ -79,26 +83,25 @@ impl Agent {
         let mut problems = Vec::new();
         let access = &policy.access;
         let status = policy.access.realms().status(realm);
+
         if realm.is_contested {
             problems.push(Finding::failed(
                 "conflict",
-                "the realm was changed on both sides of a partition, so it is disabled, and has only the rules that both kept",
-                format!(
-                    "check its options and rules, and run `peerage realm set {name} --enable`"
-                ),
+                "the realm was changed on both sides of a partition, so it is disabled, and has \
+                 only the rules that both kept",
+                format!("check its options and rules, and run `peerage realm set {name} --enable`"),
             ));
         }
         if !realm.is_in_use() {
             return problems;
         }
+
         let test = format!("run `peerage realm test {name}`");
         let revision = realm.revision();
-        let is_late =
-            status.success.as_ref().zip(realm.sync_interval()).is_some_and(|(last, interval)| {
-                policy.now_ms.saturating_sub(last.at_ms)
-                    > (interval + SYNC_GRACE).as_millis() as u64
-            });
-        if let Some(failure) = status.failure.filter(|it| it.revision == revision) {
+        let is_late = is_sync_overdue(realm, &status, policy.now_ms);
+        if let Some(failure) = status.failure
+            && failure.revision == revision
+        {
             let node = policy.roster.name_of(&failure.node);
             let why = failure.problem.unwrap_or_default();
             problems.push(Finding::failed(
@@ -113,21 +116,26 @@ impl Agent {
                 &test,
             ));
         }
-        problems.extend(
-            status
-                .success
-                .filter(|it| it.revision == revision)
-                .and_then(|it| it.problem)
-                .map(|why| Finding::warning("groups", why, &test)),
-        );
-        problems.extend(status.sign_in_problem.map(|why| {
-            Finding::warning(
+        if let Some(success) = status.success
+            && success.revision == revision
+            && let Some(why) = success.problem
+        {
+            problems.push(Finding::warning("groups", why, &test));
+        }
+
+        if let Some(why) = status.sign_in_problem {
+            problems.push(Finding::warning(
                 "sign-in",
                 format!("at the last sign-in, {why}"),
                 "once that is corrected, have a user sign in again",
-            )
-        }));
-        if access.realms().users(name).any(|it| !it.1.is_of(realm) && it.1.left_ms.is_none()) {
+            ));
+        }
+
+        let has_outdated_links = access
+            .realms()
+            .users(name)
+            .any(|(_, link)| !link.is_of(realm) && link.left_ms.is_none());
+        if has_outdated_links {
             problems.push(Finding::warning(
                 "users",
                 "some users were linked under another issuer or id_attribute, and have no access",
@@ -136,7 +144,11 @@ impl Agent {
                 ),
             ));
         }
-        for rule in realm.rules.iter().filter(|rule| access.groups().all(|it| it.id != rule.to)) {
+
+        for rule in &realm.rules {
+            if access.groups().any(|group| group.id == rule.to) {
+                continue;
+            }
             problems.push(Finding::warning(
                 "groups",
                 format!("the rule for {} names a group that was removed", rule.from),
@@ -145,6 +157,26 @@ impl Agent {
         }
         problems
     }
+}
+
+/// Returns the time of the last complete sync, or else of the last sign-in.
+fn last_success_ms(access: &Access, realm: &Realm) -> Option<u64> {
+    let realms = access.realms();
+    if let Some(sync) = realms.status(realm).success {
+        return Some(sync.at_ms);
+    }
+    // A user who has never signed in is stored with the time 0.
+    realms
+        .users(&realm.name)
+        .filter_map(|(_, link)| link.signed_in_ms)
+        .filter(|time_ms| *time_ms > 0)
+        .max()
+}
+
+fn is_sync_overdue(realm: &Realm, status: &RealmStatus, now_ms: u64) -> bool {
+    let Some(last_sync) = &status.success else { return false };
+    let Some(interval) = realm.sync_interval() else { return false };
+    now_ms.saturating_sub(last_sync.at_ms) > (interval + SYNC_GRACE).as_millis() as u64
 }
 
 pub(super) fn find_realm(access: &Access, name: &str) -> ApiResult<Arc<Realm>> {

@@ -20,8 +20,8 @@ const SUBJECT_BYTES_MAX: usize = 255;
 impl Serve<Detailed<ListUsers>> for Agent {
     async fn serve(&self, _: &Caller, _: Detailed<ListUsers>) -> ApiResult<List<UserDetails>> {
         let access = self.access();
-        let mut users =
-            Vec::from_iter(access.accounts().map(|account| user_details(account, &access)));
+        let mut users: Vec<_> =
+            access.accounts().map(|account| user_details(account, &access)).collect();
         users.sort_by(|a, b| a.user.name.cmp(&b.user.name));
         Ok(List::from_vec(users))
     }
@@ -32,24 +32,23 @@ impl Serve<LinkUser> for Agent {
         let access = self.access();
         let realm = find_realm(&access, &request.realm)?;
         let name = match find_user(&access, &request.user) {
+            Ok(account) => account.name.shown.clone(),
             Err(_) if realm.login_in(request.user.trim()).is_some() => {
                 access_name(request.user.trim()).map_err(bad_request)?
             }
-            found => found
-                .map_err(|it| {
-                    it.hint(format!("to create the user, end its name in @{}", realm.name))
-                })?
-                .name
-                .shown
-                .clone(),
+            Err(error) => {
+                let hint = format!("to create the user, end its name in @{}", realm.name);
+                return Err(error.hint(hint));
+            }
         };
+
         let key = provider_key(&access, &realm, &name, &request)?;
-        let identity = match realm.kind.is_directory() {
-            true => Box::pin(self.sign_in.realms().find_user(&realm, &key))
-                .await
-                .map_err(provider_error)?,
-            false => Identity { subject: key, ..Identity::default() },
+        let identity = if realm.kind.is_directory() {
+            Box::pin(self.sign_in.realms().find_user(&realm, &key)).await.map_err(provider_error)?
+        } else {
+            Identity { subject: key, ..Identity::default() }
         };
+
         let requester = caller.clone();
         let decide = move |tx: &AccessTxContext<'_>, request: LinkUser| {
             authorize(
@@ -64,7 +63,7 @@ impl Serve<LinkUser> for Agent {
                 ));
             }
             with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
-                .map_err(|it| ApiError::new(ErrorCode::Refused, it.to_string()))
+                .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()))
         };
         let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
@@ -81,16 +80,15 @@ impl Serve<UnlinkUser> for Agent {
                 Verb::modify(Area::Access).on(Resource::Account(&request.user)),
             )?;
             let account = find_user(tx.access, &request.user)?;
-            if tx
-                .access
-                .realms()
-                .link(&account.id)
-                .is_none_or(|it| !it.realm.eq_ignore_ascii_case(&request.realm))
-            {
+            let link = tx.access.realms().link(&account.id);
+            let is_linked =
+                link.is_some_and(|link| link.realm.eq_ignore_ascii_case(&request.realm));
+            if !is_linked {
                 let message = format!("{} is not linked to this realm", account.name.shown);
                 return Err(ApiError::new(ErrorCode::NotFound, message)
                     .hint("`peerage user list` shows the realm of each user"));
             }
+
             // The realm may have been removed.
             let realm = find_realm(tx.access, &request.realm).unwrap_or_default();
             Ok((account.id, with_users(tx, &realm, |users| users.unlink(account))))
@@ -107,50 +105,75 @@ fn provider_key(
     name: &str,
     request: &LinkUser,
 ) -> ApiResult<String> {
-    let key = match (
-        realm.kind.is_directory(),
-        request.login.as_deref(),
-        request.subject.as_deref(),
-    ) {
-        (true, login, None) => login.or(realm.login_in(name)).unwrap_or(name),
-        (true, ..) => {
+    let key = if realm.kind.is_directory() {
+        if request.subject.is_some() {
             return Err(bad_request("a directory has no subjects")
                 .hint("specify the name in the directory with `--login`"));
         }
-        (false, None, Some(subject)) => subject,
-        (false, login, _) => {
-            let link = access
-                .account_of(name)
-                .and_then(|it| access.realms().link(&it.id))
-                .filter(|it| it.realm == realm.name && !it.authority.is_empty());
-            let from_name = realm
-                .login_in(name)
-                .filter(|_| realm.options.username_claim.as_deref() == Some("sub"));
-            link.map(|it| it.subject.as_str()).or(from_name).filter(|_| login.is_none()).ok_or_else(|| {
-                bad_request(format!("the subject of {name} at the provider is required, because a name does not prove who someone is")).hint("have the user try to sign in: the refusal shows the subject")
-            })?
+        match &request.login {
+            Some(login) => login.as_str(),
+            None => realm.login_in(name).unwrap_or(name),
+        }
+    } else {
+        let subject = match &request.subject {
+            Some(subject) => Some(subject.as_str()),
+            None => known_subject(access, realm, name),
+        };
+        match subject {
+            Some(subject) if request.login.is_none() => subject,
+            _ => return Err(subject_required_error(name)),
         }
     };
-    match (1..=SUBJECT_BYTES_MAX).contains(&key.trim().len()) && !key.contains(char::is_control) {
-        true => Ok(key.trim().to_owned()),
-        false => Err(bad_request(format!(
+
+    if !(1..=SUBJECT_BYTES_MAX).contains(&key.trim().len()) || key.contains(char::is_control) {
+        return Err(bad_request(format!(
             "a login or subject must be one line of 1 to {SUBJECT_BYTES_MAX} bytes"
-        ))),
+        )));
     }
+    Ok(key.trim().to_owned())
+}
+
+/// Returns the OpenID Connect subject of the user `name` from an earlier link to this realm, or
+/// from the name if the realm names its users after their subjects.
+fn known_subject<'a>(access: &'a Access, realm: &Realm, name: &'a str) -> Option<&'a str> {
+    if let Some(account) = access.account_of(name)
+        && let Some(link) = access.realms().link(&account.id)
+        && link.realm == realm.name
+        && !link.authority.is_empty()
+    {
+        return Some(link.subject.as_str());
+    }
+    if realm.options.username_claim.as_deref() == Some("sub") {
+        return realm.login_in(name);
+    }
+    None
+}
+
+fn subject_required_error(name: &str) -> ApiError {
+    let message = format!(
+        "the subject of {name} at the provider is required, because a name does not prove \
+         who someone is"
+    );
+    bad_request(message).hint("have the user try to sign in: the refusal shows the subject")
 }
 
 fn user_details(account: &Account, access: &Access) -> UserDetails {
+    let realm = user_realm(account, access);
+    UserDetails { user: user_to_api(account, access), realm }
+}
+
+/// Describes a user's link. Returns `None` for a local user.
+fn user_realm(account: &Account, access: &Access) -> Option<UserRealm> {
     let realms = access.realms();
     let id = &account.id;
-    let realm = realms.link(id).zip(realms.user_state(id)).map(|(link, state)| {
-        let [sure, _] = realms.mapped_groups(id);
-        UserRealm {
-            name: link.realm.clone(),
-            subject: link.subject.clone(),
-            state,
-            tokens_end: realms.tokens_end_ms(id).map(rfc3339),
-            groups: access.names_of_groups(&Groups { maybe: sure.clone(), sure }),
-        }
-    });
-    UserDetails { user: user_to_api(account, access), realm }
+    let link = realms.link(id)?;
+    let state = realms.user_state(id)?;
+    let [sure, _] = realms.mapped_groups(id);
+    Some(UserRealm {
+        name: link.realm.clone(),
+        subject: link.subject.clone(),
+        state,
+        tokens_end: realms.tokens_end_ms(id).map(rfc3339),
+        groups: access.names_of_groups(&Groups { maybe: sure.clone(), sure }),
+    })
 }

@@ -24,16 +24,18 @@ const PROVIDER_GROUP_BYTES_MAX: usize = 512;
 impl Serve<AddRealm> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRealm) -> ApiResult<RealmDetails> {
         let decide = |tx: &AccessTxContext<'_>, AddRealm { realm, kind, options, secret, map }| {
-            let existing = || tx.access.realms().all().map(|it| it.name.as_str());
-            let name =
-                validate_new_name(&realm_name(&realm).map_err(bad_request)?, "realm", existing())?;
+            let existing = || tx.access.realms().all().map(|realm| realm.name.as_str());
+            let name = realm_name(&realm).map_err(bad_request)?;
+            let name = validate_new_name(&name, "realm", existing())?;
             if existing().count() >= REALMS_MAX {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
                     format!("a cluster can have at most {REALMS_MAX} realms"),
                 ));
             }
-            // From the first realm on, the write of a CA decides whether it is approved.
+
+            // The first realm approves the CAs that are under `trust/` now. From then on, the
+            // write of a CA decides whether that CA is approved.
             let changes = SetRealm {
                 options,
                 secret,
@@ -58,7 +60,10 @@ impl Serve<SetRealm> for Agent {
             let before = find_realm(tx.access, &request.realm)?;
             let (realm, mut edits) =
                 apply_changes(tx, Realm { is_contested: false, ..Realm::clone(&before) }, request)?;
-            edits.extend((realm != *before).then(|| realm.edit(Some(&before))));
+            if realm != *before {
+                edits.push(realm.edit(Some(&before)));
+            }
+
             // Neither enabling a realm nor a longer lifetime may revive old sessions.
             if realm.is_in_use() != before.is_in_use()
                 || realm.session_lifetime() > before.session_lifetime()
@@ -83,6 +88,7 @@ impl Serve<RemoveRealm> for Agent {
     }
 }
 
+/// Runs `plan` on the realm's users within a transaction, with a new session generation.
 pub(super) fn with_users<T>(
     tx: &AccessTxContext<'_>,
     realm: &Realm,
@@ -103,15 +109,15 @@ fn apply_changes(
     mut realm: Realm,
     changes: SetRealm,
 ) -> ApiResult<(Realm, Edits)> {
-    let known = realm.options.destinations();
+    let old_destinations = realm.options.destinations();
     realm.options = realm.options.with_changes(&changes.options).with_defaults(realm.kind);
-    realm
-        .options
-        .validate(realm.kind)
-        .and_then(|()| check_realm_syntax(&realm.options))
-        .map_err(bad_request)?;
+    realm.options.validate(realm.kind).map_err(bad_request)?;
+    check_realm_syntax(&realm.options).map_err(bad_request)?;
     change_rules(&mut realm, tx.access, &changes)?;
+
     let destinations = realm.options.destinations();
+    let has_new_destination =
+        destinations.iter().any(|address| !old_destinations.contains(address));
     let mut sealer = Sealer::new(tx.replica, &tx.policy.roster);
     let is_anonymous = realm.kind.is_directory() && realm.options.bind_dn.is_none();
     realm.secret = match changes.secret {
@@ -127,7 +133,7 @@ fn apply_changes(
             &mut rand::rng(),
         )),
         None if is_anonymous => None,
-        None if realm.secret.is_some() && !destinations.iter().all(|it| known.contains(it)) => {
+        None if realm.secret.is_some() && has_new_destination => {
             return Err(ApiError::new(
                 ErrorCode::Refused,
                 "the stored secret is not sent to a new address: enter it again with this change",
@@ -140,47 +146,55 @@ fn apply_changes(
         return Err(bad_request("the password of the search account is required")
             .hint("add `--secret-stdin`"));
     }
-    let trust = changes
-        .approve_trust
-        .then(|| tx.access.realms().trust().edits_to(&RealmTrust::in_settings(tx.replica)));
-    Ok((realm, trust.into_iter().flatten().chain(sealer.into_new_epoch()).collect()))
+
+    let mut edits = Edits::new();
+    if changes.approve_trust {
+        let in_settings = RealmTrust::in_settings(tx.replica);
+        edits.extend(tx.access.realms().trust().edits_to(&in_settings));
+    }
+    edits.extend(sealer.into_new_epoch());
+    Ok((realm, edits))
 }
 
+/// Compares the groups by name, so that the rule for a group that was removed is also found.
+fn is_same_rule(access: &Access, stored: &MappingRule, rule: &GroupRule) -> bool {
+    stored.from == rule.from && same_name(&access.name_of_group(&stored.to), &rule.group)
+}
+
+/// Removes the rules in `changes.unmap`, which must exist, and adds those in `changes.map`.
 fn change_rules(realm: &mut Realm, access: &Access, changes: &SetRealm) -> ApiResult<()> {
-    // The comparison is by name, so that it also finds the rule for a group that was removed.
-    let is_same = |stored: &MappingRule, rule: &GroupRule| {
-        stored.from == rule.from && same_name(&access.name_of_group(&stored.to), &rule.group)
-    };
-    if let Some(rule) =
-        changes.unmap.iter().find(|rule| !realm.rules.iter().any(|it| is_same(it, rule)))
-    {
-        let message = format!("the realm has no rule {:.200}", rule.to_string());
-        return Err(ApiError::new(ErrorCode::NotFound, message)
-            .hint(format!("`peerage realm show {}` lists its rules", realm.name)));
+    for rule in &changes.unmap {
+        if !realm.rules.iter().any(|stored| is_same_rule(access, stored, rule)) {
+            let message = format!("the realm has no rule {:.200}", rule.to_string());
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint(format!("`peerage realm show {}` lists its rules", realm.name)));
+        }
     }
-    realm.rules.retain(|stored| {
-        !changes.unmap.iter().chain(&changes.map).any(|rule| is_same(stored, rule))
-    });
+
+    // A rule that is added again replaces the stored rule, whose group may have been removed.
+    for rule in changes.unmap.iter().chain(&changes.map) {
+        realm.rules.retain(|stored| !is_same_rule(access, stored, rule));
+    }
+
     for GroupRule { from, group } in &changes.map {
         if !(1..=PROVIDER_GROUP_BYTES_MAX).contains(&from.len())
             || from.contains(char::is_control)
             || from.trim() != from
         {
             return Err(bad_request(format!(
-                "the provider's group in a rule must be one line of 1 to {PROVIDER_GROUP_BYTES_MAX} bytes"
+                "the provider's group in a rule must be one line of 1 to \
+                 {PROVIDER_GROUP_BYTES_MAX} bytes"
             )));
         }
-        let to = access
-            .group_named(group)
-            .ok_or_else(|| {
-                not_found_error("group", group)
-                    .hint("a rule ends in a group of this cluster: add that group first")
-            })?
-            .id;
-        realm.rules.insert(MappingRule { from: from.clone(), to });
+        let Some(target) = access.group_named(group) else {
+            return Err(not_found_error("group", group)
+                .hint("a rule ends in a group of this cluster: add that group first"));
+        };
+        realm.rules.insert(MappingRule { from: from.clone(), to: target.id });
     }
-    match realm.rules.len() {
-        0..=RULES_MAX => Ok(()),
-        _ => Err(bad_request(format!("a realm can have at most {RULES_MAX} rules"))),
+
+    if realm.rules.len() > RULES_MAX {
+        return Err(bad_request(format!("a realm can have at most {RULES_MAX} rules")));
     }
+    Ok(())
 }
