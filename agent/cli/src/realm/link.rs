@@ -1,4 +1,4 @@
-//! `peerage realm link`.
+//! `peerage realm link`: links one user, or all who are named after a realm, to its accounts.
 
 use clap::Args;
 use peerage_api::access::ListUsers;
@@ -44,18 +44,18 @@ pub(super) async fn link_users(
         Some(user) => vec![user],
         None => unlinked_users(&realm, client).await?,
     };
+
     if names.is_empty() {
         console.print_info(format_args!("no user named NAME@{realm} is left to link"));
     } else {
         let tokens = if args.replace { " API tokens are revoked." } else { "" };
-        args.confirmation.ask(
-            &format!(
-                "Link {} to {realm}? Local passwords and sessions end.{tokens}",
-                names.join(", ")
-            ),
-            console,
-        )?;
+        let question = format!(
+            "Link {} to {realm}? Local passwords and sessions end.{tokens}",
+            names.join(", ")
+        );
+        args.confirmation.ask(&question, console)?;
     }
+
     let mut linked = Vec::new();
     for user in &names {
         let request = LinkUser {
@@ -71,7 +71,7 @@ pub(super) async fn link_users(
                     "{} now signs in through {realm}, and has no local password",
                     details.user.name
                 ));
-                if details.realm.as_ref().is_some_and(|it| it.tokens_end.is_some()) {
+                if details.realm.as_ref().is_some_and(|link| link.tokens_end.is_some()) {
                     console.print_info("its API tokens and mapped groups need a sign-in first");
                 }
                 linked.push(details);
@@ -82,29 +82,33 @@ pub(super) async fn link_users(
             Err(error) => return Err(error.into()),
         }
     }
+
     if console.wants_json() {
         console.print_json(&linked)?;
     }
-    match names.len() - linked.len() {
-        0 => Ok(()),
-        count => Err(ApiError::new(
-            ErrorCode::Failed,
-            format!("{} could not be linked", format_count(count as u64, "user")),
-        )
-        .hint("link each of them by name, with --login or --subject; a refused sign-in shows the subject")
-        .into()),
+    let failures = names.len() - linked.len();
+    if failures > 0 {
+        let message = format!("{} could not be linked", format_count(failures as u64, "user"));
+        let hint = "link each of them by name, with --login or --subject; a refused sign-in \
+                    shows the subject";
+        return Err(ApiError::new(ErrorCode::Failed, message).hint(hint).into());
     }
+    Ok(())
 }
 
+/// Returns the enabled users named `NAME@realm` who are local, or must be linked to it again.
 async fn unlinked_users(realm: &str, client: &Client) -> Result<Vec<String>, ApiError> {
-    let mut users = client.call(&Detailed(ListUsers {})).await?;
-    users.retain(|it| {
-        it.user.enabled && it.user.name.to_lowercase().ends_with(&format!("@{realm}"))
-    });
-    users.retain(|it| {
-        it.realm
-            .as_ref()
-            .is_none_or(|link| link.name == realm && link.state == RealmUserState::NeedsLink)
-    });
-    Ok(users.into_iter().map(|it| it.user.name).collect())
+    let suffix = format!("@{realm}");
+    let mut names = Vec::new();
+    for details in client.call(&Detailed(ListUsers {})).await? {
+        let needs_link = match &details.realm {
+            Some(link) => link.name == realm && link.state == RealmUserState::NeedsLink,
+            None => true,
+        };
+        let user = details.user;
+        if user.enabled && user.name.to_lowercase().ends_with(&suffix) && needs_link {
+            names.push(user.name);
+        }
+    }
+    Ok(names)
 }

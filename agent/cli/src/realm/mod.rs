@@ -33,7 +33,7 @@ pub enum RealmCommand {
     /// Add a realm
     Add {
         /// The type: oidc, ldap, ad or freeipa
-        #[arg(long = "type", value_name = "TYPE", value_parser = |text: &str| RealmType::named(text).ok_or("use oidc, ldap, ad or freeipa"))]
+        #[arg(long = "type", value_name = "TYPE", value_parser = parse_type)]
         kind: RealmType,
         #[command(flatten)]
         args: Box<RealmArgs>,
@@ -92,6 +92,10 @@ pub enum RealmCommand {
     },
 }
 
+fn parse_type(text: &str) -> Result<RealmType, &'static str> {
+    RealmType::named(text).ok_or("use oidc, ldap, ad or freeipa")
+}
+
 pub(super) fn definition() -> Command {
     RealmCommand::augment_subcommands(Command::new(NAME))
         .about("Let users sign in with OpenID Connect or LDAP")
@@ -111,10 +115,9 @@ pub(super) async fn run_realm_command(
             let realm = args.realm.clone();
             let secret = args.read_secret(console)?;
             let map = args.map.clone();
-            let added = client
-                .call(&AddRealm { realm, kind, secret, map, options: args.into_options() })
-                .await
-                .map_err(with_flag_name)?;
+            let request = AddRealm { realm, kind, secret, map, options: args.into_options() };
+            let added = client.call(&request).await.map_err(with_flag_name)?;
+
             print_realm(&added, console)?;
             let first = if kind.is_directory() {
                 ""
@@ -137,59 +140,54 @@ pub(super) async fn run_realm_command(
                 approve_trust,
                 options: args.into_options(),
             };
-            if request == (SetRealm { realm: request.realm.clone(), ..SetRealm::default() }) {
+            let no_changes = SetRealm { realm: request.realm.clone(), ..SetRealm::default() };
+            if request == no_changes {
                 return Err(ApiError::new(ErrorCode::BadRequest, "there is nothing to change")
                     .hint("`peerage realm set --help` lists the options")
                     .into());
             }
-            print_realm(&client.call(&request).await.map_err(with_flag_name)?, console)
+
+            let changed = client.call(&request).await.map_err(with_flag_name)?;
+            print_realm(&changed, console)
         }
         RealmCommand::Test { realm, login, url } => {
             let findings = console
                 .with_progress("checking", client.call(&TestRealm { realm, login, url }))
                 .await?;
-            let rows =
-                Vec::from_iter(findings.into_iter().map(|finding| Row { node: None, finding }));
+            let rows: Vec<_> =
+                findings.into_iter().map(|finding| Row { node: None, finding }).collect();
             print_rows(&rows, console)?;
             fail_on_failures(&rows)
         }
         RealmCommand::Sync { realm, force } => {
-            let realm =
+            let synced =
                 console.with_progress("syncing", client.call(&SyncRealm { realm, force })).await?;
-            print_problems(&realm, console);
-            print_result(
-                &realm,
-                &format!(
-                    "the realm {} was synced: `peerage user list` shows its users",
-                    realm.realm
-                ),
-                console,
-            )
+            print_problems(&synced, console);
+            let message = format!(
+                "the realm {} was synced: `peerage user list` shows its users",
+                synced.realm
+            );
+            print_result(&synced, &message, console)
         }
         RealmCommand::Link(args) => link::link_users(args, client, console).await,
         RealmCommand::Unlink { realm, user, confirmation } => {
             confirmation.ask(&format!("Unlink {user}, and revoke the user's tokens?"), console)?;
             let details = client.call(&UnlinkUser { realm, user }).await?;
-            print_result(
-                &details,
-                &format!(
-                    "{0} is a local user now: `peerage user passwd {0}` sets a password",
-                    details.user.name
-                ),
-                console,
-            )
+            let message = format!(
+                "{0} is a local user now: `peerage user passwd {0}` sets a password",
+                details.user.name
+            );
+            print_result(&details, &message, console)
         }
         RealmCommand::Remove { realm, confirmation } => {
             confirmation.ask(
                 &format!("Remove the realm {realm}, and revoke the tokens of its users?"),
                 console,
             )?;
-            let realm = client.call(&RemoveRealm { realm }).await?;
-            print_result(
-                &realm,
-                &format!("the realm {} was removed; its users stay, without access", realm.realm),
-                console,
-            )
+            let removed = client.call(&RemoveRealm { realm }).await?;
+            let message =
+                format!("the realm {} was removed; its users stay, without access", removed.realm);
+            print_result(&removed, &message, console)
         }
     }
 }
@@ -202,12 +200,15 @@ fn print_result(result: &impl Serialize, message: &str, console: &mut Console) -
     Ok(())
 }
 
+fn is_option(word: &str) -> bool {
+    RealmType::ALL.into_iter().flat_map(RealmType::defaults).any(|(name, _)| name == word)
+}
+
 /// Spells the option with which an error begins as its flag.
 fn with_flag_name(mut error: ApiError) -> ApiError {
-    let is_option = |word: &str| {
-        RealmType::ALL.into_iter().flat_map(RealmType::defaults).any(|it| it.0 == word)
-    };
-    if let Some((option, rest)) = error.message.split_once(' ').filter(|it| is_option(it.0)) {
+    if let Some((option, rest)) = error.message.split_once(' ')
+        && is_option(option)
+    {
         error.message = format!("--{} {rest}", option.replace('_', "-"));
     }
     error

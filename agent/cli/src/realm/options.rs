@@ -20,7 +20,14 @@ pub struct RealmArgs {
     #[arg(long, value_name = "PROVIDER_GROUP=GROUP", value_parser = parse_rule)]
     pub(super) map: Vec<GroupRule>,
     /// Create users at their first sign-in [default: false]
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        value_parser = clap::builder::BoolishValueParser::new(),
+        hide_possible_values = true
+    )]
     autocreate: Option<bool>,
     /// A note
     #[arg(long, value_name = "TEXT")]
@@ -88,27 +95,32 @@ pub struct RealmArgs {
 }
 
 impl RealmArgs {
-    /// Reads the secret if that was asked for. On a terminal, a new client or search account prompts for it.
+    /// Reads the secret if that was asked for. On a terminal, a new client or search account
+    /// prompts for it.
     pub(super) fn read_secret(&self, console: &mut Console) -> Result<Option<String>, CliError> {
-        let is_new =
-            [&self.client_id, &self.bind_dn].into_iter().flatten().any(|it| !it.is_empty());
-        if !(self.secret_stdin || is_new && console.can_prompt()) {
+        let is_new = [&self.client_id, &self.bind_dn]
+            .into_iter()
+            .flatten()
+            .any(|account| !account.is_empty());
+        let wants_secret = self.secret_stdin || (is_new && console.can_prompt());
+        if !wants_secret {
             return Ok(None);
         }
-        match console.prompt_secret("Client secret or search password")?.filter(|it| !it.is_empty())
-        {
-            None if self.secret_stdin => {
+
+        match console.prompt_secret("Client secret or search password")? {
+            Some(secret) if !secret.is_empty() => Ok(Some(secret)),
+            _ if self.secret_stdin => {
                 Err(ApiError::new(ErrorCode::BadRequest, "the secret on stdin is empty")
                     .hint("pass it as the first line")
                     .into())
             }
-            secret => Ok(secret),
+            _ => Ok(None),
         }
     }
 
     pub(super) fn into_options(self) -> RealmOptions {
         RealmOptions {
-            enabled: (self.enable || self.disable).then_some(self.enable),
+            enabled: if self.enable || self.disable { Some(self.enable) } else { None },
             autocreate: self.autocreate,
             comment: self.comment,
             issuer: self.issuer,
