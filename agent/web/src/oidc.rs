@@ -18,6 +18,7 @@ use super::view::View;
 /// them cannot grow beyond the limit for a request's headers.
 const FLOWS_MAX: usize = 4;
 
+/// Redirects the browser to the provider, and stores the new flow in a cookie.
 pub(super) async fn begin_flow(
     view: View,
     Path(realm): Path<String>,
@@ -27,22 +28,23 @@ pub(super) async fn begin_flow(
 ) -> Response {
     let access = view.agent.sign_in().rights().policy().access;
     let realm = realm.to_ascii_lowercase();
-    let public =
-        access.realms().named(&realm).and_then(|it| web_origin(it.options.public_url.as_ref()?));
-    let url = redirect_url(&public.or(origin).unwrap_or_default(), &realm);
-    let flow = Flow::new(&realm, url, redirect.safe_target_path(), view.agent.now_ms());
+    let public_url =
+        access.realms().named(&realm).and_then(|realm| realm.options.public_url.as_deref());
+    let public_origin = public_url.and_then(web_origin);
+    let callback_url = redirect_url(&public_origin.or(origin).unwrap_or_default(), &realm);
+    let flow = Flow::new(&realm, callback_url, redirect.safe_target_path(), view.agent.now_ms());
+
     match Box::pin(view.agent.sign_in().authorization_url(&flow)).await {
         Ok(url) => {
-            let free_or_oldest =
-                (0..FLOWS_MAX).min_by_key(|slot| read_flow(&headers, *slot).map(|it| it.begun_ms));
-            let cookie =
-                flow_cookie(free_or_oldest.unwrap_or_default(), &flow.to_cookie(), FLOW_LIFETIME);
+            let slot = free_or_oldest_slot(&headers);
+            let cookie = flow_cookie(slot, &flow.to_cookie(), FLOW_LIFETIME);
             ([(SET_COOKIE, cookie)], Redirect::to(&url)).into_response()
         }
         Err(why) => finish_sign_in(&as_sign_in_page(view), &redirect, "", Err(why)),
     }
 }
 
+/// Handles the provider's callback: signs the user in, and deletes the flow's cookie.
 pub(super) async fn finish_flow(
     view: View,
     Path(realm): Path<String>,
@@ -50,22 +52,48 @@ pub(super) async fn finish_flow(
     Query(callback): Query<Callback>,
 ) -> Response {
     let view = as_sign_in_page(view);
-    let mut flows = (0..FLOWS_MAX).filter_map(|slot| Some((slot, read_flow(&headers, slot)?)));
-    let found = flows.find(|(_, flow)| flow.expects(&realm, &callback, view.agent.now_ms()));
-    let Some(((slot, flow), client)) = found.zip(view.request_context.from.as_ref()) else {
-        let why = "this sign-in has expired, or was begun in another browser or under another address: sign in again";
-        return finish_sign_in(
-            &view,
-            &SignInRedirect::default(),
-            "",
-            Err(SignInError::Barred(why.to_owned())),
-        );
+    let Some((slot, flow)) = find_flow(&view, &headers, &realm, &callback) else {
+        return refuse_unknown_flow(&view);
     };
+    let Some(client) = view.request_context.from.as_ref() else {
+        return refuse_unknown_flow(&view);
+    };
+
     let result = Box::pin(view.agent.sign_in().by_callback(&flow, &callback, client)).await;
     let mut response =
         finish_sign_in(&view, &SignInRedirect::from_target(Some(flow.to)), "", result);
     response.headers_mut().append(SET_COOKIE, flow_cookie(slot, "", Duration::ZERO));
     response
+}
+
+/// Returns the browser's flow that expects this callback, with the slot of its cookie.
+fn find_flow(
+    view: &View,
+    headers: &HeaderMap,
+    realm: &str,
+    callback: &Callback,
+) -> Option<(usize, Flow)> {
+    for slot in 0..FLOWS_MAX {
+        if let Some(flow) = read_flow(headers, slot)
+            && flow.expects(realm, callback, view.agent.now_ms())
+        {
+            return Some((slot, flow));
+        }
+    }
+    None
+}
+
+fn refuse_unknown_flow(view: &View) -> Response {
+    let why = "this sign-in has expired, or was begun in another browser or under another \
+               address: sign in again";
+    finish_sign_in(view, &SignInRedirect::default(), "", Err(SignInError::Barred(why.to_owned())))
+}
+
+fn free_or_oldest_slot(headers: &HeaderMap) -> usize {
+    // A free slot has the key `None`, which sorts first.
+    (0..FLOWS_MAX)
+        .min_by_key(|slot| read_flow(headers, *slot).map(|flow| flow.begun_ms))
+        .unwrap_or_default()
 }
 
 /// Keeps a page with an error from loading its own address again, which would repeat the step.
@@ -82,7 +110,8 @@ fn read_flow(headers: &HeaderMap, slot: usize) -> Option<Flow> {
     Flow::from_cookie(cookie_value(headers, &cookie_name(slot))?)
 }
 
-/// `SameSite=Strict` would withhold the cookie when the provider sends the browser back.
+/// Returns the `Set-Cookie` value for a slot. The cookie is `SameSite=Lax`, because `Strict` would
+/// withhold it when the provider sends the browser back.
 fn flow_cookie(slot: usize, value: &str, lifetime: Duration) -> HeaderValue {
     let text = format!(
         "{}={value}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={}",

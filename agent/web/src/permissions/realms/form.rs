@@ -11,7 +11,7 @@ use peerage_api::realms::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_services::realms::{redirect_url, web_origin};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::list::{
     FORM_PATH, MANAGE, find_realm, render_realm_layout, render_redirect_urls, type_label,
@@ -43,23 +43,25 @@ pub(super) struct Fields(BTreeMap<String, String>);
 
 impl Fields {
     fn new(realm: &str, kind: RealmType, options: &RealmOptions, rules: &[GroupRule]) -> Self {
-        let text = |value: Value| {
-            value.as_str().unwrap_or(if value == true { "true" } else { "" }).to_owned()
-        };
-        let mut fields = BTreeMap::from_iter(
-            options.to_map().into_iter().map(|(name, value)| (name, text(value))),
-        );
-        fields.insert(
-            "rules".into(),
-            Vec::from_iter(rules.iter().map(ToString::to_string)).join("\n"),
-        );
-        fields.extend(
-            fields.clone().into_iter().map(|(name, value)| (original_field_name(&name), value)),
-        );
-        fields.extend(
-            [("realm", realm), ("type", kind.as_str())]
-                .map(|(name, value)| (name.into(), value.into())),
-        );
+        let mut fields: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in options.to_map() {
+            let text = match value {
+                Value::String(text) => text,
+                Value::Bool(true) => "true".to_owned(),
+                _ => String::new(),
+            };
+            fields.insert(name, text);
+        }
+        let rule_lines: Vec<_> = rules.iter().map(ToString::to_string).collect();
+        fields.insert("rules".into(), rule_lines.join("\n"));
+
+        // Hidden copies of the original values later show what the user has changed.
+        for (name, value) in fields.clone() {
+            fields.insert(original_field_name(&name), value);
+        }
+
+        fields.insert("realm".into(), realm.into());
+        fields.insert("type".into(), kind.as_str().into());
         Self(fields)
     }
 
@@ -72,23 +74,34 @@ impl Fields {
     }
 
     fn changed_options(&self) -> Result<RealmOptions, ApiError> {
-        let names = self.kind().defaults().into_iter().map(|it| it.0).chain(FLAGS);
-        let changed = names.filter(|name| self.get(name) != self.get(&original_field_name(name)));
-        let value = |name| {
-            if FLAGS.contains(&name) {
-                Value::from(self.get(name) == "true")
-            } else {
-                self.get(name).into()
+        let text_options = self.kind().defaults().into_iter().map(|(name, _)| name);
+        let mut changed = Map::new();
+        for name in text_options.chain(FLAGS) {
+            let text = self.get(name);
+            if text == self.get(&original_field_name(name)) {
+                continue;
             }
-        };
-        serde_json::from_value(Value::from_iter(changed.map(|name| (name, value(name)))))
-            .map_err(|it| ApiError::new(ErrorCode::BadRequest, it.to_string()))
+            let value =
+                if FLAGS.contains(&name) { Value::from(text == "true") } else { Value::from(text) };
+            changed.insert(name.to_owned(), value);
+        }
+        serde_json::from_value(Value::Object(changed))
+            .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))
     }
 
     /// Returns the rules that the field `name` has and the field `other` lacks.
     fn rules_only_in(&self, name: &str, other: &str) -> Result<Vec<GroupRule>, ApiError> {
-        let lines = |name| self.get(name).lines().map(str::trim).filter(|it| !it.is_empty());
-        lines(name).filter(|line| lines(other).all(|it| it != *line)).map(str::parse).collect()
+        let other_lines = self.lines(other);
+        self.lines(name)
+            .into_iter()
+            .filter(|line| !other_lines.contains(line))
+            .map(str::parse)
+            .collect()
+    }
+
+    /// Returns the trimmed lines of a field, without the empty ones.
+    fn lines(&self, name: &str) -> Vec<&str> {
+        self.get(name).lines().map(str::trim).filter(|line| !line.is_empty()).collect()
     }
 }
 
@@ -117,29 +130,17 @@ async fn save(view: &View, fields: &Fields) -> Result<RealmDetails, ApiError> {
     let old_rules = original_field_name("rules");
     let map = fields.rules_only_in("rules", &old_rules)?;
     let unmap = fields.rules_only_in(&old_rules, "rules")?;
-    let secret = Some(fields.get("secret").to_owned()).filter(|it| !it.is_empty());
-    match fields.get("realm") {
-        "" => {
-            view.call(AddRealm {
-                realm: fields.get("name").to_owned(),
-                kind: fields.kind(),
-                options,
-                secret,
-                map,
-            })
-            .await
-        }
-        realm => {
-            view.call(SetRealm {
-                realm: realm.to_owned(),
-                options,
-                secret,
-                map,
-                unmap,
-                approve_trust: false,
-            })
-            .await
-        }
+    let secret = match fields.get("secret") {
+        "" => None,
+        secret => Some(secret.to_owned()),
+    };
+
+    if fields.get("realm").is_empty() {
+        let realm = fields.get("name").to_owned();
+        view.call(AddRealm { realm, kind: fields.kind(), options, secret, map }).await
+    } else {
+        let realm = fields.get("realm").to_owned();
+        view.call(SetRealm { realm, options, secret, map, unmap, approve_trust: false }).await
     }
 }
 
@@ -152,23 +153,13 @@ fn render_form(
     let labels = &view.messages().realms;
     let kind = fields.kind();
     let realm = fields.get("realm");
-    let keywords = Vec::from_iter(
-        kind.defaults()
-            .into_iter()
-            .map(|it| (it.0, it.0))
-            .chain(KEYWORDS)
-            .filter(|it| it.1 != "name" || realm.is_empty()),
-    );
-    // An error that begins with an option names it by its label here.
-    let labelled = error.and_then(|error| {
-        let (word, rest) = error.message.split_once(' ')?;
-        let (name, _) = kind.defaults().into_iter().find(|it| it.0 == word)?;
-        Some((name, ApiError::new(error.code, [option_texts(view, name).0, rest].join(" "))))
-    });
-    let located = labelled
-        .as_ref()
-        .map(|(name, error)| FieldError::at(name, error))
-        .or(error.map(|it| FieldError::locate(it, &keywords)));
+
+    let labelled = error.and_then(|error| with_option_label(view, kind, error));
+    let located = match &labelled {
+        Some((name, error)) => Some(FieldError::at(name, error)),
+        None => error.map(|error| FieldError::locate(error, &error_keywords(fields))),
+    };
+
     let title =
         if realm.is_empty() { (labels.add)(type_label(kind)) } else { (labels.edit_title)(realm) };
     let origins = match web_origin(fields.get("public_url")) {
@@ -176,29 +167,62 @@ fn render_form(
         None => view
             .members()
             .iter()
-            .filter_map(|it| web_origin(it.web.as_ref()?))
+            .filter_map(|member| web_origin(member.web.as_ref()?))
             .chain(origin)
             .collect(),
     };
     let name =
         realm_name(realm).or(realm_name(fields.get("name"))).unwrap_or_else(|_| "NAME".to_owned());
-    let is_hidden = |name: &str| {
-        name.starts_with(&original_field_name("")) || ["realm", "type"].contains(&name)
-    };
+    let redirect_urls = origins.iter().map(|origin| redirect_url(origin, &name));
+
     let form = html! {
         (FieldError::render_general(view, located.as_ref()))
         form.panel.form #realm-form method="post" action=(FORM_PATH) {
-            @for (name, value) in fields.0.iter().filter(|it| is_hidden(it.0)) { input type="hidden" name=(name) value=(value); }
+            @for (name, value) in &fields.0 {
+                @if is_hidden(name) { input type="hidden" name=(name) value=(value); }
+            }
             div.body.fields.two { (render_inputs(view, fields, located.as_ref())) }
             div.foot {
                 button.btn.primary { (view.messages().permissions.save) }
                 a.btn href=(Tab::Realms.url()) { (view.messages().shell.cancel) }
             }
         }
-        @if !kind.is_directory() { (render_redirect_urls(view, origins.iter().map(|it| redirect_url(it, &name)))) }
+        @if !kind.is_directory() { (render_redirect_urls(view, redirect_urls)) }
     };
-    let content = html! { header.head { h1 { (title) } } div.stack { (view.render_denied_notice(MANAGE).unwrap_or(form)) } };
+    let content = html! {
+        header.head { h1 { (title) } }
+        div.stack { (view.render_denied_notice(MANAGE).unwrap_or(form)) }
+    };
     render_realm_layout(view, &title, &content, error)
+}
+
+fn is_hidden(name: &str) -> bool {
+    name.starts_with(&original_field_name("")) || ["realm", "type"].contains(&name)
+}
+
+/// If an error begins with the name of an option, returns that option, and the error with the
+/// option's label in place of its name.
+fn with_option_label(
+    view: &View,
+    kind: RealmType,
+    error: &ApiError,
+) -> Option<(&'static str, ApiError)> {
+    let (word, rest) = error.message.split_once(' ')?;
+    let (name, _) = kind.defaults().into_iter().find(|(name, _)| *name == word)?;
+    let (label, _) = option_texts(view, name);
+    Some((name, ApiError::new(error.code, [label, rest].join(" "))))
+}
+
+/// Returns the words to look for in an error, each with the field that it stands for.
+fn error_keywords(fields: &Fields) -> Vec<(&'static str, &'static str)> {
+    let mut keywords: Vec<_> =
+        fields.kind().defaults().into_iter().map(|(name, _)| (name, name)).collect();
+    keywords.extend(KEYWORDS);
+    // Only the form for a new realm has a field for the name.
+    if !fields.get("realm").is_empty() {
+        keywords.retain(|(_, field)| *field != "name");
+    }
+    keywords
 }
 
 fn render_inputs(view: &View, fields: &Fields, error: Option<&FieldError<'_>>) -> Markup {
@@ -210,23 +234,35 @@ fn render_inputs(view: &View, fields: &Fields, error: Option<&FieldError<'_>>) -
         is_required: kind.required().contains(&name),
         ..Input::new(name, label, fields.get(name))
     };
-    let secret = (
-        if kind.is_directory() { labels.bind_password } else { labels.client_secret },
-        if is_new { "" } else { labels.secret_help },
-    );
+    let name_label = view.messages().permissions.name;
+    let secret_label =
+        if kind.is_directory() { labels.bind_password } else { labels.client_secret };
+    let secret_help = if is_new { "" } else { labels.secret_help };
+    let autocreates = fields.get("autocreate") == "true";
+    let is_enabled = fields.get("enabled") == "true";
+
     let rules = html! {
-        textarea.mono #rules name="rules" rows="4" spellcheck="false" aria-invalid=[FieldError::is_about(error, "rules").then_some("true")] { (fields.get("rules")) }
+        textarea.mono #rules name="rules" rows="4" spellcheck="false"
+            aria-invalid=[FieldError::is_about(error, "rules").then_some("true")] {
+            (fields.get("rules"))
+        }
         (FieldError::render_at(view, error, "rules", "rules"))
     };
     html! {
-        @if is_new { (input("name", (view.messages().permissions.name, labels.name_help)).required().render(view, error)) }
+        @if is_new {
+            (input("name", (name_label, labels.name_help)).required().render(view, error))
+        }
         @for (name, _) in kind.defaults() {
             (input(name, option_texts(view, name)).render(view, error))
-            @if ["client_id", "bind_dn"].contains(&name) { (input("secret", secret).secret().render(view, error)) }
+            @if ["client_id", "bind_dn"].contains(&name) {
+                (input("secret", (secret_label, secret_help)).secret().render(view, error))
+            }
         }
         div.wide { (render_field("rules", labels.rules, labels.rules_help, &rules)) }
-        div.wide { (render_checkbox("autocreate", labels.autocreate, labels.autocreate_help, fields.get("autocreate") == "true")) }
-        div.wide { (render_checkbox("enabled", labels.enabled, "", fields.get("enabled") == "true")) }
+        div.wide {
+            (render_checkbox("autocreate", labels.autocreate, labels.autocreate_help, autocreates))
+        }
+        div.wide { (render_checkbox("enabled", labels.enabled, "", is_enabled)) }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The table of realms, and the parts that their pages share.
 
+use std::collections::BTreeSet;
+
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::doctor::{Finding, Level};
@@ -14,7 +16,7 @@ use crate::permissions::tabs::Tab;
 use crate::table::Column;
 use crate::view::View;
 
-/// With the parameter `realm` it edits that realm, and with `type` it adds one.
+/// The path of the form. The parameter `realm` edits that realm, and `type` adds a realm.
 pub(super) const FORM_PATH: &str = "/edit-realm";
 
 pub(super) const MANAGE: Right<'static> = Verb::modify(Area::Access).on(Resource::Root);
@@ -27,9 +29,10 @@ pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
         Err(error) => return view.render_error(&error),
     };
     let headings = [labels.realm, labels.kind, labels.provider, labels.users, labels.status];
-    let columns = Vec::from_iter(
-        headings.into_iter().map(|it| Column::new("", it)).chain([Column::actions(view)]),
-    );
+    let mut columns: Vec<_> =
+        headings.into_iter().map(|heading| Column::new("", heading)).collect();
+    columns.push(Column::actions(view));
+
     html! {
         section.panel #realms {
             header { h2 { (labels.realms) } }
@@ -40,9 +43,13 @@ pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
                     tbody {
                         @for realm in &realms {
                             tr data-key=(realm.realm) {
-                                td.lead-c data-th=(labels.realm) { a href={ "/realms/" (realm.realm) } { b { (realm.realm) } } }
+                                td.lead-c data-th=(labels.realm) {
+                                    a href={ "/realms/" (realm.realm) } { b { (realm.realm) } }
+                                }
                                 td data-th=(labels.kind) { (type_label(realm.kind)) }
-                                td.break data-th=(labels.provider) { (realm.options.destinations().join(" ")) }
+                                td.break data-th=(labels.provider) {
+                                    (realm.options.destinations().join(" "))
+                                }
                                 td data-th=(labels.users) { (realm.users) }
                                 td data-th=(labels.status) { (render_status(view, realm)) }
                                 td.do { @if may_manage { (render_buttons(view, realm)) } }
@@ -54,7 +61,9 @@ pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
             @if may_manage {
                 div.foot {
                     @for kind in RealmType::ALL {
-                        a.btn.s-btn href={ (FORM_PATH) "?type=" (kind.as_str()) } { ((labels.add)(type_label(kind))) }
+                        a.btn.s-btn href={ (FORM_PATH) "?type=" (kind.as_str()) } {
+                            ((labels.add)(type_label(kind)))
+                        }
                     }
                 }
             }
@@ -67,7 +76,8 @@ pub(in crate::permissions) async fn build_removal_confirmation(
     name: &str,
 ) -> Option<AccessConfirmation> {
     let labels = &view.messages().realms;
-    let title = (labels.remove_title)(&find_realm(view, name).await.ok()?.realm);
+    let details = find_realm(view, name).await.ok()?;
+    let title = (labels.remove_title)(&details.realm);
     Some(AccessConfirmation {
         explanation: html! { p { (labels.remove_means) } },
         button: title.clone(),
@@ -77,12 +87,17 @@ pub(in crate::permissions) async fn build_removal_confirmation(
 }
 
 pub(super) async fn find_realm(view: &View, name: &str) -> Result<RealmDetails, ApiError> {
-    let found = view.call(ListRealms {}).await?.into_iter().find(|it| it.realm == name);
-    found.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "this object no longer exists"))
+    let realm = view.call(ListRealms {}).await?.into_iter().find(|details| details.realm == name);
+    realm.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "this object no longer exists"))
 }
 
 pub(super) fn type_label(kind: RealmType) -> &'static str {
-    ["OpenID Connect", "LDAP", "Active Directory", "FreeIPA"][kind as usize]
+    match kind {
+        RealmType::Oidc => "OpenID Connect",
+        RealmType::Ldap => "LDAP",
+        RealmType::Ad => "Active Directory",
+        RealmType::Freeipa => "FreeIPA",
+    }
 }
 
 pub(super) fn render_buttons(view: &View, realm: &RealmDetails) -> Markup {
@@ -96,20 +111,29 @@ pub(super) fn render_buttons(view: &View, realm: &RealmDetails) -> Markup {
 /// Renders the worst problem's level, or else when the realm was last seen to work.
 pub(super) fn render_status(view: &View, realm: &RealmDetails) -> Markup {
     let labels = &view.messages().realms;
+    let worst_level = realm.problems.iter().map(|problem| problem.level).max();
+    let success_label =
+        if realm.kind.is_directory() { labels.last_sync } else { labels.last_sign_in };
     html! {
-        @match (realm.problems.iter().map(|it| it.level).max(), &realm.last_success) {
-            (Some(level), _) => (render_level(view, level)),
-            _ if realm.options.enabled == Some(false) => span.s.refuses { (labels.disabled) },
-            (None, Some(time)) => span { (if realm.kind.is_directory() { labels.last_sync } else { labels.last_sign_in }) " " (view.render_time(time)) },
-            (None, None) => span.soft { (labels.unknown) },
+        @if let Some(level) = worst_level {
+            (render_level(view, level))
+        } @else if realm.options.enabled == Some(false) {
+            span.s.refuses { (labels.disabled) }
+        } @else if let Some(time) = &realm.last_success {
+            span { (success_label) " " (view.render_time(time)) }
+        } @else {
+            span.soft { (labels.unknown) }
         }
     }
 }
 
 fn render_level(view: &View, level: Level) -> Markup {
     let labels = &view.messages().realms;
-    let (class, label) =
-        [("pass", labels.ok), ("warn", labels.warning), ("fail", labels.failed)][level as usize];
+    let (class, label) = match level {
+        Level::Ok => ("pass", labels.ok),
+        Level::Warning => ("warn", labels.warning),
+        Level::Failed => ("fail", labels.failed),
+    };
     html! { span.s.(class) { (label) } }
 }
 
@@ -123,7 +147,9 @@ pub(super) fn render_findings(view: &View, findings: &[Finding]) -> Markup {
                         td.break {
                             div {
                                 p { (view.render_message(&finding.message)) }
-                                @if let Some(remedy) = &finding.remedy { p.soft { (view.render_message(remedy)) } }
+                                @if let Some(remedy) = &finding.remedy {
+                                    p.soft { (view.render_message(remedy)) }
+                                }
                             }
                         }
                     }
@@ -135,7 +161,7 @@ pub(super) fn render_findings(view: &View, findings: &[Finding]) -> Markup {
 
 pub(super) fn render_redirect_urls(view: &View, urls: impl IntoIterator<Item = String>) -> Markup {
     let labels = &view.messages().realms;
-    let urls = std::collections::BTreeSet::from_iter(urls);
+    let urls: BTreeSet<_> = urls.into_iter().collect();
     html! {
         section.panel #redirects {
             header { h2 { (labels.redirects) } }
@@ -153,6 +179,9 @@ pub(super) fn render_realm_layout(
     content: &Markup,
     error: Option<&ApiError>,
 ) -> Response {
-    let content = html! { p.crumb { a href=(Tab::Realms.url()) { (view.messages().realms.realms) } } (content) };
+    let content = html! {
+        p.crumb { a href=(Tab::Realms.url()) { (view.messages().realms.realms) } }
+        (content)
+    };
     with_error_status(error, view.page_with_sidebar(title, "permissions", None, &content))
 }

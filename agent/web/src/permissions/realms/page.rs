@@ -29,19 +29,14 @@ pub(super) async fn show_realm(
 ) -> Response {
     match find_realm(&view, &name).await {
         Ok(realm) => {
-            render_page(
-                &view,
-                &realm,
-                origin,
-                &SubmittedFields::default(),
-                Ok(realm.problems.clone()),
-            )
-            .await
+            let fields = SubmittedFields::default();
+            render_page(&view, &realm, origin, &fields, Ok(realm.problems.clone())).await
         }
         Err(error) => view.render_error_page(&error),
     }
 }
 
+/// Syncs the realm, links a user or tests the realm, depending on the button that was pressed.
 pub(super) async fn run_action(
     view: View,
     Path(name): Path<String>,
@@ -54,36 +49,37 @@ pub(super) async fn run_action(
     };
     let realm = details.realm.clone();
     let text = |name| fields.non_empty_value(name);
-    let result = match fields.field_value("do") {
-        "sync" => view.call(SyncRealm { realm, force: false }).await.map(|_| None),
-        "link" => view
-            .call(LinkUser {
+
+    let error = match fields.field_value("do") {
+        "sync" => view.call(SyncRealm { realm, force: false }).await.err(),
+        "link" => {
+            let request = LinkUser {
                 realm,
                 user: text("user").unwrap_or_default(),
                 login: text("login"),
                 subject: text("subject"),
                 replace: fields.field_value("replace") == "true",
-            })
-            .await
-            .map(|_| None),
-        _ => view
-            .call(TestRealm {
-                realm,
-                login: text("sample"),
-                url: origin.clone().filter(|_| returns_to_origin(&details)),
-            })
-            .await
-            .map(Some),
+            };
+            view.call(request).await.err()
+        }
+        _ => {
+            let url = return_origin(&details, origin.clone());
+            let findings = view.call(TestRealm { realm, login: text("sample"), url }).await;
+            return render_page(&view, &details, origin, &fields, findings).await;
+        }
     };
-    match result.transpose() {
+    match error {
         None => Redirect::to(&format!("/realms/{}", details.realm)).into_response(),
-        Some(result) => render_page(&view, &details, origin, &fields, result).await,
+        Some(error) => render_page(&view, &details, origin, &fields, Err(error)).await,
     }
 }
 
-/// Whether the provider sends users back to whichever address they have opened.
-fn returns_to_origin(realm: &RealmDetails) -> bool {
-    !realm.kind.is_directory() && realm.options.public_url.is_none()
+/// Returns `origin` if the provider sends users back to whichever address they have opened.
+fn return_origin(realm: &RealmDetails, origin: Option<String>) -> Option<String> {
+    if realm.kind.is_directory() || realm.options.public_url.is_some() {
+        return None;
+    }
+    origin
 }
 
 async fn render_page(
@@ -97,12 +93,22 @@ async fn render_page(
     let may_manage = view.denial_reason(MANAGE).is_none();
     let findings = result.as_ref().unwrap_or(&realm.problems);
     let is_directory = realm.kind.is_directory();
-    let own_url =
-        origin.filter(|_| returns_to_origin(realm)).map(|it| redirect_url(&it, &realm.realm));
+    let mut redirect_urls = realm.redirect_urls.clone();
+    if let Some(origin) = return_origin(realm, origin) {
+        redirect_urls.push(redirect_url(&origin, &realm.realm));
+    }
     let users = render_users(view, realm, fields).await;
+    let sample_input = Input::new("sample", labels.sample, fields.field_value("sample"));
+
     let content = html! {
         header.head {
-            div { h1 { (realm.realm) } ul.facts { li { (type_label(realm.kind)) } li { (render_status(view, realm)) } } }
+            div {
+                h1 { (realm.realm) }
+                ul.facts {
+                    li { (type_label(realm.kind)) }
+                    li { (render_status(view, realm)) }
+                }
+            }
             @if may_manage { div.acts { (render_buttons(view, realm)) } }
         }
         div.stack {
@@ -112,7 +118,7 @@ async fn render_page(
                     header { h2 { (labels.checks) } }
                     @if !findings.is_empty() { (render_findings(view, findings)) }
                     @if may_manage && is_directory {
-                        div.body.fields.two { (Input::new("sample", labels.sample, fields.field_value("sample")).render(view, None)) }
+                        div.body.fields.two { (sample_input.render(view, None)) }
                     }
                     @if may_manage {
                         div.foot {
@@ -122,7 +128,7 @@ async fn render_page(
                     }
                 }
             }
-            @if !is_directory { (render_redirect_urls(view, realm.redirect_urls.iter().cloned().chain(own_url))) }
+            @if !is_directory { (render_redirect_urls(view, redirect_urls)) }
             (users)
             (render_options(view, realm))
         }
@@ -133,12 +139,8 @@ async fn render_page(
 async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
     let labels = &view.messages().realms;
     let mut users = view.visible_items(Detailed(ListUsers {})).await;
-    users.retain(|it| it.realm.as_ref().is_some_and(|it| it.name == realm.realm));
-    let input = |name, label, help| Input::new(name, label, fields.field_value(name)).help(help);
-    let key = match realm.kind.is_directory() {
-        true => input("login", labels.login, labels.login_help),
-        false => input("subject", labels.subject, labels.subject_help),
-    };
+    users.retain(|user| user.realm.as_ref().is_some_and(|link| link.name == realm.realm));
+
     html! {
         section.panel #users {
             header { h2 { (labels.users) } }
@@ -147,8 +149,11 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
                 table.cards {
                     tbody {
                         @for details in &users {
+                            @let user_page = PermissionsPage::User(details.user.id.clone());
                             tr data-key=(details.user.id) {
-                                td.lead-c { a href=(PermissionsPage::User(details.user.id.clone()).path()) { b { (details.user.name) } } }
+                                td.lead-c {
+                                    a href=(user_page.path()) { b { (details.user.name) } }
+                                }
                                 td { (details.all_groups().join(", ")) }
                                 td { (render_account_status(view, details)) }
                             }
@@ -156,18 +161,33 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
                     }
                 }
             }
-            @if view.denial_reason(MANAGE).is_none() {
-                details open[fields.field_value("do") == "link"] data-key="link" {
-                    summary.foot.opens-form { span.btn.s-btn { (labels.link_user) } }
-                    form.body method="post" action={ "/realms/" (realm.realm) } {
-                        div.fields.two {
-                            (input("user", view.messages().sign_in.user, labels.link_help).required().render(view, None))
-                            (key.render(view, None))
-                            div.wide { (render_checkbox("replace", labels.replace, labels.replace_help, false)) }
-                        }
-                        button.btn.primary name="do" value="link" { (labels.link) }
+            @if view.denial_reason(MANAGE).is_none() { (render_link_form(view, realm, fields)) }
+        }
+    }
+}
+
+fn render_link_form(view: &View, realm: &RealmDetails, fields: &SubmittedFields) -> Markup {
+    let labels = &view.messages().realms;
+    let input = |name, label, help| Input::new(name, label, fields.field_value(name)).help(help);
+    let user_input = input("user", view.messages().sign_in.user, labels.link_help).required();
+    let key_input = if realm.kind.is_directory() {
+        input("login", labels.login, labels.login_help)
+    } else {
+        input("subject", labels.subject, labels.subject_help)
+    };
+
+    html! {
+        details open[fields.field_value("do") == "link"] data-key="link" {
+            summary.foot.opens-form { span.btn.s-btn { (labels.link_user) } }
+            form.body method="post" action={ "/realms/" (realm.realm) } {
+                div.fields.two {
+                    (user_input.render(view, None))
+                    (key_input.render(view, None))
+                    div.wide {
+                        (render_checkbox("replace", labels.replace, labels.replace_help, false))
                     }
                 }
+                button.btn.primary name="do" value="link" { (labels.link) }
             }
         }
     }
@@ -176,12 +196,23 @@ async fn render_users(view: &View, realm: &RealmDetails, fields: &SubmittedField
 fn render_options(view: &View, realm: &RealmDetails) -> Markup {
     let labels = &view.messages().realms;
     let options = realm.options.to_map();
-    let texts = realm.kind.defaults().into_iter().filter_map(|(name, _)| {
-        Some((option_texts(view, name).0, options.get(name)?.as_str()?.to_owned()))
-    });
-    let rules =
-        realm.rules.iter().map(|rule| (labels.rules, format!("{} → {}", rule.from, rule.group)));
-    let trust = realm.trusted_cas.iter().map(|path| (labels.trusted_ca, path.clone()));
+
+    let mut rows = Vec::new();
+    for (name, _) in realm.kind.defaults() {
+        if let Some(value) = options.get(name)
+            && let Some(text) = value.as_str()
+        {
+            let (label, _) = option_texts(view, name);
+            rows.push((label, text.to_owned()));
+        }
+    }
+    for rule in &realm.rules {
+        rows.push((labels.rules, format!("{} → {}", rule.from, rule.group)));
+    }
+    for path in &realm.trusted_cas {
+        rows.push((labels.trusted_ca, path.clone()));
+    }
+
     let autocreate =
         if realm.options.autocreate == Some(true) { labels.enabled } else { labels.disabled };
     html! {
@@ -189,7 +220,9 @@ fn render_options(view: &View, realm: &RealmDetails) -> Markup {
             header { h2 { (labels.options) } }
             table.cards {
                 tbody {
-                    @for (label, value) in texts.chain(rules).chain(trust) { tr { td.lead-c { (label) } td { code.break { (value) } } } }
+                    @for (label, value) in rows {
+                        tr { td.lead-c { (label) } td { code.break { (value) } } }
+                    }
                     tr { td.lead-c { (labels.autocreate) } td { (autocreate) } }
                 }
             }
