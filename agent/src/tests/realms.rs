@@ -59,30 +59,18 @@ async fn secret_goes_to_no_new_address_and_is_never_shown() {
 #[tokio::test]
 async fn no_write_to_the_settings_makes_a_realm() {
     let agent = Agent::start_with_cluster().await;
-    let fields = json!({"definition": {"type": "oidc", "options": {"issuer": "https://127.0.0.1:0", "client_id": "x"}, "rules": []}});
+    let options = json!({"issuer": "https://127.0.0.1:0", "client_id": "x"});
+    let fields = json!({"definition": {"type": "oidc", "options": options, "rules": []}});
     for (path, status) in
         [("@access/realm/corp", 409), ("access/realm/corp", 200), ("realms/corp", 200)]
     {
-        assert_eq!(
-            agent
-                .request(
-                    &format!("PATCH /api/v1/settings/{path}"),
-                    &json!({"set": fields}).to_string()
-                )
-                .await
-                .status,
-            status
-        );
-        assert_eq!(
-            agent
-                .request(
-                    "POST /api/v1/apply",
-                    &json!({"documents": [{"path": path, "fields": fields}]}).to_string()
-                )
-                .await
-                .status,
-            status
-        );
+        let body = json!({"set": fields}).to_string();
+        let patched = agent.request(&format!("PATCH /api/v1/settings/{path}"), &body).await;
+        assert_eq!(patched.status, status);
+
+        let body = json!({"documents": [{"path": path, "fields": fields}]}).to_string();
+        let applied = agent.request("POST /api/v1/apply", &body).await;
+        assert_eq!(applied.status, status);
     }
     assert_eq!(agent.run_cli_ok("realm list --json").await.json(), json!([]));
 }
