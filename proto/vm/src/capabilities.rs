@@ -1,6 +1,7 @@
 //! What libvirt can run on a host (libvirt's `formatcaps.rst` and `formatdomaincaps.rst`).
 
 use peerage_guest::vm::ByteSize;
+use roxmltree::Node;
 
 use crate::xml::{parse, select, value};
 use crate::{Result, fail};
@@ -43,40 +44,53 @@ impl Capabilities {
     pub fn parse(host_xml: &str, domain_xml: impl FnOnce(&str) -> Result<String>) -> Result<Self> {
         let host = parse(host_xml)?;
         let arches = select(host.root_element(), "guest/arch");
-        let Some(arch) = arches.into_iter().find(|it| it.attribute("name") == Some("x86_64"))
+        let Some(arch) = arches.into_iter().find(|arch| arch.attribute("name") == Some("x86_64"))
         else {
             fail!(
                 Refused,
                 "libvirt cannot run x86-64 VMs on this host: install the package qemu-system-x86"
             );
         };
-        let kvm = select(arch, "domain").iter().any(|it| it.attribute("type") == Some("kvm"));
+        let kvm =
+            select(arch, "domain").iter().any(|domain| domain.attribute("type") == Some("kvm"));
         let labels = select(host.root_element(), "host/secmodel/baselabel");
-        let qemu_user = labels.iter().find_map(|label| {
-            let (user, group) = label.text()?.split_once(':')?;
-            Some((user.parse().ok()?, group.parse().ok()?))
-        });
-        let domain_xml = domain_xml(if kvm { "kvm" } else { "qemu" })?;
-        let domain = parse(&domain_xml)?;
-        let domain = domain.root_element();
-        let lists = |path, wanted| select(domain, path).iter().any(|it| it.text() == Some(wanted));
-        let models = select(domain, "cpu/mode/model");
-        let usable = models.iter().filter(|it| it.attribute("usable") == Some("yes"));
-        let mut cpus = Vec::from_iter(usable.filter_map(|it| it.text()).map(str::to_owned));
-        cpus.extend(kvm.then(|| "host".to_owned()));
+        let qemu_user = labels.into_iter().find_map(parse_user_and_group);
+        let machines = select(arch, "machine");
+
+        let xml = domain_xml(if kvm { "kvm" } else { "qemu" })?;
+        let document = parse(&xml)?;
+        let domain = document.root_element();
+        let mut cpus = usable_cpu_models(domain);
+        if kvm {
+            cpus.push("host".to_owned());
+        }
         cpus.sort();
+
         Ok(Self {
             kvm,
             qemu_user: qemu_user.unwrap_or_default(),
             machine: value(domain, "machine").unwrap_or("q35").to_owned(),
-            machines: select(arch, "machine")
-                .iter()
-                .filter_map(|it| it.text())
-                .map(str::to_owned)
-                .collect(),
+            machines: machines.iter().filter_map(Node::text).map(str::to_owned).collect(),
             cpus,
-            uefi: lists("os/enum/value", "efi"),
-            tpm: lists("devices/tpm/enum/value", "emulator"),
+            uefi: has_text(domain, "os/enum/value", "efi"),
+            tpm: has_text(domain, "devices/tpm/enum/value", "emulator"),
         })
     }
+}
+
+/// Parses a security label of the form `UID:GID`.
+fn parse_user_and_group(label: Node<'_, '_>) -> Option<(u32, u32)> {
+    let (user, group) = label.text()?.split_once(':')?;
+    Some((user.parse().ok()?, group.parse().ok()?))
+}
+
+fn usable_cpu_models(domain: Node<'_, '_>) -> Vec<String> {
+    let models = select(domain, "cpu/mode/model");
+    let usable = models.iter().filter(|model| model.attribute("usable") == Some("yes"));
+    usable.filter_map(Node::text).map(str::to_owned).collect()
+}
+
+/// Returns whether any element at `path` has this text.
+fn has_text(from: Node<'_, '_>, path: &str, text: &str) -> bool {
+    select(from, path).iter().any(|node| node.text() == Some(text))
 }

@@ -8,7 +8,7 @@ use roxmltree::Node;
 use crate::Result;
 use crate::obstacles::find_obstacles;
 use crate::render::{SEED_ALIAS, VLAN_MARK, domain_xml};
-use crate::spec::{CDROM, Disk, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
+use crate::spec::{CDROM, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
 use crate::xml::{parse, select, value};
 
 /// The definition of a domain, or its state while it runs.
@@ -65,6 +65,15 @@ pub struct Port {
     boot_order: Option<u32>,
 }
 
+/// A device from which a domain could boot.
+struct BootDevice {
+    /// Its name in a spec.
+    name: String,
+    /// Its kind in `<os><boot>`.
+    kind: &'static str,
+    order: Option<u32>,
+}
+
 impl Domain {
     /// Parses the XML.
     ///
@@ -73,37 +82,60 @@ impl Domain {
     pub fn parse(xml: &str) -> Result<Self> {
         let document = parse(xml)?;
         let root = document.root_element();
-        let all = select(root, "devices/disk");
-        let drives = |kind| {
-            let found = all.iter().filter(move |it| it.attribute("device") == Some(kind));
-            found.filter(|it| value(**it, "alias@name") != Some(SEED_ALIAS)).map(|it| drive(*it))
-        };
+        let disk_nodes = select(root, "devices/disk");
+        let boot_nodes = select(root, "os/boot");
         let ports = select(root, "devices/interface").into_iter().zip(0..=u8::MAX);
         Ok(Self {
             name: text(root, "name").unwrap_or_default(),
             title: text(root, "title"),
             description: text(root, "description"),
-            platform: platform(root),
-            disks: drives("disk").collect(),
-            cd: drives("cdrom").next(),
-            ports: ports.map(|(node, position)| port(node, position)).collect(),
-            sources: all.iter().flat_map(Node::descendants).filter_map(source).collect(),
+            platform: parse_platform(root),
+            disks: parse_drives(&disk_nodes, "disk"),
+            cd: parse_drives(&disk_nodes, "cdrom").into_iter().next(),
+            ports: ports.map(|(node, position)| parse_port(node, position)).collect(),
+            sources: disk_nodes.iter().flat_map(Node::descendants).filter_map(source).collect(),
             obstacles: find_obstacles(root),
             is_incoming: !select(root, "metadata/incoming").is_empty(),
-            boot_kinds: select(root, "os/boot").iter().filter_map(|it| text(*it, "@dev")).collect(),
+            boot_kinds: boot_nodes.iter().filter_map(|node| text(*node, "@dev")).collect(),
         })
     }
 
     /// Returns its boot order, with the names that the disks have in `spec`.
     pub fn boot(&self, spec: &VmSpec) -> Vec<String> {
-        let disks = self.disks.iter().map(|it| (it.boot_order, "hd", disk_name(spec, it)));
-        let cd = self.cd.iter().map(|it| (it.boot_order, "cdrom", CDROM.to_owned()));
-        let nics = self.ports.iter().map(|it| (it.boot_order, "network", it.nic.name()));
-        let mut devices = Vec::from_iter(disks.chain(cd).chain(nics));
-        devices.sort_by_key(|(order, ..)| *order);
-        let by_kind =
-            self.boot_kinds.iter().filter_map(|kind| devices.iter().find(|it| it.1 == kind));
-        devices.iter().filter(|it| it.0.is_some()).chain(by_kind).map(|it| it.2.clone()).collect()
+        let mut devices = Vec::new();
+        for disk in &self.disks {
+            devices.push(BootDevice {
+                name: disk_name(spec, disk),
+                kind: "hd",
+                order: disk.boot_order,
+            });
+        }
+        if let Some(cd) = &self.cd {
+            devices.push(BootDevice {
+                name: CDROM.to_owned(),
+                kind: "cdrom",
+                order: cd.boot_order,
+            });
+        }
+        for port in &self.ports {
+            devices.push(BootDevice {
+                name: port.nic.name(),
+                kind: "network",
+                order: port.boot_order,
+            });
+        }
+        devices.sort_by_key(|device| device.order);
+
+        // The order is given by a number on each device, or by a list of kinds. A kind stands for
+        // the first device of that kind.
+        let numbered = devices.iter().filter(|device| device.order.is_some());
+        let mut names: Vec<String> = numbered.map(|device| device.name.clone()).collect();
+        for kind in &self.boot_kinds {
+            if let Some(device) = devices.iter().find(|device| device.kind == kind) {
+                names.push(device.name.clone());
+            }
+        }
+        names
     }
 
     /// Returns what would change if the domain were defined from `spec`.
@@ -113,7 +145,7 @@ impl Domain {
     pub fn differences(&self, spec: &VmSpec) -> Result<Vec<PendingChange>> {
         let current = self.summary(spec);
         let next = Self::parse(&domain_xml(spec, ""))?.summary(spec);
-        let items = BTreeSet::from_iter(current.keys().chain(next.keys()));
+        let items: BTreeSet<&String> = current.keys().chain(next.keys()).collect();
         let changes = items.into_iter().map(|item| PendingChange {
             item: item.clone(),
             current: current.get(item).cloned(),
@@ -127,49 +159,69 @@ impl Domain {
         let Platform { memory, cores, cpu, .. } = self.platform.clone();
         // libvirt has replaced host-model with a model and a list of features.
         let cpu = if spec.platform.cpu == "host-model" { spec.platform.cpu.clone() } else { cpu };
-        let disk =
-            |it: &Disk| Disk { is_detached: !self.sources.contains(&it.path()), ..it.clone() };
+        let mut disks = spec.disks.clone();
+        for disk in &mut disks {
+            disk.is_detached = !self.sources.contains(&disk.path());
+        }
+        let cd = match &spec.cd {
+            Some(image) if self.sources.contains(&image.path()) => Some(image.clone()),
+            _ => None,
+        };
         VmSpec {
             platform: Platform { memory, cores, cpu, ..spec.platform.clone() },
-            disks: spec.disks.iter().map(disk).collect(),
-            nics: self.ports.iter().map(|it| it.nic.clone()).collect(),
-            cd: spec.cd.clone().filter(|it| self.sources.contains(&it.path())),
+            disks,
+            nics: self.ports.iter().map(|port| port.nic.clone()).collect(),
+            cd,
             boot: self.boot(spec),
             ..spec.clone()
         }
     }
 
+    /// Returns each item of the hardware as text, so that two domains can be compared.
     fn summary(&self, spec: &VmSpec) -> BTreeMap<String, String> {
         let platform = &self.platform;
-        let items = [
-            ("memory", Some(platform.memory.aligned().to_string())),
-            ("cores", Some(platform.cores.to_string())),
-            // libvirt replaces host-model with a model when the domain starts.
-            ("cpu", Some(platform.cpu.clone()).filter(|_| spec.platform.cpu != "host-model")),
-            ("machine", Some(platform.machine.clone())),
-            ("kvm", Some(platform.kvm.to_string())),
-            ("uefi", Some((platform.firmware != Firmware::Bios).to_string())),
-            ("tpm", Some(platform.tpm.to_string())),
-            ("localtime", Some((platform.os == OsType::Windows).to_string())),
-            ("boot", Some(self.boot(spec).join(","))),
-            (CDROM, self.cd.as_ref().map(|it| it.path.clone()).filter(|it| !it.is_empty())),
-        ];
-        let disks = self
-            .disks
-            .iter()
-            .map(|it| (disk_name(spec, it), format!("{},bus={}", it.path, it.bus)));
-        let nics = self.ports.iter().map(|Port { nic, .. }| {
-            let tag = nic.tag.map(|it| format!(",tag={it}")).unwrap_or_default();
-            let mtu = nic.mtu.map(|it| format!(",mtu={it}")).unwrap_or_default();
-            (nic.name(), format!("{}{tag}{mtu},{}={}", nic.network, nic.model, nic.mac))
-        });
-        let items = items.into_iter().filter_map(|(item, value)| Some((item.to_owned(), value?)));
-        items.chain(disks).chain(nics).collect()
+        let mut items = BTreeMap::from([
+            ("memory".to_owned(), platform.memory.aligned().to_string()),
+            ("cores".to_owned(), platform.cores.to_string()),
+            ("machine".to_owned(), platform.machine.clone()),
+            ("kvm".to_owned(), platform.kvm.to_string()),
+            ("uefi".to_owned(), (platform.firmware != Firmware::Bios).to_string()),
+            ("tpm".to_owned(), platform.tpm.to_string()),
+            ("localtime".to_owned(), (platform.os == OsType::Windows).to_string()),
+            ("boot".to_owned(), self.boot(spec).join(",")),
+        ]);
+        // libvirt replaces host-model with a model when the domain starts.
+        if spec.platform.cpu != "host-model" {
+            items.insert("cpu".to_owned(), platform.cpu.clone());
+        }
+
+        if let Some(cd) = &self.cd
+            && !cd.path.is_empty()
+        {
+            items.insert(CDROM.to_owned(), cd.path.clone());
+        }
+        for disk in &self.disks {
+            items.insert(disk_name(spec, disk), format!("{},bus={}", disk.path, disk.bus));
+        }
+        for port in &self.ports {
+            items.insert(port.nic.name(), nic_summary(&port.nic));
+        }
+        items
     }
 }
 
+fn nic_summary(nic: &Nic) -> String {
+    let tag = nic.tag.map(|tag| format!(",tag={it}", it = tag)).unwrap_or_default();
+    let mtu = nic.mtu.map(|mtu| format!(",mtu={it}", it = mtu)).unwrap_or_default();
+    format!("{}{tag}{mtu},{}={}", nic.network, nic.model, nic.mac)
+}
+
+/// Returns the name of a drive in `spec`, or its name in libvirt if the spec lacks the drive.
 fn disk_name(spec: &VmSpec, drive: &Drive) -> String {
-    spec.disk_at(&drive.path).map_or_else(|| drive.target.clone(), |disk| disk.name())
+    match spec.disk_at(&drive.path) {
+        Some(disk) => disk.name(),
+        None => drive.target.clone(),
+    }
 }
 
 fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
@@ -184,56 +236,78 @@ fn source(node: Node<'_, '_>) -> Option<String> {
     text(node, "source@file").or_else(|| text(node, "source@dev"))
 }
 
-fn platform(root: Node<'_, '_>) -> Platform {
-    let is = |path, wanted| value(root, path) == Some(wanted);
-    let flash = |path| {
-        let node = *select(root, path).first()?;
-        Some(FirmwareFile { path: text(node, "")?, format: text(node, "@format") })
-    };
-    let loader = flash("os/loader");
+fn parse_platform(root: Node<'_, '_>) -> Platform {
+    let has_value = |path, expected| value(root, path) == Some(expected);
+
+    let loader = parse_firmware_file(root, "os/loader");
+    let is_uefi = has_value("os@firmware", "efi") || loader.is_some();
     // Without a choice, libvirt selects a firmware with Secure Boot.
-    let is_secure = is("os/loader@secure", "yes")
-        || (loader.is_none() && !is("os/firmware/feature@enabled", "no"));
-    let firmware = match (is("os@firmware", "efi") || loader.is_some(), is_secure) {
-        (false, _) => Firmware::Bios,
-        (true, false) => Firmware::Uefi,
-        (true, true) => Firmware::UefiSecure,
+    let is_secure = has_value("os/loader@secure", "yes")
+        || (loader.is_none() && !has_value("os/firmware/feature@enabled", "no"));
+    let firmware = if !is_uefi {
+        Firmware::Bios
+    } else if is_secure {
+        Firmware::UefiSecure
+    } else {
+        Firmware::Uefi
     };
+
+    let memory_kib: u64 = number(root, "memory").unwrap_or(0);
     let cpu = match value(root, "cpu@mode") {
         Some("host-passthrough") => "host",
         Some("host-model") => "host-model",
         _ => value(root, "cpu/model").unwrap_or("qemu64"),
     };
     Platform {
-        memory: ByteSize(number(root, "memory").unwrap_or(0u64).saturating_mul(1024)),
+        memory: ByteSize(memory_kib.saturating_mul(1024)),
         cores: number(root, "vcpu").unwrap_or(1),
         cpu: cpu.to_owned(),
         machine: text(root, "os/type@machine").unwrap_or_default(),
-        kvm: is("@type", "kvm"),
-        os: if is("clock@offset", "localtime") { OsType::Windows } else { OsType::Linux },
+        kvm: has_value("@type", "kvm"),
+        os: if has_value("clock@offset", "localtime") { OsType::Windows } else { OsType::Linux },
         firmware,
-        nvram: flash("os/nvram"),
+        nvram: parse_firmware_file(root, "os/nvram"),
         loader,
         nvram_template: text(root, "os/nvram@template"),
         tpm: !select(root, "devices/tpm").is_empty(),
     }
 }
 
-fn drive(node: Node<'_, '_>) -> Drive {
+fn parse_firmware_file(root: Node<'_, '_>, path: &str) -> Option<FirmwareFile> {
+    let node = *select(root, path).first()?;
+    Some(FirmwareFile { path: text(node, "")?, format: text(node, "@format") })
+}
+
+/// Parses the `<disk>` elements of one kind of device, except the cloud-init disk.
+fn parse_drives(nodes: &[Node<'_, '_>], device: &str) -> Vec<Drive> {
+    let mut drives = Vec::new();
+    for &node in nodes {
+        let is_seed = value(node, "alias@name") == Some(SEED_ALIAS);
+        if node.attribute("device") == Some(device) && !is_seed {
+            drives.push(parse_drive(node));
+        }
+    }
+    drives
+}
+
+fn parse_drive(node: Node<'_, '_>) -> Drive {
     let is_qcow2 = value(node, "driver@type") == Some("qcow2");
     Drive {
         path: source(node).unwrap_or_default(),
         format: if is_qcow2 { ImageFormat::Qcow2 } else { ImageFormat::Raw },
         target: text(node, "target@dev").unwrap_or_default(),
         bus: text(node, "target@bus").unwrap_or_default(),
-        address: pci_address(node),
+        address: parse_pci_address(node),
         boot_order: number(node, "boot@order"),
     }
 }
 
-fn port(node: Node<'_, '_>, position: u8) -> Port {
-    let alias = value(node, "alias@name").and_then(|it| it.strip_prefix("ua-net")).unwrap_or("");
-    let (index, tag) = alias.split_once(VLAN_MARK).unwrap_or((alias, ""));
+/// Parses an `<interface>`. An alias such as `ua-net1-vlan20` gives the index and the VLAN of the
+/// card. A card without such an alias gets `position` as its index.
+fn parse_port(node: Node<'_, '_>, position: u8) -> Port {
+    let alias = value(node, "alias@name").unwrap_or_default();
+    let suffix = alias.strip_prefix("ua-net").unwrap_or_default();
+    let (index, tag) = suffix.split_once(VLAN_MARK).unwrap_or((suffix, ""));
     let network = text(node, "source@network");
     let nic = Nic {
         index: index.parse().unwrap_or(position),
@@ -243,12 +317,15 @@ fn port(node: Node<'_, '_>, position: u8) -> Port {
         mac: text(node, "mac@address").unwrap_or_default(),
         mtu: number(node, "mtu@size"),
         model: text(node, "model@type").unwrap_or_default(),
-        address: pci_address(node),
+        address: parse_pci_address(node),
     };
     Port { nic, tap: text(node, "target@dev"), boot_order: number(node, "boot@order") }
 }
 
-fn pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
-    let part = |path| u8::from_str_radix(value(node, path)?.strip_prefix("0x")?, 16).ok();
-    Some([part("address@bus")?, part("address@slot")?, part("address@function")?])
+fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
+    let hex_byte = |path| {
+        let digits = value(node, path)?.strip_prefix("0x")?;
+        u8::from_str_radix(digits, 16).ok()
+    };
+    Some([hex_byte("address@bus")?, hex_byte("address@slot")?, hex_byte("address@function")?])
 }

@@ -3,12 +3,35 @@
 //! A qcow2 header can name other files, which QEMU would open: a backing file, and an external data
 //! file (QEMU's `docs/interop/qcow2.rst`).
 
+use std::ops::Range;
+
 use peerage_guest::vm::{ImageFormat, ImageName};
 
 /// How many bytes are inspected.
 pub const HEADER_BYTES: usize = 64 * 1024;
 
 const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
+
+/// The byte ranges of the fields of a qcow2 header, named as in the specification.
+pub(crate) mod field {
+    use std::ops::Range;
+
+    pub(crate) const VERSION: Range<usize> = 4..8;
+    pub(crate) const BACKING_FILE_OFFSET: Range<usize> = 8..16;
+    pub(crate) const BACKING_FILE_SIZE: Range<usize> = 16..20;
+    pub(crate) const CLUSTER_BITS: Range<usize> = 20..24;
+    pub(crate) const SIZE: Range<usize> = 24..32;
+    pub(crate) const CRYPT_METHOD: Range<usize> = 32..36;
+    pub(crate) const L1_SIZE: Range<usize> = 36..40;
+    pub(crate) const L1_TABLE_OFFSET: Range<usize> = 40..48;
+    pub(crate) const REFCOUNT_TABLE_OFFSET: Range<usize> = 48..56;
+    pub(crate) const REFCOUNT_TABLE_CLUSTERS: Range<usize> = 56..60;
+    pub(crate) const INCOMPATIBLE_FEATURES: Range<usize> = 72..80;
+    pub(crate) const REFCOUNT_ORDER: Range<usize> = 96..100;
+    pub(crate) const HEADER_LENGTH: Range<usize> = 100..104;
+}
+
+const L1_ENTRY_BYTES: u64 = 8;
 
 /// Bits of `incompatible_features`. The harmless ones are dirty, compression type and extended L2.
 const CORRUPT: u64 = 1 << 1;
@@ -73,83 +96,118 @@ pub enum HeaderError {
 /// Returns the backing file that a qcow2 header names.
 ///
 /// # Errors
-/// It is not such a header, or the name is outside of it.
+/// The bytes are not a qcow2 header, or the name lies beyond them.
 pub fn backing_name(header: &[u8]) -> Result<Option<&[u8]>, HeaderError> {
     if !header.starts_with(QCOW2_MAGIC) {
         return Err(HeaderError::NotQcow2);
     }
-    let offset = field(header, 8, 8)?;
-    let length = field(header, 16, 4)?;
-    let name = || header.get(usize::try_from(offset).ok()?..)?.get(..length as usize);
-    (offset != 0).then(|| name().ok_or(HeaderError::BackingFile)).transpose()
+    let offset = read_field(header, field::BACKING_FILE_OFFSET)?;
+    let length = read_field(header, field::BACKING_FILE_SIZE)?;
+    if offset == 0 {
+        return Ok(None);
+    }
+
+    let offset = usize::try_from(offset).map_err(|_| HeaderError::BackingFile)?;
+    let tail = header.get(offset..).ok_or(HeaderError::BackingFile)?;
+    let name = tail.get(..length as usize).ok_or(HeaderError::BackingFile)?;
+    Ok(Some(name))
 }
 
 /// Checks that a qcow2 header names no file but `backing`, and returns the virtual size.
 ///
 /// # Errors
-/// It does, or QEMU could not use the image.
+/// The header names another file or lacks `backing`, or QEMU could not use the image.
 pub fn check_qcow2(header: &[u8], backing: Option<&str>) -> Result<u64, HeaderError> {
-    match (backing_name(header)?, backing.map(str::as_bytes)) {
-        (found, expected) if found == expected => {}
-        (None, _) => return Err(HeaderError::NoBackingFile),
-        _ => return Err(HeaderError::BackingFile),
+    let actual_backing = backing_name(header)?;
+    if actual_backing != backing.map(str::as_bytes) {
+        return Err(match actual_backing {
+            Some(_) => HeaderError::BackingFile,
+            None => HeaderError::NoBackingFile,
+        });
     }
-    let features = match field(header, 4, 4)? {
+
+    let features = match read_field(header, field::VERSION)? {
         2 => 0,
-        3 => field(header, 72, 8)?,
+        3 => read_field(header, field::INCOMPATIBLE_FEATURES)?,
         _ => return Err(HeaderError::NotQcow2),
     };
-    match features & !HARMLESS {
-        0 if field(header, 32, 4)? == 0 => field(header, 24, 8),
-        features if features & DATA_FILE != 0 => Err(HeaderError::DataFile),
-        CORRUPT => Err(HeaderError::Corrupt),
-        _ => Err(HeaderError::Unsupported),
+    let harmful_features = features & !HARMLESS;
+    if harmful_features & DATA_FILE != 0 {
+        return Err(HeaderError::DataFile);
     }
+    if harmful_features == CORRUPT {
+        return Err(HeaderError::Corrupt);
+    }
+    if harmful_features != 0 || read_field(header, field::CRYPT_METHOD)? != 0 {
+        return Err(HeaderError::Unsupported);
+    }
+    read_field(header, field::SIZE)
 }
 
 /// Returns the format and the virtual size of a self-contained image of `length` bytes. A name that
 /// ends in .img can have either disk format, as Ubuntu's cloud images are qcow2.
 ///
 /// # Errors
-/// It is not what its name says.
+/// The image is not what its name says.
 pub fn inspect(
     name: &ImageName,
     header: &[u8],
     length: u64,
 ) -> Result<(ImageFormat, u64), HeaderError> {
-    let find = |signatures: Signatures| {
-        let is_at = |at: usize, magic| header.get(at..).is_some_and(|it| it.starts_with(magic));
-        signatures.iter().find(|(at, magic, _)| is_at(*at, *magic)).map(|it| it.2)
-    };
     if header.is_empty() {
         return Err(HeaderError::Empty);
     }
-    if let Some(error) = find(ARCHIVES)
-        .map(HeaderError::Archive)
-        .or(find(OTHER_FORMATS).map(HeaderError::OtherFormat))
-    {
-        return Err(error);
+    if let Some(archive) = find_signature(header, ARCHIVES) {
+        return Err(HeaderError::Archive(archive));
     }
-    if !header.contains(&0) && matches!(header.trim_ascii_start(), [b'<' | b'{' | b'#' | 0xef, ..])
-    {
+    if let Some(format) = find_signature(header, OTHER_FORMATS) {
+        return Err(HeaderError::OtherFormat(format));
+    }
+    if looks_like_text(header) {
         return Err(HeaderError::Text);
     }
+
     let extension = name.as_str().rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
-    match (extension.as_str(), header.starts_with(QCOW2_MAGIC)) {
-        ("qcow2", _) | ("img", true) => Ok((ImageFormat::Qcow2, check_qcow2(header, None)?)),
-        (_, true) => Err(HeaderError::NotRaw),
-        ("iso", _) => find(DISCS).map(|_| (ImageFormat::Iso, length)).ok_or(HeaderError::NotIso),
-        _ => Ok((ImageFormat::Raw, length)),
+    let is_qcow2 = header.starts_with(QCOW2_MAGIC);
+    if extension == "qcow2" || (extension == "img" && is_qcow2) {
+        return Ok((ImageFormat::Qcow2, check_qcow2(header, None)?));
     }
+    if is_qcow2 {
+        return Err(HeaderError::NotRaw);
+    }
+    if extension == "iso" {
+        if find_signature(header, DISCS).is_none() {
+            return Err(HeaderError::NotIso);
+        }
+        return Ok((ImageFormat::Iso, length));
+    }
+    Ok((ImageFormat::Raw, length))
+}
+
+/// Returns the name of the first signature that the header has.
+fn find_signature(header: &[u8], signatures: Signatures) -> Option<&'static str> {
+    for &(offset, magic, name) in signatures {
+        if header.get(offset..).is_some_and(|bytes| bytes.starts_with(magic)) {
+            return Some(name);
+        }
+    }
+    None
+}
+
+/// Returns whether the bytes have no NUL, and start like HTML, JSON, a comment or a UTF-8 BOM.
+fn looks_like_text(header: &[u8]) -> bool {
+    !header.contains(&0) && matches!(header.trim_ascii_start(), [b'<' | b'{' | b'#' | 0xef, ..])
 }
 
 /// Returns the offset and the length of the active L1 table of a qcow2 image, in bytes.
 pub fn l1_table(header: &[u8]) -> Option<(u64, u64)> {
-    Some((field(header, 40, 8).ok()?, field(header, 36, 4).ok()? * 8))
+    let offset = read_field(header, field::L1_TABLE_OFFSET).ok()?;
+    let entries = read_field(header, field::L1_SIZE).ok()?;
+    Some((offset, entries * L1_ENTRY_BYTES))
 }
 
 /// Reads a big-endian number.
-fn field(header: &[u8], at: usize, length: usize) -> Result<u64, HeaderError> {
-    let bytes = header.get(at..at + length).ok_or(HeaderError::NotQcow2)?;
+fn read_field(header: &[u8], range: Range<usize>) -> Result<u64, HeaderError> {
+    let bytes = header.get(range).ok_or(HeaderError::NotQcow2)?;
     Ok(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }

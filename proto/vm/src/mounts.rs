@@ -5,6 +5,9 @@ use std::path::Path;
 /// The mount options with which a lock does not reach other hosts (nfs(5)).
 const LOCAL_LOCKS: [&str; 4] = ["nolock", "local_lock=all", "local_lock=posix", "local_lock=flock"];
 
+/// How the type names of network and cluster file systems begin.
+const REMOTE_TYPES: [&str; 7] = ["nfs", "cifs", "smb", "ceph", "fuse.", "gfs2", "ocfs2"];
+
 /// A mounted file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mount<'t> {
@@ -17,21 +20,26 @@ pub struct Mount<'t> {
 impl<'t> Mount<'t> {
     /// Returns the mount that contains `path`.
     pub fn containing(mountinfo: &'t str, path: &str) -> Option<Self> {
-        let mounts = mountinfo.lines().filter_map(|line| {
-            Some(Self {
-                path: line.split(' ').nth(4)?,
-                type_name: line.split_once(" - ")?.1.split(' ').next()?,
-                options: line.rsplit(' ').next()?,
-            })
-        });
-        mounts.filter(|it| Path::new(path).starts_with(it.path)).max_by_key(|it| it.path.len())
+        mountinfo
+            .lines()
+            .filter_map(Self::parse)
+            .filter(|mount| Path::new(path).starts_with(mount.path))
+            .max_by_key(|mount| mount.path.len())
+    }
+
+    /// Parses a line such as `2 1 0:9 / /mnt/a rw - nfs host:/a rw,nolock`.
+    fn parse(line: &'t str) -> Option<Self> {
+        let (_, file_system) = line.split_once(" - ")?;
+        Some(Self {
+            path: line.split(' ').nth(4)?,
+            type_name: file_system.split(' ').next()?,
+            options: line.rsplit(' ').next()?,
+        })
     }
 
     /// Returns whether other hosts can write to it.
     pub fn is_remote(&self) -> bool {
-        ["nfs", "cifs", "smb", "ceph", "fuse.", "gfs2", "ocfs2"]
-            .iter()
-            .any(|it| self.type_name.starts_with(it))
+        REMOTE_TYPES.iter().any(|prefix| self.type_name.starts_with(prefix))
     }
 
     /// Returns whether it has SMB's mandatory locks. QEMU locks bytes of an image's header, and can
@@ -42,7 +50,7 @@ impl<'t> Mount<'t> {
 
     /// Returns whether it has an option.
     pub fn has(&self, option: &str) -> bool {
-        self.options.split(',').any(|it| it == option)
+        self.options.split(',').any(|candidate| candidate == option)
     }
 
     /// Returns the option that keeps its locks from reaching other hosts.

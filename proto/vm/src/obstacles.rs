@@ -5,11 +5,12 @@ use roxmltree::Node;
 use crate::render::SEED_ALIAS;
 use crate::xml::{select, value};
 
-/// The children that an element may have. One that is not listed may have none.
+/// The children that an element may have. An element that is not listed may have no children.
 const CHILDREN: &[(&str, &str)] = &[
     (
         "domain",
-        "name,uuid,title,description,metadata,memory,currentMemory,vcpu,resource,os,features,cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel",
+        "name,uuid,title,description,metadata,memory,currentMemory,vcpu,resource,os,features,\
+         cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel",
     ),
     ("metadata", "libosinfo,template"),
     ("os", "type,firmware,loader,nvram,boot,bootmenu"),
@@ -17,7 +18,8 @@ const CHILDREN: &[(&str, &str)] = &[
     ("cpu", "model,topology"),
     (
         "devices",
-        "emulator,disk,controller,interface,serial,console,channel,input,tpm,graphics,audio,video,watchdog,memballoon,rng",
+        "emulator,disk,controller,interface,serial,console,channel,input,tpm,graphics,audio,\
+         video,watchdog,memballoon,rng",
     ),
     ("disk", "driver,source,backingStore,target,readonly,boot,alias,address"),
     ("backingStore", "format,source,backingStore"),
@@ -28,7 +30,8 @@ const CHILDREN: &[(&str, &str)] = &[
 ];
 
 /// The elements whose contents peerage's defaults replace without loss of a function.
-const REPLACEABLE: &str = "libosinfo,resource,firmware,hyperv,clock,pm,controller,serial,console,channel,input,graphics,video,watchdog,memballoon,rng";
+const REPLACEABLE: &str = "libosinfo,resource,firmware,hyperv,clock,pm,controller,serial,console,\
+    channel,input,graphics,video,watchdog,memballoon,rng";
 
 /// For an element, a path below it and the values that it may have if it is present.
 const VALUES: &[(&str, &str, &str)] = &[
@@ -62,50 +65,81 @@ const VALUES: &[(&str, &str, &str)] = &[
 
 /// Returns the obstacles, each as an element's name with the value that is in the way.
 pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
-    let mut found = Vec::new();
-    visit(root, &mut found);
-    let (disks, drives): (Vec<_>, Vec<_>) = select(root, "devices/disk")
-        .into_iter()
-        .partition(|it| it.attribute("device") == Some("disk"));
-    let name = |node| value(node, "target@dev").unwrap_or_default();
-    for disk in disks.into_iter().filter(|it| value(*it, "alias@name") != Some(SEED_ALIAS)) {
-        let bus = value(disk, "target@bus").filter(|bus| !has("virtio,sata,scsi", bus));
-        found.extend(bus.map(|bus| format!("<disk>[{},bus={bus}]", name(disk))));
-        found.extend(
-            select(disk, "readonly").iter().map(|_| format!("<disk>[{},readonly]", name(disk))),
-        );
+    let mut obstacles = Vec::new();
+    check_element(root, &mut obstacles);
+    check_drives(root, &mut obstacles);
+
+    for controller in select(root, "devices/controller") {
+        if controller.attribute("type") == Some("scsi")
+            && let Some(model) = controller.attribute("model")
+            && model != "virtio-scsi"
+        {
+            obstacles.push(format!("<controller>[{model}]"));
+        }
     }
-    found.extend(drives.into_iter().skip(1).map(|it| format!("<disk>[{},cdrom]", name(it))));
-    let controllers = select(root, "devices/controller");
-    let scsi = controllers.iter().filter(|it| it.attribute("type") == Some("scsi"));
-    let models = scsi.filter_map(|it| it.attribute("model")).filter(|it| *it != "virtio-scsi");
-    found.extend(models.map(|model| format!("<controller>[{model}]")));
-    if value(root, "currentMemory").is_some_and(|it| Some(it) != value(root, "memory")) {
-        found.push("<currentMemory>".to_owned());
+
+    let current_memory = value(root, "currentMemory");
+    if current_memory.is_some() && current_memory != value(root, "memory") {
+        obstacles.push("<currentMemory>".to_owned());
     }
-    found.dedup();
-    found
+    obstacles.dedup();
+    obstacles
 }
 
-fn visit(node: Node<'_, '_>, found: &mut Vec<String>) {
+/// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
+fn check_element(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
-    let rules = VALUES.iter().filter(|(element, ..)| *element == name);
-    let wrong =
-        rules.filter_map(|(_, path, allowed)| value(node, path).filter(|it| !has(allowed, it)));
-    found.extend(wrong.map(|value| format!("<{name}>[{value}]")));
-    if has(REPLACEABLE, name) {
+    for &(element, path, allowed_values) in VALUES {
+        if element == name
+            && let Some(value) = value(node, path)
+            && !list_contains(allowed_values, value)
+        {
+            obstacles.push(format!("<{name}>[{value}]"));
+        }
+    }
+    if list_contains(REPLACEABLE, name) {
         return;
     }
-    let allowed = CHILDREN.iter().find(|(element, _)| *element == name).map_or("", |it| it.1);
+
+    let allowed_children = match CHILDREN.iter().find(|(element, _)| *element == name) {
+        Some(&(_, children)) => children,
+        None => "",
+    };
     for child in node.children().filter(Node::is_element) {
         match child.tag_name().name() {
-            known if has(allowed, known) => visit(child, found),
-            other if matches!(name, "domain" | "devices") => found.push(format!("<{other}>")),
-            other => found.push(format!("<{name}><{other}>")),
+            known if list_contains(allowed_children, known) => check_element(child, obstacles),
+            other if matches!(name, "domain" | "devices") => obstacles.push(format!("<{other}>")),
+            other => obstacles.push(format!("<{name}><{other}>")),
         }
     }
 }
 
-fn has(list: &str, word: &str) -> bool {
-    list.split(',').any(|it| it == word)
+/// Reports the disks that are read-only or on an unsupported bus, and each CD drive but the first.
+fn check_drives(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
+    let (disks, cd_drives): (Vec<_>, Vec<_>) = select(root, "devices/disk")
+        .into_iter()
+        .partition(|node| node.attribute("device") == Some("disk"));
+    let name = |node| value(node, "target@dev").unwrap_or_default();
+
+    for disk in disks {
+        if value(disk, "alias@name") == Some(SEED_ALIAS) {
+            continue;
+        }
+        if let Some(bus) = value(disk, "target@bus")
+            && !list_contains("virtio,sata,scsi", bus)
+        {
+            obstacles.push(format!("<disk>[{},bus={bus}]", name(disk)));
+        }
+        if !select(disk, "readonly").is_empty() {
+            obstacles.push(format!("<disk>[{},readonly]", name(disk)));
+        }
+    }
+    for drive in cd_drives.into_iter().skip(1) {
+        obstacles.push(format!("<disk>[{},cdrom]", name(drive)));
+    }
+}
+
+/// Returns whether a comma-separated list has this word.
+fn list_contains(list: &str, word: &str) -> bool {
+    list.split(',').any(|entry| entry == word)
 }

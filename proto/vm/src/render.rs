@@ -12,8 +12,9 @@ pub(crate) const SEED_ALIAS: &str = "ua-cloud-init";
 /// of a Linux bridge, so the hook does.
 pub(crate) const VLAN_MARK: &str = "-vlan";
 
-/// After every disk, so that adding one renames none. It is a VirtIO disk and not a CD, because
-/// Debian's cloud kernel has no SATA driver.
+/// The address of the cloud-init disk. It comes after every other disk, so that adding a disk
+/// renames none. The seed is a VirtIO disk and not a CD, because Debian's cloud kernel has no SATA
+/// driver.
 const SEED_ADDRESS: PciAddress = [0, 0x1c, 0];
 
 /// The screen has no port, since consoles get a descriptor from libvirt. The tablet has an address,
@@ -25,10 +26,12 @@ const COMMON_DEVICES: &str = "<controller type='usb' model='qemu-xhci'/><serial 
     <video><model type='vga'/></video><memballoon model='virtio'/>\
     <rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>";
 
-const TIMERS: &str = "<timer name='rtc' tickpolicy='catchup'/><timer name='pit' tickpolicy='delay'/>\
+const TIMERS: &str = "<timer name='rtc' tickpolicy='catchup'/>\
+    <timer name='pit' tickpolicy='delay'/>\
     <timer name='hpet' present='no'/>";
 
-const HYPER_V: &str = "<hyperv><relaxed state='on'/><vapic state='on'/><spinlocks state='on' retries='8191'/></hyperv>";
+const HYPER_V: &str = "<hyperv><relaxed state='on'/><vapic state='on'/>\
+    <spinlocks state='on' retries='8191'/></hyperv>";
 
 /// Returns the definition of a VM, whose cloud-init disk is at `seed_path`.
 pub fn domain_xml(spec: &VmSpec, seed_path: &str) -> String {
@@ -46,80 +49,101 @@ pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
 fn domain(spec: &VmSpec, seed_path: &str) -> Element {
     let platform = &spec.platform;
     let is_windows = platform.os == OsType::Windows;
-    let (cd_target, cd_bus) =
-        if platform.machine.contains("q35") { ("sda", "sata") } else { ("hdc", "ide") };
-    let has_scsi = spec.attached_disks().any(|disk| disk.bus == "scsi");
-    let devices = element("devices")
-        .children(spec.attached_disks().map(|it| disk(it).children(boot(spec, &it.name()))))
-        .children(spec.cloud_init.as_ref().map(|_| seed_disk(seed_path)))
-        .child(cd_drive(spec.cd.as_ref(), cd_target, cd_bus).children(boot(spec, CDROM)))
-        .children(spec.nics.iter().map(|it| interface(it).children(boot(spec, &it.name()))))
-        .markup_if(has_scsi, "<controller type='scsi' model='virtio-scsi'/>")
-        .markup_if(
-            platform.tpm,
-            "<tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>",
-        )
-        .markup(COMMON_DEVICES);
+    let has_hyper_v = is_windows && platform.kvm;
+    let has_smm = platform.firmware != Firmware::Bios && platform.machine.contains("q35");
     let features = element("features")
         .markup("<acpi/><apic/><vmport state='off'/>")
-        .markup_if(is_windows && platform.kvm, HYPER_V)
-        .markup_if(
-            platform.firmware != Firmware::Bios && platform.machine.contains("q35"),
-            "<smm state='on'/>",
-        );
+        .markup_if(has_hyper_v, HYPER_V)
+        .markup_if(has_smm, "<smm state='on'/>");
     let clock = element("clock")
         .set("offset", if is_windows { "localtime" } else { "utc" })
         .markup(TIMERS)
-        .markup_if(is_windows && platform.kvm, "<timer name='hypervclock' present='yes'/>");
+        .markup_if(has_hyper_v, "<timer name='hypervclock' present='yes'/>");
+
     element("domain")
         .set("type", if platform.kvm { "kvm" } else { "qemu" })
         .child(element("name").text(&spec.name))
         .child(element("uuid").text(&spec.id))
         .children(spec.title.as_ref().map(|text| element("title").text(text)))
         .children(spec.description.as_ref().map(|text| element("description").text(text)))
-        .child(element("memory").set("unit", "KiB").text(platform.memory.0 >> 10))
+        .child(element("memory").set("unit", "KiB").text(platform.memory.0 / 1024))
         .child(element("vcpu").text(platform.cores))
         .children([os(platform), features, cpu(platform), clock])
         .markup("<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>")
-        .child(devices)
+        .child(devices(spec, seed_path))
+}
+
+fn devices(spec: &VmSpec, seed_path: &str) -> Element {
+    const SCSI_CONTROLLER: &str = "<controller type='scsi' model='virtio-scsi'/>";
+    const TPM: &str = "<tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>";
+
+    let mut devices = Vec::new();
+    for disk in spec.attached_disks() {
+        devices.push(hard_disk(disk).children(boot_order(spec, &disk.name())));
+    }
+    if spec.cloud_init.is_some() {
+        devices.push(seed_disk(seed_path));
+    }
+    let cd = if spec.platform.machine.contains("q35") {
+        cd_drive(spec.cd.as_ref(), "sda", "sata")
+    } else {
+        cd_drive(spec.cd.as_ref(), "hdc", "ide")
+    };
+    devices.push(cd.children(boot_order(spec, CDROM)));
+    for nic in &spec.nics {
+        devices.push(interface(nic).children(boot_order(spec, &nic.name())));
+    }
+
+    let has_scsi = spec.attached_disks().any(|disk| disk.bus == "scsi");
+    element("devices")
+        .children(devices)
+        .markup_if(has_scsi, SCSI_CONTROLLER)
+        .markup_if(spec.platform.tpm, TPM)
+        .markup(COMMON_DEVICES)
 }
 
 /// Returns the XML that changes the medium in the drive of a running VM.
 pub fn medium_xml(file: Option<&FileRef>, target: &str, bus: &str, order: Option<u32>) -> String {
     cd_drive(file, target, bus)
-        .children(order.map(|it| element("boot").set("order", it)))
+        .children(order.map(|order| element("boot").set("order", order)))
         .to_string()
 }
 
 fn os(platform: &Platform) -> Element {
     let machine = element("type").set("arch", "x86_64").set("machine", &platform.machine);
-    let os = element("os").child(machine.text("hvm"));
+    let mut os = element("os").child(machine.text("hvm"));
     let secure = match platform.firmware {
         Firmware::Bios => return os,
         Firmware::Uefi => "no",
         Firmware::UefiSecure => "yes",
     };
-    let flash = |name, file: &FirmwareFile| {
-        element(name).set_some("format", file.format.as_ref()).text(&file.path)
-    };
-    let feature = |name| element("feature").set("enabled", secure).set("name", name);
-    let os = match &platform.loader {
-        Some(loader) => os.child(
-            flash("loader", loader)
-                .set("readonly", "yes")
-                .set("secure", secure)
-                .set("type", "pflash"),
-        ),
-        None => os
-            .set("firmware", "efi")
-            .child(element("firmware").children(["enrolled-keys", "secure-boot"].map(feature))),
-    };
-    let template = platform.nvram_template.as_ref();
-    os.children(platform.nvram.as_ref().map(|it| {
-        flash("nvram", it)
-            .set_some("template", template)
-            .set_some("templateFormat", template.and(it.format.as_ref()))
-    }))
+
+    if let Some(file) = &platform.loader {
+        let loader = flash("loader", file)
+            .set("readonly", "yes")
+            .set("secure", secure)
+            .set("type", "pflash");
+        os = os.child(loader);
+    } else {
+        // libvirt selects a firmware that has these features.
+        let features = ["enrolled-keys", "secure-boot"]
+            .map(|name| element("feature").set("enabled", secure).set("name", name));
+        os = os.set("firmware", "efi").child(element("firmware").children(features));
+    }
+
+    if let Some(file) = &platform.nvram {
+        let mut nvram = flash("nvram", file);
+        if let Some(template) = &platform.nvram_template {
+            nvram =
+                nvram.set("template", template).set_some("templateFormat", file.format.as_ref());
+        }
+        os = os.child(nvram);
+    }
+    os
+}
+
+fn flash(name: &'static str, file: &FirmwareFile) -> Element {
+    element(name).set_some("format", file.format.as_ref()).text(&file.path)
 }
 
 fn cpu(platform: &Platform) -> Element {
@@ -136,6 +160,8 @@ fn cpu(platform: &Platform) -> Element {
     cpu.child(element("topology").set("sockets", 1).set("cores", platform.cores).set("threads", 1))
 }
 
+/// Returns the `<source>` of a file, with relabelling turned off if the file is on a storage.
+///
 /// libvirt would follow a symbolic link that another host has put on a shared storage, and give its
 /// target to QEMU's user. The worker sets the owner instead.
 fn file_source(file: &FileRef) -> Element {
@@ -143,34 +169,44 @@ fn file_source(file: &FileRef) -> Element {
     source.markup_if(file.dir.storage.is_some(), "<seclabel model='dac' relabel='no'/>")
 }
 
-fn disk(disk: &Disk) -> Element {
+fn hard_disk(disk: &Disk) -> Element {
     let (kind, source) = match &disk.chain.volume {
         Volume::File(file) => ("file", file_source(file)),
         Volume::Logical(_) => ("block", element("source").set("dev", disk.path())),
     };
-    // The empty element ends the chain, so that libvirt reads no backing file from a header.
-    let bases = disk.chain.bases.iter().rfold(element("backingStore"), |below, base| {
-        let format = element("format").set("type", base.format.as_str());
-        element("backingStore").set("type", "file").children([
-            format,
-            file_source(&base.file),
-            below,
-        ])
-    });
     let driver = element("driver")
         .set("name", "qemu")
         .set("type", disk.chain.format.as_str())
         .set("cache", if disk.is_direct { "none" } else { "writeback" })
         .set("discard", "unmap");
-    let target = element("target").set("dev", disk.target());
-    // libvirt would put the eighth SCSI disk on a second controller, of another model.
-    let unit = (disk.bus == "scsi")
-        .then(|| element("address").set("type", "drive").set("unit", disk.index));
+    let target = element("target").set("dev", disk.target()).set("bus", &disk.bus);
+    let disk_address = match disk.address {
+        Some(pci_address) => Some(address(pci_address)),
+        // libvirt would put the eighth SCSI disk on a second controller, of another model.
+        None if disk.bus == "scsi" => {
+            Some(element("address").set("type", "drive").set("unit", disk.index))
+        }
+        None => None,
+    };
     element("disk")
         .set("type", kind)
         .set("device", "disk")
-        .children([driver, source, bases, target.set("bus", &disk.bus)])
-        .children(disk.address.map(address).or(unit))
+        .children([driver, source, backing_chain(disk), target])
+        .children(disk_address)
+}
+
+/// Returns the nested `<backingStore>` elements of a disk, which are built from the bottom up.
+fn backing_chain(disk: &Disk) -> Element {
+    // The empty element ends the chain, so that libvirt reads no backing file from a header.
+    let mut chain = element("backingStore");
+    for base in disk.chain.bases.iter().rev() {
+        chain = element("backingStore")
+            .set("type", "file")
+            .child(element("format").set("type", base.format.as_str()))
+            .child(file_source(&base.file))
+            .child(chain);
+    }
+    chain
 }
 
 fn seed_disk(path: &str) -> Element {
@@ -206,12 +242,16 @@ fn interface(nic: &Nic) -> Element {
 }
 
 fn address(address: PciAddress) -> Element {
-    let parts = ["bus", "slot", "function"].into_iter().zip(address);
-    parts.fold(element("address").set("type", "pci"), |it, (name, part)| {
-        it.set(name, format_args!("{part:#x}"))
-    })
+    let [bus, slot, function] = address.map(|part| format!("{part:#x}"));
+    element("address")
+        .set("type", "pci")
+        .set("bus", bus)
+        .set("slot", slot)
+        .set("function", function)
 }
 
-fn boot(spec: &VmSpec, device: &str) -> Option<Element> {
-    Some(element("boot").set("order", spec.boot.iter().position(|it| it == device)? + 1))
+/// Returns the `<boot>` element of a device, if the device is in the boot order.
+fn boot_order(spec: &VmSpec, device: &str) -> Option<Element> {
+    let position = spec.boot.iter().position(|name| name == device)?;
+    Some(element("boot").set("order", position + 1))
 }

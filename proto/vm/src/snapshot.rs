@@ -15,21 +15,22 @@ pub fn parse_snapshot(xml: &str) -> Result<(Snapshot, bool)> {
     let document = parse(xml)?;
     let root = document.root_element();
     let text = |path| value(root, path).map(str::to_owned);
-    let parts = [select(root, "disks/disk"), select(root, "memory")].concat();
+    let time_s: u32 = value(root, "creationTime").unwrap_or_default().parse().unwrap_or(0);
     let snapshot = Snapshot {
         name: text("name").unwrap_or_default(),
         parent: text("parent/name"),
         description: text("description").unwrap_or_default(),
-        time_ms: text("creationTime")
-            .and_then(|it| it.parse::<u32>().ok())
-            .map_or(0, |it| u64::from(it) * 1000),
-        memory: value(root, "memory@snapshot").is_some_and(|it| it != "no"),
+        time_ms: u64::from(time_s) * 1000,
+        memory: value(root, "memory@snapshot").is_some_and(|mode| mode != "no"),
         problem: None,
     };
-    Ok((snapshot, parts.iter().any(|it| it.attribute("snapshot") == Some("external"))))
+
+    let parts = [select(root, "disks/disk"), select(root, "memory")].concat();
+    let is_external = parts.iter().any(|part| part.attribute("snapshot") == Some("external"));
+    Ok((snapshot, is_external))
 }
 
-fn head(snapshot: &Snapshot) -> Element {
+fn snapshot_element(snapshot: &Snapshot) -> Element {
     element("domainsnapshot")
         .child(element("name").text(&snapshot.name))
         .child(element("description").text(&snapshot.description))
@@ -37,11 +38,11 @@ fn head(snapshot: &Snapshot) -> Element {
 
 /// Returns the XML with which libvirt takes a snapshot that includes the memory.
 pub fn request_xml(snapshot: &Snapshot) -> String {
-    head(snapshot).markup("<memory snapshot='internal'/>").to_string()
+    snapshot_element(snapshot).markup("<memory snapshot='internal'/>").to_string()
 }
 
-/// Returns the record of a snapshot that the disks already have. libvirt cannot take one of a
-/// running VM without its memory, but treats it like that of a stopped VM.
+/// Returns the record of a snapshot that the disks already have. libvirt cannot take a snapshot of
+/// a running VM without its memory, so the record describes a snapshot of a stopped VM.
 ///
 /// # Errors
 /// `definition`, which is the domain's XML from libvirt, is not well-formed.
@@ -49,14 +50,15 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
     let disks = Domain::parse(definition)?
         .disks
         .into_iter()
-        .map(|it| element("disk").set("name", it.target).set("snapshot", "internal"));
-    let record = head(snapshot)
+        .map(|disk| element("disk").set("name", disk.target).set("snapshot", "internal"));
+    let parent =
+        snapshot.parent.as_ref().map(|name| element("parent").child(element("name").text(name)));
+    let record = snapshot_element(snapshot)
         .markup("<state>shutoff</state><memory snapshot='no'/>")
         .child(element("creationTime").text(snapshot.time_ms / 1000))
-        .children(
-            snapshot.parent.iter().map(|it| element("parent").child(element("name").text(it))),
-        )
+        .children(parent)
         .child(element("disks").children(disks));
+    // The builder takes only constant markup, so the definition is spliced in as the last child.
     Ok(record.to_string().replace("</domainsnapshot>", &format!("{definition}</domainsnapshot>")))
 }
 
@@ -66,19 +68,22 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
 /// # Errors
 /// The VM no longer has a disk of the snapshot.
 pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
-    let is_present = |disk: &&Disk| {
-        current
-            .disk_at(&disk.path())
-            .is_some_and(|it| it.index == disk.index && it.chain.bases == disk.chain.bases)
-    };
-    if let Some(disk) = saved.disks.iter().find(|it| !is_present(it)) {
-        fail!(Refused, "{} was removed or replaced after the snapshot was taken", disk.name());
+    for saved_disk in &saved.disks {
+        let is_present = current.disk_at(&saved_disk.path()).is_some_and(|disk| {
+            disk.index == saved_disk.index && disk.chain.bases == saved_disk.chain.bases
+        });
+        if !is_present {
+            fail!(
+                Refused,
+                "{} was removed or replaced after the snapshot was taken",
+                saved_disk.name()
+            );
+        }
     }
-    let disks = current.disks.iter().map(|disk| {
-        saved
-            .disk_at(&disk.path())
-            .cloned()
-            .unwrap_or_else(|| Disk { is_detached: true, ..disk.clone() })
+
+    let disks = current.disks.iter().map(|disk| match saved.disk_at(&disk.path()) {
+        Some(saved_disk) => saved_disk.clone(),
+        None => Disk { is_detached: true, ..disk.clone() },
     });
     let VmSpec { platform, nics, cd, boot, .. } = saved.clone();
     Ok(VmSpec { platform, nics, cd, boot, disks: disks.collect(), ..current.clone() })

@@ -1,5 +1,7 @@
 //! The spec: everything from which a VM's definition is built. Its JSON is a stored format.
 
+use std::ops::RangeInclusive;
+
 use peerage_guest::vm::{
     ByteSize, DiskDetails, Firmware, ImageFormat, NicDetails, OsType, VmDetails, VmId,
 };
@@ -10,12 +12,24 @@ use crate::cloud_init::CloudInit;
 /// The name of the CD drive in a boot order.
 pub const CDROM: &str = "cdrom";
 
+/// The buses that a disk can be on.
+pub(crate) const DISK_BUSES: [&str; 3] = ["virtio", "sata", "scsi"];
+
+/// The formats that a flash image can have.
+const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
+
+/// The valid VLAN tags.
+pub(crate) const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
+
+/// The MTU of a card for which none is set.
+pub(crate) const DEFAULT_MTU: u32 = 1500;
+
 /// A VM that peerage manages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSpec {
     /// Its UUID.
     pub id: VmId,
-    /// Its name. That of an adopted VM can be any text.
+    /// Its name. The name of an adopted VM can be any text.
     pub name: String,
     /// Its title in libvirt.
     pub title: Option<String>,
@@ -198,6 +212,27 @@ impl Platform {
             self.nvram_template.clone_from(&chosen.nvram_template);
         }
     }
+
+    /// Forgets the loader, the UEFI variables and their template.
+    pub(crate) fn clear_firmware_files(&mut self) {
+        self.loader = None;
+        self.nvram = None;
+        self.nvram_template = None;
+    }
+
+    /// Returns the files that the host must have installed: the loader and the variables' template.
+    pub(crate) fn firmware_paths(&self) -> impl Iterator<Item = &String> {
+        let loader_path = self.loader.iter().map(|loader| &loader.path);
+        loader_path.chain(&self.nvram_template)
+    }
+
+    /// Returns the format of the loader or of the UEFI variables, if it is not supported.
+    pub(crate) fn unsupported_firmware_format(&self) -> Option<&str> {
+        let files = self.loader.iter().chain(&self.nvram);
+        files
+            .filter_map(|file| file.format.as_deref())
+            .find(|format| !FIRMWARE_FORMATS.contains(format))
+    }
 }
 
 impl StorageDir {
@@ -221,18 +256,24 @@ impl FileRef {
     /// Returns a file in the same subdirectory.
     #[must_use]
     pub fn sibling(&self, name: &str) -> Self {
-        self.dir.file(format!("{}/{name}", self.split().0).trim_start_matches('/'))
+        let (subdirectory, _) = self.split();
+        self.dir.file(format!("{}/{name}", subdirectory).trim_start_matches('/'))
     }
 
     /// Returns the name of `base` in this overlay's header. It is relative, so that the storage can
     /// be mounted elsewhere.
     pub fn backing_name(&self, base: &Self) -> String {
-        "../".repeat(self.file.matches('/').count()) + &base.file
+        let depth = self.file.matches('/').count();
+        "../".repeat(depth) + &base.file
     }
 
     /// Returns how users name it as an image.
     pub fn label(&self) -> String {
-        self.dir.storage.as_ref().map_or(self.path(), |id| format!("{id}/{}", self.split().1))
+        let (_, name) = self.split();
+        match &self.dir.storage {
+            Some(id) => format!("{id}/{}", name),
+            None => self.path(),
+        }
     }
 }
 
@@ -253,18 +294,25 @@ impl Volume {
         }
     }
 
-    /// Returns the names that a disk's volume can have, the usual one first. A restore in place needs
-    /// another while the old volume exists.
+    /// Returns the names that a disk's volume can have, the usual name first. A restore in place
+    /// needs another name while the old volume exists.
     pub fn alternatives(&self) -> impl Iterator<Item = Self> {
-        let others = ('b'..='z').map(move |letter| match self {
-            Self::File(it) => Self::File(
-                it.dir.file(format!("{}{letter}.qcow2", it.file.trim_end_matches(".qcow2"))),
-            ),
-            Self::Logical(it) => {
-                Self::Logical(LogicalVolume { name: format!("{}{letter}", it.name), ..it.clone() })
-            }
-        });
+        let others = ('b'..='z').map(move |letter| self.with_suffix(letter));
         [self.clone()].into_iter().chain(others)
+    }
+
+    /// Returns the volume whose name has one more letter, such as `disk0b.qcow2` for `disk0.qcow2`.
+    fn with_suffix(&self, letter: char) -> Self {
+        match self {
+            Self::File(FileRef { dir, file }) => {
+                let name = format!("{}{letter}.qcow2", file.trim_end_matches(".qcow2"));
+                Self::File(dir.file(name))
+            }
+            Self::Logical(volume) => {
+                let name = format!("{}{letter}", volume.name);
+                Self::Logical(LogicalVolume { name, ..volume.clone() })
+            }
+        }
     }
 
     /// Returns the file, if it is one.
@@ -281,8 +329,8 @@ impl Disk {
 
     /// Returns its name in libvirt, such as `vda`. The CD drive is `sda`.
     pub fn target(&self) -> String {
-        let (prefix, first) = if self.bus == "virtio" { ("vd", b'a') } else { ("sd", b'b') };
-        format!("{prefix}{}", char::from(first + self.index))
+        let (prefix, first_letter) = if self.bus == "virtio" { ("vd", b'a') } else { ("sd", b'b') };
+        format!("{prefix}{}", char::from(first_letter + self.index))
     }
 
     /// Returns the path of its volume.

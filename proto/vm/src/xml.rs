@@ -1,4 +1,4 @@
-//! Reads and writes libvirt's XML.
+//! Reads and writes libvirt's XML: lookups by path, and a builder that escapes every value.
 
 use std::fmt::{self, Display};
 
@@ -7,20 +7,27 @@ use roxmltree::{Document, Node};
 use crate::{Result, fail};
 
 pub(crate) fn parse(xml: &str) -> Result<Document<'_>> {
-    Document::parse(xml).or_else(|error| fail!(Failed, "libvirt's XML cannot be parsed: {error}"))
+    match Document::parse(xml) {
+        Ok(document) => Ok(document),
+        Err(error) => fail!(Failed, "libvirt's XML cannot be parsed: {error}"),
+    }
 }
 
 /// Returns the elements at a path such as `devices/disk`.
 pub(crate) fn select<'a, 'x>(from: Node<'a, 'x>, path: &str) -> Vec<Node<'a, 'x>> {
-    path.split_terminator('/').fold(vec![from], |nodes, name| {
-        nodes.iter().flat_map(Node::children).filter(|it| it.has_tag_name(name)).collect()
-    })
+    let mut nodes = vec![from];
+    for name in path.split_terminator('/') {
+        let children = nodes.iter().flat_map(Node::children);
+        nodes = children.filter(|child| child.has_tag_name(name)).collect();
+    }
+    nodes
 }
 
-/// Returns the first text at a path such as `os/type`, or attribute at one such as `os/type@arch`.
+/// Returns the first text at a path such as `os/type`, or the first attribute at a path such as
+/// `os/type@arch`. The empty path is `from` itself.
 pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
     match path.split_once('@') {
-        Some((path, name)) => select(from, path).iter().find_map(|it| it.attribute(name)),
+        Some((path, name)) => select(from, path).iter().find_map(|node| node.attribute(name)),
         None => select(from, path).iter().find_map(Node::text),
     }
 }
@@ -37,13 +44,18 @@ pub(crate) fn element(name: &'static str) -> Element {
 }
 
 impl Element {
+    /// Adds an attribute.
     pub(crate) fn set(mut self, name: &'static str, value: impl Display) -> Self {
         self.attributes += &format!(" {name}='{}'", escape(value));
         self
     }
 
+    /// Adds an attribute, if there is a value for it.
     pub(crate) fn set_some(self, name: &'static str, value: Option<impl Display>) -> Self {
-        value.into_iter().fold(self, |element, value| element.set(name, value))
+        match value {
+            Some(value) => self.set(name, value),
+            None => self,
+        }
     }
 
     pub(crate) fn text(mut self, text: impl Display) -> Self {
@@ -65,6 +77,7 @@ impl Element {
         self.children([child])
     }
 
+    /// Appends elements. Pass an `Option` for an optional child.
     pub(crate) fn children(mut self, children: impl IntoIterator<Item = Self>) -> Self {
         self.content.extend(children.into_iter().map(|child| child.to_string()));
         self
@@ -78,6 +91,10 @@ impl Display for Element {
 }
 
 fn escape(value: impl Display) -> String {
-    let entities = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('\'', "&apos;")];
-    entities.iter().fold(value.to_string(), |text, (from, to)| text.replace(*from, to))
+    value
+        .to_string()
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('\'', "&apos;")
 }

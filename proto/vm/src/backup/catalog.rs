@@ -1,4 +1,7 @@
 //! The backups of one VM on one storage: their chains, and which of them can be pruned.
+//!
+//! An incremental backup is based on a parent, and can be restored only together with all of its
+//! ancestors. Checks and pruning therefore look at whole chains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +31,9 @@ pub struct CatalogEntry {
 pub struct Catalog(pub BTreeMap<BackupName, CatalogEntry>);
 
 impl Catalog {
-    /// Returns a backup, and then each that it is based on, whether or not they exist.
+    /// Returns the name of a backup, and then those of its ancestors, whether or not they exist.
     pub fn lineage<'c>(&'c self, name: &'c BackupName) -> impl Iterator<Item = &'c BackupName> {
-        std::iter::successors(Some(name), |it| self.manifest(it)?.origin.parent.as_ref())
+        std::iter::successors(Some(name), |child| self.manifest(child)?.origin.parent.as_ref())
             .take(CHAIN_LENGTH_MAX + 1)
     }
 
@@ -45,13 +48,21 @@ impl Catalog {
     /// Why it cannot be restored.
     pub fn check(&self, name: &BackupName) -> Result<&Manifest> {
         for (depth, link) in self.lineage(name).enumerate() {
-            match (self.0.get(link).map(|it| &it.damage), depth) {
-                (Some(None), ..CHAIN_LENGTH_MAX) | (None, 0) => {}
-                (Some(Some(why)), 0) => fail!(Refused, "{why}"),
-                (None, _) => fail!(Refused, "the backup is based on {link}, which is missing"),
-                _ => fail!(Refused, "the backup is based on {link}, which is damaged"),
+            let is_ancestor = depth > 0;
+            let Some(entry) = self.0.get(link) else {
+                if is_ancestor {
+                    fail!(Refused, "the backup is based on {link}, which is missing");
+                }
+                break;
+            };
+            if !is_ancestor && let Some(why) = &entry.damage {
+                fail!(Refused, "{why}");
+            }
+            if entry.damage.is_some() || depth >= CHAIN_LENGTH_MAX {
+                fail!(Refused, "the backup is based on {link}, which is damaged");
             }
         }
+
         match self.manifest(name) {
             Some(manifest) => Ok(manifest),
             None => fail!(NotFound, "there is no backup {name}: see `peerage guest backup list`"),
@@ -63,67 +74,112 @@ impl Catalog {
         &'c self,
         cluster: &str,
     ) -> impl Iterator<Item = (&'c BackupName, &'c Manifest)> {
-        let all = self.0.iter().rev().filter_map(|(name, it)| Some((name, it.manifest.as_ref()?)));
-        all.filter(move |(_, it)| it.origin.cluster == cluster)
+        self.0
+            .iter()
+            .rev()
+            .filter_map(|(name, entry)| Some((name, entry.manifest.as_ref()?)))
+            .filter(move |(_, manifest)| manifest.origin.cluster == cluster)
     }
 
     /// Returns the newest backup whose manifest cannot be read. Any older one could be its base.
     pub fn newest_unreadable(&self) -> Option<&BackupName> {
-        self.0.keys().rfind(|it| self.manifest(it).is_none())
+        self.0.keys().rfind(|name| self.manifest(name).is_none())
     }
 
-    /// Returns the backups to delete now that a job has made `new`, each before those that it is
-    /// based on.
+    /// Returns the backups to delete now that a job has made `new`. Children come before their
+    /// parents, so an interrupted deletion breaks no chain.
     ///
-    /// Only the job's own backups in its own cluster expire, and only good ones count as kept. A
-    /// damaged one may only have met an I/O error, so it stays until it would expire as a good one and
-    /// all that are kept are newer. One that is dated after `new` shows a wrong clock: it stays, and
-    /// does not count.
+    /// Only the job's own backups in its own cluster expire. A backup that is dated after `new`
+    /// shows a wrong clock: it stays, and does not count towards the retention.
     pub fn expired(&self, job: &JobOrder, new: &BackupName) -> Vec<BackupName> {
         let Ok(Manifest { origin, .. }) = self.check(new) else { return Vec::new() };
-        let own = self
-            .of_cluster(&origin.cluster)
-            .filter(|(name, it)| *name <= new && it.origin.job.as_ref() == Some(&job.id));
-        let own = Vec::from_iter(own);
-        let zone = Zone::named(&job.zone).unwrap_or_default();
-        let good = Vec::from_iter(own.iter().copied().filter(|it| self.check(it.0).is_ok()));
-        let [mut expired, of_all] = [&good, &own].map(|backups| {
-            let times = Vec::from_iter(backups.iter().map(|(_, it)| it.origin.time_ms));
-            let verdicts = backups.iter().zip(job.retention.select(&times, &zone));
-            BTreeSet::from_iter(verdicts.filter(|it| !it.1).map(|it| it.0.0))
-        });
-        if !expired.is_empty() {
-            let oldest_kept = good.iter().map(|it| it.0).filter(|it| !expired.contains(it)).min();
-            expired.extend(of_all.into_iter().filter(|it| Some(*it) < oldest_kept));
+        let mut job_backups = Vec::new();
+        for (name, manifest) in self.of_cluster(&origin.cluster) {
+            if name <= new && manifest.origin.job.as_ref() == Some(&job.id) {
+                job_backups.push((name, manifest));
+            }
         }
-        let unreadable = self.newest_unreadable();
-        expired.retain(|it| Some(*it) > unreadable && *it != new);
-        let kept = self.0.keys().filter(|it| !expired.contains(it));
-        let needed = BTreeSet::from_iter(kept.flat_map(|it| self.lineage(it)));
-        let mut expired = Vec::from_iter(expired.difference(&needed).map(|it| (*it).clone()));
-        expired.sort_by_key(|it| std::cmp::Reverse(self.lineage(it).count()));
-        expired
+
+        // Only good backups count as kept.
+        let zone = Zone::named(&job.zone).unwrap_or_default();
+        let mut good_backups = job_backups.clone();
+        good_backups.retain(|(name, _)| self.check(name).is_ok());
+        let mut expired = beyond_retention(&good_backups, job, &zone);
+
+        // A damaged backup may only have met an I/O error. It stays until it would expire as a good
+        // backup, and all kept backups are newer.
+        let expired_if_all_good = beyond_retention(&job_backups, job, &zone);
+        let good_names = good_backups.iter().map(|(name, _)| *name);
+        if !expired.is_empty()
+            && let Some(oldest_kept) = good_names.filter(|name| !expired.contains(name)).min()
+        {
+            expired.extend(expired_if_all_good.into_iter().filter(|name| *name < oldest_kept));
+        }
+
+        // Spare the new backup, and every backup that a remaining one is or may be based on.
+        expired.remove(&new);
+        if let Some(unreadable) = self.newest_unreadable() {
+            expired.retain(|name| *name > unreadable);
+        }
+        let kept = self.0.keys().filter(|name| !expired.contains(name));
+        let needed: BTreeSet<_> = kept.flat_map(|name| self.lineage(name)).collect();
+
+        let mut deletable: Vec<BackupName> =
+            expired.difference(&needed).map(|&name| name.clone()).collect();
+        deletable.sort_by_key(|name| std::cmp::Reverse(self.lineage(name).count()));
+        deletable
     }
 
     /// Returns what users see of the backups, the newest first.
     pub fn to_api(&self, storage: &str, vm: &VmId) -> Vec<VmBackup> {
-        let any = self.0.values().rev().find_map(|it| it.manifest.as_ref());
-        let backups = self.0.iter().rev().map(|(name, CatalogEntry { manifest, .. })| VmBackup {
-            id: BackupRef { storage: storage.to_owned(), uuid: vm.clone(), backup: name.clone() },
-            name: manifest
-                .as_ref()
-                .or(any)
-                .map_or(vm.to_string(), |it| format!("{:.255}", it.spec.name)),
-            origin: manifest.as_ref().map(|it| it.origin.clone()).unwrap_or_default(),
-            size: ByteSize(
-                manifest
-                    .iter()
-                    .flat_map(|it| it.files.values())
-                    .fold(0, |sum, it| it.bytes.saturating_add(sum)),
-            ),
-            verified_ms: self.lineage(name).map(|it| self.0.get(it)?.verified_ms).min().flatten(),
-            problem: self.check(name).err().map(|it| it.message),
-        });
-        backups.collect()
+        let newest_manifest = self.0.values().rev().find_map(|entry| entry.manifest.as_ref());
+        let mut backups = Vec::new();
+        for (name, entry) in self.0.iter().rev() {
+            let manifest = entry.manifest.as_ref();
+            let vm_name = match manifest.or(newest_manifest) {
+                Some(manifest) => format!("{:.255}", manifest.spec.name),
+                None => vm.to_string(),
+            };
+            backups.push(VmBackup {
+                id: BackupRef {
+                    storage: storage.to_owned(),
+                    uuid: vm.clone(),
+                    backup: name.clone(),
+                },
+                name: vm_name,
+                origin: manifest.map(|manifest| manifest.origin.clone()).unwrap_or_default(),
+                size: manifest.map(total_size).unwrap_or_default(),
+                verified_ms: self.chain_verified_ms(name),
+                problem: self.check(name).err().map(|error| error.message),
+            });
+        }
+        backups
     }
+
+    /// Returns the oldest verification in a backup's chain, or `None` if any link is unverified.
+    fn chain_verified_ms(&self, name: &BackupName) -> Option<u64> {
+        // `None` sorts before every time.
+        self.lineage(name).map(|link| self.0.get(link)?.verified_ms).min().flatten()
+    }
+}
+
+/// Returns the backups that the job's retention does not keep. `backups` has the newest first.
+fn beyond_retention<'c>(
+    backups: &[(&'c BackupName, &Manifest)],
+    job: &JobOrder,
+    zone: &Zone,
+) -> BTreeSet<&'c BackupName> {
+    let times_ms: Vec<u64> = backups.iter().map(|(_, manifest)| manifest.origin.time_ms).collect();
+    let verdicts = job.retention.select(&times_ms, zone);
+    let mut expired = BTreeSet::new();
+    for (&(name, _), is_kept) in backups.iter().zip(verdicts) {
+        if !is_kept {
+            expired.insert(name);
+        }
+    }
+    expired
+}
+
+fn total_size(manifest: &Manifest) -> ByteSize {
+    ByteSize(manifest.files.values().map(|file| file.bytes).fold(0, u64::saturating_add))
 }

@@ -20,9 +20,9 @@ pub struct Manifest {
     /// Where and how it was made.
     #[serde(flatten)]
     pub origin: BackupOrigin,
-    /// The run of its job that it was made for.
+    /// The time of the job run for which the backup was made.
     pub run_ms: Option<u64>,
-    /// The dirty bitmap in the VM's disks that records the writes since.
+    /// The dirty bitmap in the VM's disks that records the writes since this backup.
     pub bitmap: Option<String>,
     /// The VM, with only the disks that are in the backup.
     pub spec: VmSpec,
@@ -50,5 +50,9 @@ pub fn disk_file(disk: &Disk) -> String {
 /// The cluster's ID is not valid.
 pub fn backup_name(cluster: &str, time_ms: u64) -> Result<BackupName> {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time_ms));
-    format!("{time}-{cluster:.8}").replace(':', "").parse().or_else(|why| fail!(Invalid, "{why}"))
+    let text = format!("{time}-{cluster:.8}").replace(':', "");
+    match text.parse() {
+        Ok(name) => Ok(name),
+        Err(why) => fail!(Invalid, "{why}"),
+    }
 }

@@ -4,19 +4,25 @@
 //! writes. Here each L2 table follows its data, the other tables come last, and only the header is
 //! written out of order.
 
+use crate::image_header::field;
+
 /// The size of a cluster, which is also the granularity of QEMU's dirty bitmaps.
 pub const CLUSTER_BYTES: usize = 1 << 16;
 const CLUSTER: u64 = CLUSTER_BYTES as u64;
 
-/// The entries in one cluster of a table, and in one of 16-bit refcounts.
+/// The entries in one cluster of a table.
 const TABLE_ENTRIES: u64 = CLUSTER / 8;
-const REFCOUNTS: u64 = CLUSTER / 2;
+/// The 16-bit refcounts in a refcount block, which is one cluster.
+const REFCOUNTS_PER_BLOCK: u64 = CLUSTER / 2;
 
-/// The flags of an entry whose cluster has a refcount of 1, and of one that reads as zeros.
+/// The flag of an entry whose cluster has a refcount of 1.
 const COPIED: u64 = 1 << 63;
+/// The flag of an entry whose cluster reads as zeros.
 const ZERO: u64 = 1;
 
+const MAGIC_AND_VERSION_3: &[u8] = b"QFI\xfb\0\0\0\x03";
 const HEADER_LENGTH: u32 = 104;
+/// The header extension that gives the backing file's format: its type, length and value.
 const BACKING_FORMAT_EXTENSION: &[u8] = b"\xe2\x79\x2a\xca\0\0\0\x05qcow2";
 const BACKING_NAME_AT: usize = 128;
 
@@ -27,10 +33,24 @@ pub struct Qcow2Builder {
     size: u64,
     backing: Option<String>,
     l1: Vec<u64>,
-    /// The L2 table that is being filled, with its index.
-    l2: Option<(usize, Vec<u64>)>,
+    /// The L2 table that is being filled.
+    l2: Option<L2Table>,
     /// The length of the file so far.
     end: u64,
+}
+
+#[derive(Debug)]
+struct L2Table {
+    l1_index: usize,
+    entries: Vec<u64>,
+}
+
+/// What a cluster of the guest's disk contains.
+#[derive(Clone, Copy)]
+enum ClusterKind {
+    /// The data that is appended to the file next.
+    Data,
+    Zeros,
 }
 
 impl Qcow2Builder {
@@ -48,11 +68,13 @@ impl Qcow2Builder {
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         while !data.is_empty() {
-            let room = (TABLE_ENTRIES - offset / CLUSTER % TABLE_ENTRIES) as usize;
-            let (part, rest) = data.split_at(data.len().min(room * CLUSTER_BYTES));
+            // A part ends where its L2 table does, since that table follows it in the file.
+            let free_entries = TABLE_ENTRIES as usize - l2_index(offset);
+            let (part, rest) = data.split_at(data.len().min(free_entries * CLUSTER_BYTES));
             for _ in 0..part.len() / CLUSTER_BYTES {
-                self.set_entry(offset, |end| end | COPIED, append)?;
-                (offset, self.end) = (offset + CLUSTER, self.end + CLUSTER);
+                self.set_entry(offset, ClusterKind::Data, append)?;
+                offset += CLUSTER;
+                self.end += CLUSTER;
             }
             append(part)?;
             data = rest;
@@ -70,9 +92,10 @@ impl Qcow2Builder {
         if self.backing.is_none() {
             return Ok(());
         }
-        (offset..offset + length)
-            .step_by(CLUSTER_BYTES)
-            .try_for_each(|it| self.set_entry(it, |_| ZERO, append))
+        for cluster_offset in (offset..offset + length).step_by(CLUSTER_BYTES) {
+            self.set_entry(cluster_offset, ClusterKind::Zeros, append)?;
+        }
+        Ok(())
     }
 
     /// Appends the remaining tables, and returns the first cluster.
@@ -83,78 +106,102 @@ impl Qcow2Builder {
         self.end_l2(append)?;
         let l1 = std::mem::take(&mut self.l1);
         let l1_at = self.append_table(&l1, append)?;
-        // The refcounts also count their own clusters.
-        let mut blocks = 1;
-        let blocks_at = self.end;
-        let total = |blocks: u64| blocks_at / CLUSTER + blocks + blocks.div_ceil(TABLE_ENTRIES);
-        while blocks * REFCOUNTS < total(blocks) {
-            blocks += 1;
-        }
-        for block in 0..blocks {
-            let mut counts =
-                [0, 1].repeat(REFCOUNTS.min(total(blocks) - block * REFCOUNTS) as usize);
-            counts.resize(CLUSTER_BYTES, 0);
-            append(&counts)?;
-        }
-        self.end += blocks * CLUSTER;
-        let refcounts_at = self.append_table(
-            &Vec::from_iter((0..blocks).map(|it| blocks_at + it * CLUSTER)),
-            append,
-        )?;
+        let refcount_table = self.append_refcount_blocks(append)?;
+        let refcount_table_at = self.append_table(&refcount_table, append)?;
+        let refcount_table_clusters = (refcount_table.len() as u64).div_ceil(TABLE_ENTRIES);
 
         let mut header = vec![0; CLUSTER_BYTES];
         let mut put = |at: usize, bytes: &[u8]| header[at..][..bytes.len()].copy_from_slice(bytes);
-        put(0, b"QFI\xfb\0\0\0\x03");
-        put(20, &CLUSTER.ilog2().to_be_bytes());
-        put(24, &self.size.to_be_bytes());
-        put(36, &(l1.len() as u32).to_be_bytes());
-        put(40, &l1_at.to_be_bytes());
-        put(48, &refcounts_at.to_be_bytes());
-        put(56, &(blocks.div_ceil(TABLE_ENTRIES) as u32).to_be_bytes());
-        put(96, &u16::BITS.ilog2().to_be_bytes());
-        put(100, &HEADER_LENGTH.to_be_bytes());
+        put(0, MAGIC_AND_VERSION_3);
+        put(field::CLUSTER_BITS.start, &CLUSTER.ilog2().to_be_bytes());
+        put(field::SIZE.start, &self.size.to_be_bytes());
+        put(field::L1_SIZE.start, &(l1.len() as u32).to_be_bytes());
+        put(field::L1_TABLE_OFFSET.start, &l1_at.to_be_bytes());
+        put(field::REFCOUNT_TABLE_OFFSET.start, &refcount_table_at.to_be_bytes());
+        put(field::REFCOUNT_TABLE_CLUSTERS.start, &(refcount_table_clusters as u32).to_be_bytes());
+        put(field::REFCOUNT_ORDER.start, &u16::BITS.ilog2().to_be_bytes());
+        put(field::HEADER_LENGTH.start, &HEADER_LENGTH.to_be_bytes());
         if let Some(name) = &self.backing {
-            put(8, &(BACKING_NAME_AT as u64).to_be_bytes());
-            put(16, &(name.len() as u32).to_be_bytes());
+            put(field::BACKING_FILE_OFFSET.start, &(BACKING_NAME_AT as u64).to_be_bytes());
+            put(field::BACKING_FILE_SIZE.start, &(name.len() as u32).to_be_bytes());
             put(HEADER_LENGTH as usize, BACKING_FORMAT_EXTENSION);
             put(BACKING_NAME_AT, name.as_bytes());
         }
         Ok(header)
     }
 
-    /// Sets the entry for the guest's `offset`, given the length of the file.
+    /// Appends the refcount blocks, which give each cluster of the finished file a refcount of 1.
+    /// Returns their offsets, which are the entries of the refcount table.
+    fn append_refcount_blocks<E>(
+        &mut self,
+        append: &mut impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<Vec<u64>, E> {
+        // The blocks also count their own clusters, and those of the refcount table.
+        let blocks_at = self.end;
+        let total_clusters =
+            |blocks: u64| blocks_at / CLUSTER + blocks + blocks.div_ceil(TABLE_ENTRIES);
+        let mut blocks = 1;
+        while blocks * REFCOUNTS_PER_BLOCK < total_clusters(blocks) {
+            blocks += 1;
+        }
+
+        for block in 0..blocks {
+            let remaining_clusters = total_clusters(blocks) - block * REFCOUNTS_PER_BLOCK;
+            let used_entries = REFCOUNTS_PER_BLOCK.min(remaining_clusters) as usize;
+            let mut refcounts = 1_u16.to_be_bytes().repeat(used_entries);
+            refcounts.resize(CLUSTER_BYTES, 0);
+            append(&refcounts)?;
+        }
+        self.end += blocks * CLUSTER;
+        Ok((0..blocks).map(|block| blocks_at + block * CLUSTER).collect())
+    }
+
+    /// Sets the L2 entry for the guest's `offset`. If the entry belongs to another L2 table, the
+    /// current table is appended first.
     fn set_entry<E>(
         &mut self,
         offset: u64,
-        entry: impl Fn(u64) -> u64,
+        kind: ClusterKind,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let index = (offset / CLUSTER / TABLE_ENTRIES) as usize;
-        if self.l2.as_ref().is_some_and(|it| it.0 != index) {
+        let l1_index = (offset / CLUSTER / TABLE_ENTRIES) as usize;
+        if self.l2.as_ref().is_some_and(|table| table.l1_index != l1_index) {
             self.end_l2(append)?;
         }
-        let (_, table) = self.l2.get_or_insert_with(|| (index, vec![0; TABLE_ENTRIES as usize]));
-        table[(offset / CLUSTER % TABLE_ENTRIES) as usize] = entry(self.end);
+        let table = self
+            .l2
+            .get_or_insert_with(|| L2Table { l1_index, entries: vec![0; TABLE_ENTRIES as usize] });
+        table.entries[l2_index(offset)] = match kind {
+            ClusterKind::Data => self.end | COPIED,
+            ClusterKind::Zeros => ZERO,
+        };
         Ok(())
     }
 
+    /// Appends the current L2 table, and enters it in the L1 table.
     fn end_l2<E>(&mut self, append: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        if let Some((index, table)) = self.l2.take() {
-            self.l1[index] = self.append_table(&table, append)? | COPIED;
+        if let Some(table) = self.l2.take() {
+            self.l1[table.l1_index] = self.append_table(&table.entries, append)? | COPIED;
         }
         Ok(())
     }
 
-    /// Returns the table's offset in the file.
+    /// Appends a table, padded to whole clusters, and returns its offset in the file.
     fn append_table<E>(
         &mut self,
         entries: &[u64],
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<u64, E> {
-        let mut bytes = Vec::from_iter(entries.iter().flat_map(|it| it.to_be_bytes()));
-        let at = self.end;
+        let mut bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.to_be_bytes()).collect();
         bytes.resize(bytes.len().next_multiple_of(CLUSTER_BYTES), 0);
+        let table_at = self.end;
         self.end += bytes.len() as u64;
-        append(&bytes).map(|()| at)
+        append(&bytes)?;
+        Ok(table_at)
     }
+}
+
+/// Returns the position of the entry for the guest's `offset` within its L2 table.
+fn l2_index(offset: u64) -> usize {
+    (offset / CLUSTER % TABLE_ENTRIES) as usize
 }

@@ -10,9 +10,9 @@ use crate::xml::{element, parse, select, value};
 /// The names of a disk of a running domain.
 #[derive(Debug, Clone)]
 pub struct OpenDisk {
-    /// That in libvirt, such as `vda`. In an adopted VM it need not be the spec's yet.
+    /// The name in libvirt, such as `vda`. In an adopted VM it can still differ from the spec's.
     pub target: String,
-    /// That of its qcow2 node in QEMU.
+    /// The name of its qcow2 node in QEMU.
     pub node: String,
 }
 
@@ -35,20 +35,18 @@ impl PullBackup<'_> {
     /// Returns its XML.
     pub fn to_xml(&self) -> String {
         let disks = self.disks.iter().map(|(disk, open)| {
+            let scratch_path = format!("{}/{}.qcow2", self.scratch_dir, disk.name());
             element("disk")
                 .set("name", &open.target)
                 .set("backup", "yes")
                 .set("type", "file")
                 .set("exportname", disk.name())
                 .set_some("exportbitmap", self.since.map(|_| Self::BITMAP))
-                .child(
-                    element("scratch")
-                        .set("file", format!("{}/{}.qcow2", self.scratch_dir, disk.name())),
-                )
+                .child(element("scratch").set("file", scratch_path))
         });
         element("domainbackup")
             .set("mode", "pull")
-            .children(self.since.map(|it| element("incremental").text(it)))
+            .children(self.since.map(|checkpoint| element("incremental").text(checkpoint)))
             .child(element("server").set("transport", "unix").set("socket", self.socket))
             .child(element("disks").children(disks))
             .to_string()
@@ -57,8 +55,8 @@ impl PullBackup<'_> {
 
 /// Returns the XML of a checkpoint whose bitmaps have its name.
 pub fn checkpoint_xml(name: &str, disks: &[(&Disk, &OpenDisk)]) -> String {
-    let disks = disks.iter().map(|it| {
-        element("disk").set("name", &it.1.target).set("checkpoint", "bitmap").set("bitmap", name)
+    let disks = disks.iter().map(|(_, open)| {
+        element("disk").set("name", &open.target).set("checkpoint", "bitmap").set("bitmap", name)
     });
     element("domaincheckpoint")
         .child(element("name").text(name))
@@ -73,10 +71,12 @@ pub fn checkpoint_xml(name: &str, disks: &[(&Disk, &OpenDisk)]) -> String {
 /// The XML is not well-formed.
 pub fn open_disks(live_xml: &str) -> Result<BTreeMap<String, OpenDisk>> {
     let document = parse(live_xml)?;
-    let disks = select(document.root_element(), "devices/disk").into_iter().filter_map(|it| {
-        let path = value(it, "source@file").or(value(it, "source@dev"))?;
-        let node = format!("libvirt-{}-format", value(it, "source@index").unwrap_or_default());
-        Some((path.to_owned(), OpenDisk { target: value(it, "target@dev")?.to_owned(), node }))
-    });
-    Ok(disks.collect())
+    let mut disks = BTreeMap::new();
+    for disk in select(document.root_element(), "devices/disk") {
+        let Some(path) = value(disk, "source@file").or(value(disk, "source@dev")) else { continue };
+        let Some(target) = value(disk, "target@dev") else { continue };
+        let node = format!("libvirt-{}-format", value(disk, "source@index").unwrap_or_default());
+        disks.insert(path.to_owned(), OpenDisk { target: target.to_owned(), node });
+    }
+    Ok(disks)
 }

@@ -14,7 +14,8 @@ use super::settings::CloudInit;
 const SEED_BYTES: usize = 512 * 1024;
 
 impl CloudInit {
-    /// Returns the disk for the VM with this UUID and these cards, each with its index and MAC address.
+    /// Returns the disk for the VM with this UUID and these cards, each with its index and MAC
+    /// address.
     ///
     /// # Errors
     /// The files do not fit.
@@ -25,12 +26,12 @@ impl CloudInit {
             FormatVolumeOptions::new().volume_label(*b"CIDATA     "),
         )?;
         let volume = FileSystem::new(Cursor::new(&mut image[..]), FsOptions::new())?;
+
         let meta_data = json!({"instance-id": id, "local-hostname": self.hostname});
-        let user_data = self
-            .user_data
-            .clone()
-            .filter(|_| !self.is_restored)
-            .unwrap_or_else(|| format!("#cloud-config\n{:#}\n", self.config()));
+        let user_data = match &self.user_data {
+            Some(user_data) if !self.is_restored => user_data.clone(),
+            _ => format!("#cloud-config\n{:#}\n", self.cloud_config()),
+        };
         let files = [
             ("meta-data", format!("{meta_data:#}\n")),
             ("user-data", user_data),
@@ -43,15 +44,16 @@ impl CloudInit {
         Ok(image)
     }
 
-    /// Returns whether a result of [`seed_image`](Self::seed_image) sets up exactly these cards. Its files
-    /// are contiguous, so the file system need not be parsed.
+    /// Returns whether a result of [`seed_image`](Self::seed_image) sets up exactly these cards.
+    /// Its files are contiguous, so the file system need not be parsed.
     pub fn is_seed_current(&self, image: &[u8], macs: &[(u8, &str)]) -> bool {
         let config = format!("{:#}\n", self.network_config(macs));
-        image.windows(config.len()).any(|it| it == config.as_bytes())
+        image.windows(config.len()).any(|window| window == config.as_bytes())
     }
 
-    /// Renames the image's default user, which keeps its shell, groups and sudo rule.
-    fn config(&self) -> Value {
+    /// Returns the generated user-data. Its `user` renames the image's default user, which keeps
+    /// its shell, groups and sudo rule.
+    fn cloud_config(&self) -> Value {
         if self.is_restored {
             // These modules let a disk grow later, and change nothing else.
             return json!({
@@ -78,9 +80,16 @@ impl CloudInit {
         config
     }
 
+    /// Returns the network configuration. All cards use DHCP, except that the first card gets the
+    /// fixed addresses, if there are any.
     fn network_config(&self, macs: &[(u8, &str)]) -> Value {
+        let Some((first_index, _)) = macs.first() else {
+            return json!({"config": "disabled"});
+        };
+
         let mut cards = json!({});
-        // cloud-init applies the names at every boot, so a card keeps its own when another is removed.
+        // cloud-init applies the names at every boot, so a card keeps its name when another card is
+        // removed.
         for (position, (index, mac)) in macs.iter().enumerate() {
             // Clones share a machine ID, which is systemd's default identifier for DHCP.
             cards[format!("eth{index}")] = json!({
@@ -91,11 +100,10 @@ impl CloudInit {
                 "optional": position > 0,
             });
         }
-        let Some(first) = macs.first().and_then(|(index, _)| cards.get_mut(format!("eth{index}")))
-        else {
-            return json!({"config": "disabled"});
-        };
-        let nets = Vec::from_iter(self.addresses.iter().filter_map(|it| it.parse::<IpNet>().ok()));
+
+        let first_card = &mut cards[format!("eth{index}", index = first_index)];
+        let nets: Vec<IpNet> =
+            self.addresses.iter().filter_map(|address| address.parse().ok()).collect();
         if !nets.is_empty() {
             // Older versions of cloud-init fail on `to: default`.
             let routes = self.gateways.iter().map(|via| {
@@ -105,12 +113,12 @@ impl CloudInit {
                     "on-link": !nets.iter().any(|net| net.contains(via)),
                 })
             });
-            first["dhcp4"] = json!(false);
-            first["addresses"] = json!(self.addresses);
-            first["routes"] = routes.collect();
+            first_card["dhcp4"] = json!(false);
+            first_card["addresses"] = json!(self.addresses);
+            first_card["routes"] = routes.collect();
         }
         if !self.dns.is_empty() {
-            first["nameservers"] = json!({"addresses": self.dns});
+            first_card["nameservers"] = json!({"addresses": self.dns});
         }
         json!({"version": 2, "ethernets": cards})
     }

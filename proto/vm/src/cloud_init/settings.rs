@@ -15,7 +15,10 @@ use crate::{Result, fail};
 /// Maximum size of a user-data file, and of all SSH keys, in bytes.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 const PASSWORD_BYTES_MAX: usize = 256;
+const USER_NAME_BYTES_MAX: usize = 32;
 const ADDRESSES_MAX: usize = 16;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// How the formats of user-data begin (cloud-init's `handlers/__init__.py`), in lower case.
 const USER_DATA_STARTS: [&str; 7] = [
@@ -62,9 +65,10 @@ impl CloudInit {
                  the file, or leave it out"
             );
         }
+
         let source = source.cloned().unwrap_or_default();
         let is_other_user = options.user.is_some() && options.user != source.user;
-        let login = if options.user_data.is_some() || is_other_user {
+        let inherited = if options.user_data.is_some() || is_other_user {
             Self::default()
         } else {
             source.clone()
@@ -76,22 +80,30 @@ impl CloudInit {
                  effect: give the clone a file of its own"
             );
         }
-        let password_hash = options.password.as_deref().map(|it| hash_password(it, salt));
+
+        let user = match &options.user {
+            Some(user) => Some(check_user(user)?),
+            None => inherited.user,
+        };
+        let ssh_keys = if options.ssh_keys.is_empty() {
+            inherited.ssh_keys
+        } else {
+            parse_keys(&options.ssh_keys)?
+        };
+        let password_hash = match &options.password {
+            Some(password) => Some(hash_password(password, salt)?),
+            None => inherited.password_hash,
+        };
+        let user_data = match &options.user_data {
+            Some(text) => Some(check_user_data(text)?),
+            None => inherited.user_data,
+        };
         Ok(Self {
             hostname: options.hostname.as_ref().unwrap_or(name).to_string(),
-            user: options.user.as_deref().map(check_user).transpose()?.or(login.user),
-            ssh_keys: if options.ssh_keys.is_empty() {
-                login.ssh_keys
-            } else {
-                parse_keys(&options.ssh_keys)?
-            },
-            password_hash: password_hash.transpose()?.or(login.password_hash),
-            user_data: options
-                .user_data
-                .as_deref()
-                .map(check_user_data)
-                .transpose()?
-                .or(login.user_data),
+            user,
+            ssh_keys,
+            password_hash,
+            user_data,
             addresses: check_addresses(options)?,
             gateways: options.gateways.clone(),
             dns: if options.dns.is_empty() { source.dns } else { options.dns.clone() },
@@ -99,8 +111,9 @@ impl CloudInit {
         })
     }
 
-    /// Returns the settings for a restored VM. cloud-init takes it for a new instance, and so applies
-    /// the new MAC addresses. It must not repeat the rest, which could overwrite the restored data.
+    /// Returns the settings for a restored VM. cloud-init takes the VM for a new instance, and so
+    /// applies the new MAC addresses. It must not repeat the rest of the setup, which could
+    /// overwrite the restored data.
     pub(crate) fn restored(self) -> Self {
         Self { is_restored: true, ..self }
     }
@@ -130,9 +143,9 @@ impl CloudInit {
 }
 
 fn check_user(user: &str) -> Result<String> {
-    let is_valid = user.len() <= 32
-        && user.starts_with(|it: char| it.is_ascii_alphabetic() || it == '_')
-        && user.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+    let is_valid = user.len() <= USER_NAME_BYTES_MAX
+        && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if !is_valid {
         fail!(
             Invalid,
@@ -150,26 +163,32 @@ fn hash_password(password: &str, salt: u128) -> Result<String> {
     // Twelve bytes make the 16 characters of salt that crypt(3) reads.
     let hash =
         ShaCrypt::SHA512.hash_password_with_salt(password.as_bytes(), &salt.to_le_bytes()[..12]);
-    hash.map(|it| it.to_string())
-        .or_else(|error| fail!(Failed, "the password cannot be hashed: {error}"))
+    match hash {
+        Ok(hash) => Ok(hash.to_string()),
+        Err(error) => fail!(Failed, "the password cannot be hashed: {error}"),
+    }
 }
 
 /// Returns the keys in authorized_keys files. No error quotes a line, which may be a secret.
 fn parse_keys(files: &[String]) -> Result<Vec<String>> {
-    let lines =
-        files.iter().flat_map(|it| it.trim_start_matches('\u{feff}').lines()).map(str::trim);
-    let lines = lines.filter(|it| !it.is_empty() && !it.starts_with('#'));
-    // YAML does not allow these characters, or takes them for line breaks.
-    let is_special = |it: char| it.is_control() || "\u{2028}\u{2029}\u{fffe}\u{ffff}".contains(it);
-    let keys = Vec::from_iter(lines.map(|line| line.replace(is_special, " ")));
-    if let Some(number) =
-        keys.iter().position(|it| !is_public_key(it)).or(keys.is_empty().then_some(0))
-    {
+    let mut keys: Vec<String> = Vec::new();
+    for file in files {
+        for line in file.trim_start_matches(BYTE_ORDER_MARK).lines().map(str::trim) {
+            if !line.is_empty() && !line.starts_with('#') {
+                keys.push(line.replace(is_special_in_yaml, " "));
+            }
+        }
+    }
+
+    // Files without any key are reported like an invalid first key.
+    let first_invalid =
+        if keys.is_empty() { Some(0) } else { keys.iter().position(|key| !is_public_key(key)) };
+    if let Some(index) = first_invalid {
         fail!(
             Invalid,
             "SSH key {} is not a complete OpenSSH public key: use a file such as \
              ~/.ssh/id_ed25519.pub",
-            number + 1
+            index + 1
         );
     }
     if keys.iter().map(String::len).sum::<usize>() > TEXT_BYTES_MAX {
@@ -178,39 +197,54 @@ fn parse_keys(files: &[String]) -> Result<Vec<String>> {
     Ok(keys)
 }
 
-/// A key is a sequence of strings, each after its length, and the first is its type (RFC 4253, 6.6).
-fn is_public_key(line: &str) -> bool {
-    let words = Vec::from_iter(line.split_whitespace());
-    let check = |pair: &[&str]| {
-        let blob = BASE64.decode(pair[1].as_bytes()).ok()?;
-        let mut rest = &blob[..];
-        let mut fields = Vec::new();
-        while !rest.is_empty() {
-            let (length, tail) = rest.split_first_chunk()?;
-            let (field, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-            fields.push(field);
-            rest = tail;
-        }
-        Some(fields.len() > 1 && fields[0] == pair[0].as_bytes())
-    };
-    words.windows(2).any(|pair| check(pair) == Some(true))
+/// Returns whether YAML forbids a character, or takes it for a line break.
+fn is_special_in_yaml(c: char) -> bool {
+    c.is_control() || "\u{2028}\u{2029}\u{fffe}\u{ffff}".contains(c)
 }
 
+/// Returns whether a line has a key type followed by a key. Options may precede the two words, and
+/// a comment may follow them.
+fn is_public_key(line: &str) -> bool {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    words.windows(2).any(|pair| is_key_of_type(pair[0], pair[1]))
+}
+
+/// Returns whether a key is complete, and its first field is `key_type` (RFC 4253, 6.6).
+fn is_key_of_type(key_type: &str, base64: &str) -> bool {
+    let Ok(blob) = BASE64.decode(base64.as_bytes()) else { return false };
+    let Some(fields) = split_key_fields(&blob) else { return false };
+    fields.len() > 1 && fields[0] == key_type.as_bytes()
+}
+
+/// Splits a key into its length-prefixed fields. Returns `None` if the last field is cut off.
+fn split_key_fields(blob: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut rest = blob;
+    let mut fields = Vec::new();
+    while !rest.is_empty() {
+        let (length, tail) = rest.split_first_chunk()?;
+        let (field, tail) = tail.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        fields.push(field);
+        rest = tail;
+    }
+    Some(fields)
+}
+
+/// Checks that cloud-init can use a user-data file, and returns its normalized text.
 fn check_user_data(text: &str) -> Result<String> {
     if text.len() > TEXT_BYTES_MAX {
         fail!(Invalid, "the user-data exceeds the limit of {TEXT_BYTES_MAX} bytes");
     }
     // cloud-init ignores a file with a BOM, and a script with CRLF finds no interpreter.
-    let text = text.trim_start_matches('\u{feff}').trim_start().replace("\r\n", "\n");
-    let first = text.lines().next().unwrap_or_default().to_ascii_lowercase();
-    if !USER_DATA_STARTS.iter().any(|start| first.starts_with(start)) {
+    let text = text.trim_start_matches(BYTE_ORDER_MARK).trim_start().replace("\r\n", "\n");
+    let first_line = text.lines().next().unwrap_or_default().to_ascii_lowercase();
+    if !USER_DATA_STARTS.iter().any(|start| first_line.starts_with(start)) {
         fail!(
             Invalid,
             "cloud-init would ignore this user-data: start it with the line #cloud-config, or \
              with #! for a script"
         );
     }
-    if first.trim_end() == "#cloud-config"
+    if first_line.trim_end() == "#cloud-config"
         && let Some(error) = Parser::new_from_str(&text).find_map(std::result::Result::err)
     {
         fail!(Invalid, "the user-data is not valid YAML: {error}");
@@ -218,6 +252,7 @@ fn check_user_data(text: &str) -> Result<String> {
     Ok(text)
 }
 
+/// Checks the fixed addresses and their gateways, and returns the normalized addresses.
 fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
     if options.addresses.len().max(options.dns.len()) > ADDRESSES_MAX {
         fail!(
@@ -225,25 +260,18 @@ fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
             "a VM can have at most {ADDRESSES_MAX} fixed addresses, and as many DNS servers"
         );
     }
-    let is_host = |net: &IpNet| {
-        let is_reserved = net.addr().is_ipv4()
-            && net.prefix_len() < 31
-            && [net.network(), net.broadcast()].contains(&net.addr());
-        !(is_reserved
-            || net.addr().is_multicast()
-            || net.addr().is_unspecified()
-            || net.addr().is_loopback())
-    };
+
     let mut nets = Vec::new();
     for text in &options.addresses {
-        let Some(net) = text.trim().parse().ok().filter(is_host) else {
-            fail!(
+        match text.trim().parse::<IpNet>() {
+            Ok(net) if is_host_address(&net) => nets.push(net),
+            _ => fail!(
                 Invalid,
                 "{text:?} is not a host's address with a prefix length, such as 10.0.0.5/24"
-            );
-        };
-        nets.push(net);
+            ),
+        }
     }
+
     for gateway in &options.gateways {
         let is_of_family = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
         if !nets.iter().any(|net| is_of_family(&net.addr()) && net.addr() != *gateway) {
@@ -253,9 +281,19 @@ fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
                  its own"
             );
         }
-        if options.gateways.iter().filter(|it| is_of_family(it)).count() > 1 {
+        if options.gateways.iter().filter(|other| is_of_family(other)).count() > 1 {
             fail!(Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
         }
     }
     Ok(nets.iter().map(IpNet::to_string).collect())
+}
+
+/// Returns whether a network card can have this address.
+fn is_host_address(net: &IpNet) -> bool {
+    let address = net.addr();
+    // A /31 and a /32 have neither a network address nor a broadcast address.
+    let is_reserved = address.is_ipv4()
+        && net.prefix_len() < 31
+        && [net.network(), net.broadcast()].contains(&address);
+    !(is_reserved || address.is_multicast() || address.is_unspecified() || address.is_loopback())
 }

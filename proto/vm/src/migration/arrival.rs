@@ -14,7 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, NICS_MAX, NVRAM_DIR, PlanHost};
-use crate::spec::{Base, Chain, Disk, FileRef, FirmwareFile, Nic, Platform, VmSpec, Volume};
+use crate::spec::{
+    Base, Chain, DEFAULT_MTU, DISK_BUSES, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS,
+    VmSpec, Volume,
+};
 use crate::{Result, fail};
 
 /// A VM, as its source describes it.
@@ -51,7 +54,7 @@ pub struct Capacity {
 
 /// What the checks need to know of the target.
 pub trait ArrivalHost {
-    /// Returns what the plan of a new VM would know of it.
+    /// Returns what the plan of a new VM would know of the target.
     fn plan_host(&self) -> &dyn PlanHost;
     /// Returns the memory that is free, and not promised to another incoming VM.
     fn free_memory(&self) -> ByteSize;
@@ -86,7 +89,7 @@ pub struct Arrival {
     pub copied: BTreeSet<u8>,
 }
 
-/// Checks an offer.
+/// Checks an offer, and derives the spec that the VM gets on the target.
 pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
     let mut planner = Planner {
         host,
@@ -97,24 +100,73 @@ pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
     };
     let mut spec = offer.spec.clone();
     planner.check_versions();
-    let placed = spec.disks.iter_mut().try_for_each(|disk| planner.place_disk(disk));
-    planner.record(CheckKind::Storage, placed);
-    planner.localize(&mut spec, offer.running.is_none());
-    let running = offer.running.as_ref().map(|running| {
-        let is_open = |disk: &Disk| running.attached_disks().any(|it| it.index == disk.index);
-        let disks = spec.disks.iter().map(|it| Disk { is_detached: !is_open(it), ..it.clone() });
-        let Offer { spec: VmSpec { id, name, .. }, .. } = offer.clone();
-        let mut running = VmSpec { id, name, disks: disks.collect(), ..running.clone() };
-        planner.localize(&mut running, true);
-        running
-    });
+    let placement = planner.place_disks(&mut spec.disks);
+    planner.record_failure(CheckKind::Storage, placement);
+
+    let running = match &offer.running {
+        Some(offered) => {
+            planner.localize(&mut spec, Hardware::AtNextStart);
+            let mut running = running_spec(offered, &spec);
+            planner.localize(&mut running, Hardware::OnArrival);
+            Some(running)
+        }
+        None => {
+            planner.localize(&mut spec, Hardware::OnArrival);
+            None
+        }
+    };
+
     let checks = MigrationChecks { checks: planner.checks, free_memory: Some(host.free_memory()) };
     Arrival { checks, spec, running, copied: planner.copied }
+}
+
+/// Returns the `offered` running hardware with the identity and the disks of the `checked` spec.
+/// The disks that the running VM does not have open are detached.
+fn running_spec(offered: &VmSpec, checked: &VmSpec) -> VmSpec {
+    let mut disks = checked.disks.clone();
+    for disk in &mut disks {
+        disk.is_detached = !has_attached_disk(offered, disk.index);
+    }
+    VmSpec { id: checked.id.clone(), name: checked.name.clone(), disks, ..offered.clone() }
+}
+
+fn has_attached_disk(spec: &VmSpec, index: u8) -> bool {
+    spec.attached_disks().any(|disk| disk.index == index)
+}
+
+/// Returns the file of a shared disk as the target sees it, given the disk's usual volume there.
+/// Returns `None` if the offered volume is not a file with one of the usual names.
+fn shared_file(usual: &Volume, offered: &Volume) -> Option<FileRef> {
+    let offered = offered.as_file()?;
+    for alternative in usual.alternatives() {
+        if let Volume::File(candidate) = alternative
+            && candidate.file == offered.file
+        {
+            return Some(candidate);
+        }
+    }
+    None
+}
+
+/// Formats an [`Offer::qemu_version`].
+fn format_version(version: u64) -> String {
+    format!("{}.{}.{}", version / 1_000_000, version / 1000 % 1000, version % 1000)
 }
 
 /// The CPU models that stand for the CPU of the host.
 const HOST_CPUS: [&str; 2] = ["host", "host-model"];
 
+/// Which hardware of a VM a spec describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hardware {
+    /// The hardware that the VM has when it arrives.
+    OnArrival,
+    /// The hardware that a running VM gets at its next start, which includes the pending changes.
+    AtNextStart,
+}
+
+/// Collects the results of the checks. A check pushes its successes and warnings itself. Most
+/// checks return their failure, which the caller records.
 struct Planner<'a> {
     host: &'a dyn ArrivalHost,
     offer: &'a Offer,
@@ -125,13 +177,14 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// Adds a result once, although both specs of a running VM are checked.
     fn push(&mut self, check: MigrationCheck) {
         if !self.checks.contains(&check) {
             self.checks.push(check);
         }
     }
 
-    fn record(&mut self, kind: CheckKind, result: Result<()>) {
+    fn record_failure(&mut self, kind: CheckKind, result: Result<()>) {
         if let Err(why) = result {
             self.push(kind.failed_with(&why));
         }
@@ -141,27 +194,24 @@ impl Planner<'_> {
         self.offer.running.is_some()
     }
 
-    /// Checks all but the disks, and replaces the source's paths. `is_current` says whether this is
-    /// the hardware that the VM has on its arrival.
-    fn localize(&mut self, spec: &mut VmSpec, is_current: bool) {
-        let before = self.checks.len();
+    /// Checks all but the disks, and replaces the source's paths with the target's.
+    fn localize(&mut self, spec: &mut VmSpec, hardware: Hardware) {
+        let earlier_checks = self.checks.len();
         let results = [
             (CheckKind::Cpu, self.check_cpu(&spec.platform)),
             (CheckKind::Machine, self.localize_machine(&spec.id, &mut spec.platform)),
-            (CheckKind::Memory, self.check_memory(spec.platform.memory, is_current)),
-            (
-                CheckKind::Network,
-                spec.nics
-                    .iter()
-                    .filter(|it| !it.is_libvirt_network)
-                    .try_for_each(|nic| self.check_nic(nic)),
-            ),
+            (CheckKind::Memory, self.check_memory(spec.platform.memory, hardware)),
+            (CheckKind::Network, self.check_nics(&spec.nics)),
             (CheckKind::Cd, self.localize_cd(&mut spec.cd)),
         ];
-        if !is_current {
-            self.checks.truncate(before);
+
+        // For the next start, only the failures are reported.
+        if hardware == Hardware::AtNextStart {
+            self.checks.truncate(earlier_checks);
         }
-        results.into_iter().for_each(|(kind, result)| self.record(kind, result));
+        for (kind, result) in results {
+            self.record_failure(kind, result);
+        }
         self.check_portability(spec);
     }
 
@@ -174,7 +224,7 @@ impl Planner<'_> {
             );
             self.push(check.for_any_target());
         }
-        for nic in spec.nics.iter().filter(|it| it.is_libvirt_network) {
+        for nic in spec.nics.iter().filter(|nic| nic.is_libvirt_network) {
             let name = nic.name();
             let network = &nic.network;
             let check = CheckKind::Network.failed(format!(
@@ -186,43 +236,50 @@ impl Planner<'_> {
     }
 
     fn check_versions(&mut self) {
-        let text = |it: u64| format!("{}.{}.{}", it / 1_000_000, it / 1000 % 1000, it % 1000);
-        let source = self.offer.qemu_version;
-        let target = self.host.qemu_version();
-        let is_older = self.is_live() && target / 1000 < source / 1000;
-        let source = text(source);
-        let target = text(target);
-        self.push(match is_older {
-            true => CheckKind::Versions.warning(format!(
+        let source_version = self.offer.qemu_version;
+        let target_version = self.host.qemu_version();
+        // The division drops the micro version.
+        let is_older = target_version / 1000 < source_version / 1000;
+
+        let source = format_version(source_version);
+        let target = format_version(target_version);
+        let check = if self.is_live() && is_older {
+            CheckKind::Versions.warning(format!(
                 "the target has QEMU {target}, which is older than {source}: if it rejects the \
                  VM's state, the VM stays where it is"
-            )),
-            false => CheckKind::Versions
-                .ok(format!("the source has QEMU {source}, and the target has {target}")),
-        });
+            ))
+        } else {
+            CheckKind::Versions
+                .ok(format!("the source has QEMU {source}, and the target has {target}"))
+        };
+        self.push(check);
     }
 
-    fn check_cpu(&mut self, Platform { cpu, cores, kvm, .. }: &Platform) -> Result<()> {
+    fn check_cpu(&mut self, platform: &Platform) -> Result<()> {
+        let Platform { cpu, cores, kvm, .. } = platform;
         let capabilities = self.host.plan_host().capabilities();
         let limit = self.host.plan_host().limits().cores;
         if *kvm && !capabilities.kvm {
             fail!(
                 Refused,
-                "the VM uses KVM, which the target does not have: enable virtualization in its firmware, or choose another node"
+                "the VM uses KVM, which the target does not have: enable virtualization in its \
+                 firmware, or choose another node"
             );
         }
         if !(1..=limit).contains(cores) {
             fail!(
                 Refused,
-                "the VM has {cores} cores, and the target allows {limit}: give it fewer, or choose another node"
+                "the VM has {cores} cores, and the target allows {limit}: give it fewer, or choose \
+                 another node"
             );
         }
-        let is_of_host = HOST_CPUS.contains(&cpu.as_str());
-        if is_of_host && self.is_live() {
+
+        let is_host_cpu = HOST_CPUS.contains(&cpu.as_str());
+        if is_host_cpu && self.is_live() {
             // `check_portability` reports it.
             return Ok(());
         }
-        if !is_of_host && !capabilities.cpus.contains(cpu) {
+        if !is_host_cpu && !capabilities.cpus.contains(cpu) {
             fail!(
                 Refused,
                 "the target cannot run the CPU model {cpu}: choose an older one with `peerage \
@@ -233,10 +290,11 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Checks the machine type, the TPM and the firmware, and sets the path of the UEFI variables.
     fn localize_machine(&mut self, id: &VmId, platform: &mut Platform) -> Result<()> {
         let capabilities = self.host.plan_host().capabilities();
-        let machine = &platform.machine;
-        if !capabilities.machines.contains(machine) {
+        let machine = platform.machine.clone();
+        if !capabilities.machines.contains(&machine) {
             fail!(
                 Refused,
                 "the target's QEMU does not have the machine type {machine}: upgrade it"
@@ -245,8 +303,9 @@ impl Planner<'_> {
         if platform.tpm && !capabilities.tpm {
             fail!(Refused, "the target cannot emulate a TPM: install the package swtpm-tools");
         }
+
         if platform.firmware == Firmware::Bios {
-            (platform.loader, platform.nvram, platform.nvram_template) = (None, None, None);
+            platform.clear_firmware_files();
         } else {
             if !capabilities.uefi {
                 fail!(
@@ -254,8 +313,7 @@ impl Planner<'_> {
                     "the target has no UEFI firmware: install the package ovmf (edk2-ovmf)"
                 );
             }
-            let loader = platform.loader.iter().map(|it| &it.path);
-            for path in loader.chain(&platform.nvram_template) {
+            for path in platform.firmware_paths() {
                 if !is_firmware_path(path) || !self.host.has_file(path) {
                     fail!(
                         Refused,
@@ -264,33 +322,46 @@ impl Planner<'_> {
                     );
                 }
             }
-            let format = platform.nvram.take().and_then(|it| it.format);
+            let format = platform.nvram.take().and_then(|nvram| nvram.format);
             platform.nvram =
                 Some(FirmwareFile { path: format!("{NVRAM_DIR}/{id}_VARS.fd"), format });
         }
-        let mut formats = platform.loader.iter().chain(&platform.nvram).flat_map(|it| &it.format);
-        if let Some(format) = formats.find(|it| !["raw", "qcow2"].contains(&it.as_str())) {
+        if let Some(format) = platform.unsupported_firmware_format() {
             fail!(Refused, "the VM's firmware has the unsupported format {format:?}");
         }
         self.push(CheckKind::Machine.ok(format!("the target has the machine type {machine}")));
         Ok(())
     }
 
-    fn check_memory(&mut self, memory: ByteSize, is_current: bool) -> Result<()> {
+    fn check_memory(&mut self, memory: ByteSize, hardware: Hardware) -> Result<()> {
         let free = self.host.free_memory();
         let limit = self.host.plan_host().limits().memory;
         if memory > limit {
             fail!(
                 Refused,
-                "the VM has {memory} of memory, and the target allows {limit}: give it less, or choose another node"
+                "the VM has {memory} of memory, and the target allows {limit}: give it less, or \
+                 choose another node"
             );
         }
+
         let message = format!("the VM has {memory} of memory, and the target has {free} free");
-        self.push(match (memory <= free, is_current && self.is_live()) {
-            (true, _) => CheckKind::Memory.ok(message),
-            (false, false) => CheckKind::Memory.warning(message),
-            (false, true) => CheckKind::Memory.failed(message),
-        });
+        let is_needed_now = hardware == Hardware::OnArrival && self.is_live();
+        let check = if memory <= free {
+            CheckKind::Memory.ok(message)
+        } else if is_needed_now {
+            CheckKind::Memory.failed(message)
+        } else {
+            CheckKind::Memory.warning(message)
+        };
+        self.push(check);
+        Ok(())
+    }
+
+    /// Checks the cards on bridges. `check_portability` reports the cards on libvirt's networks.
+    fn check_nics(&mut self, nics: &[Nic]) -> Result<()> {
+        for nic in nics.iter().filter(|nic| !nic.is_libvirt_network) {
+            self.check_nic(nic)?;
+        }
         Ok(())
     }
 
@@ -299,63 +370,85 @@ impl Planner<'_> {
         let network = &nic.network;
         let is_valid = nic.index < NICS_MAX
             && mac(&nic.mac).is_some()
-            && nic.tag.is_none_or(|tag| (1..=4094).contains(&tag))
+            && nic.tag.is_none_or(|tag| VLAN_TAGS.contains(&tag))
             && is_plain_path(&nic.model);
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
+
         let bridge = self.host.plan_host().bridge(network)?;
         if nic.tag.is_some() && !bridge.is_vlan_aware {
             fail!(
                 Refused,
-                "{name} has a VLAN tag, but {network} is not VLAN-aware on the target: make it VLAN-aware there, or choose another node"
+                "{name} has a VLAN tag, but {network} is not VLAN-aware on the target: make it \
+                 VLAN-aware there, or choose another node"
             );
         }
-        let mtu = nic.mtu.unwrap_or(1500);
+        let mtu = nic.mtu.unwrap_or(DEFAULT_MTU);
         let available = bridge.mtu;
         if mtu > available {
             fail!(
                 Refused,
-                "{name} has an MTU of {mtu}, but {network} has only {available} on the target: raise it \
-                 there, or connect the card again with `peerage guest set --set-net`, then stop and start the VM"
+                "{name} has an MTU of {mtu}, but {network} has only {available} on the target: \
+                 raise it there, or connect the card again with `peerage guest set --set-net`, \
+                 then stop and start the VM"
             );
         }
-        self.push(match self.host.has_uplink(network) {
-            true => CheckKind::Network.ok(format!("the target has {network}, with an MTU of {available}")),
-            false => CheckKind::Network.warning(format!(
-                "{network} has no uplink on the target, so {name} will not reach the guests that it \
-                 leaves behind, and its connections will end"
-            )),
-        });
+
+        let check = if self.host.has_uplink(network) {
+            CheckKind::Network.ok(format!("the target has {network}, with an MTU of {available}"))
+        } else {
+            CheckKind::Network.warning(format!(
+                "{network} has no uplink on the target, so {name} will not reach the guests that \
+                 it leaves behind, and its connections will end"
+            ))
+        };
+        self.push(check);
         Ok(())
     }
 
     fn localize_cd(&mut self, cd: &mut Option<FileRef>) -> Result<()> {
-        let Some(label) = cd.take().map(|it| it.label()) else {
+        let Some(label) = cd.take().map(|file| file.label()) else {
             self.push(CheckKind::Cd.ok("the CD drive is empty"));
             return Ok(());
         };
-        let image = label.parse().ok().filter(|it: &ImageRef| it.name().is_iso());
-        let found = image.and_then(|it| self.host.plan_host().image(&it).ok());
-        let Some(found) = found.filter(|it| self.offer.cd_sizes.get(&label) == Some(&it.size))
-        else {
+        let Some(image) = self.find_cd_image(&label) else {
             fail!(
                 Refused,
                 "the source and the target do not have the same CD image {label}: add it, or eject \
                  it with `peerage guest set --iso none`"
             );
         };
-        *cd = found.volume.as_file().cloned();
+        *cd = image.volume.as_file().cloned();
         self.push(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
         Ok(())
     }
 
+    /// Returns the target's CD image with this label, if it has the same size as the source's.
+    fn find_cd_image(&self, label: &str) -> Option<Chain> {
+        let reference: ImageRef = label.parse().ok()?;
+        if !reference.name().is_iso() {
+            return None;
+        }
+        let image = self.host.plan_host().image(&reference).ok()?;
+        let source_size = *self.offer.cd_sizes.get(label)?;
+        if image.size == source_size { Some(image) } else { None }
+    }
+
+    fn place_disks(&mut self, disks: &mut [Disk]) -> Result<()> {
+        for disk in disks {
+            self.place_disk(disk)?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether a disk is shared or copied, and gives it its volume on the target.
     fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
         let Offer { spec, .. } = self.offer;
         let name = disk.name();
         let is_valid = disk.index < DISKS_MAX
-            && spec.disks.iter().filter(|it| it.index == disk.index).count() == 1
-            && ["virtio", "sata", "scsi"].contains(&disk.bus.as_str());
+            && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
+            && DISK_BUSES.contains(&disk.bus.as_str());
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
@@ -364,21 +457,17 @@ impl Planner<'_> {
         if size > limit {
             fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
         }
-        let own = disk.chain.volume.storage();
-        let Some(storage) = self.offer.storage.as_deref().or(own).map(str::to_owned) else {
+
+        let source_storage = disk.chain.volume.storage();
+        let Some(storage) = self.offer.storage.as_deref().or(source_storage).map(str::to_owned)
+        else {
             fail!(Refused, "{name} is on no storage: choose one with --storage");
         };
         let volume = self.host.disk_volume(&storage, &spec.id, disk.index)?;
-        if own == Some(&storage) && self.host.sees_probe(&storage) {
+        if source_storage == Some(&storage) && self.host.sees_probe(&storage) {
             // An adopted disk has another name, and is copied to the usual one.
-            let names = Vec::from_iter(volume.alternatives());
-            let there = disk.chain.volume.as_file();
-            if let Some(here) = names
-                .iter()
-                .filter_map(Volume::as_file)
-                .find(|here| there.is_some_and(|it| it.file == here.file))
-            {
-                return self.share_disk(disk, here.clone(), &storage);
+            if let Some(file) = shared_file(&volume, &disk.chain.volume) {
+                return self.share_disk(disk, file, &storage);
             }
         } else if self.offer.storage.is_none() && self.host.is_marked_shared(&storage) {
             fail!(
@@ -391,23 +480,32 @@ impl Planner<'_> {
         self.copy_disk(disk, &storage)
     }
 
+    /// Keeps a disk on a storage that both nodes share. `file` is its file on the target.
     fn share_disk(&mut self, disk: &mut Disk, file: FileRef, storage: &str) -> Result<()> {
         let name = disk.name();
         if !disk.chain.bases.iter().all(|base| is_plain_path(&base.file.file)) {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
-        let localize = |base: &Base| Base { file: file.dir.file(&base.file.file), ..base.clone() };
-        let bases = Vec::from_iter(disk.chain.bases.iter().map(localize));
+
+        let bases = disk
+            .chain
+            .bases
+            .iter()
+            .map(|base| Base { file: file.dir.file(&base.file.file), ..base.clone() })
+            .collect();
         let volume = Volume::File(file);
         disk.chain = Chain { volume, format: ImageFormat::Qcow2, size: disk.chain.size, bases };
         self.host.verify(&disk.chain)?;
-        let there = self.offer.qemu_user;
-        let here = self.host.plan_host().capabilities().qemu_user.0;
-        if self.is_live() && there != here {
+
+        let source_user = self.offer.qemu_user;
+        let (target_user, _) = self.host.plan_host().capabilities().qemu_user;
+        if self.is_live() && source_user != target_user {
             fail!(
                 Refused,
                 "QEMU runs as the user {there} on the source and as {here} on the target, so only \
-                 one can open {name}: migrate the VM while it is stopped"
+                 one can open {name}: migrate the VM while it is stopped",
+                there = source_user,
+                here = target_user
             );
         }
         if self.is_live() && !disk.is_direct {
@@ -427,17 +525,19 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Plans a full copy of a disk to a new volume, and counts the space that the copy needs.
     fn copy_disk(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
         let Offer { spec, running, allocated, .. } = self.offer;
         let name = disk.name();
         let volume = self.host.plan_host().new_volume(storage, &spec.id, disk.index)?;
         let size = disk.chain.size;
         let Capacity { free, granularity } = self.host.capacity(&volume)?;
+
         let is_mirrored =
-            running.iter().flat_map(VmSpec::attached_disks).any(|it| it.index == disk.index);
+            running.as_ref().is_some_and(|running| has_attached_disk(running, disk.index));
         if is_mirrored && !size.0.is_multiple_of(granularity) {
-            let (granularity, rounded) =
-                (ByteSize(granularity), size.0.next_multiple_of(granularity));
+            let rounded = size.0.next_multiple_of(granularity);
+            let granularity = ByteSize(granularity);
             fail!(
                 Refused,
                 "{storage} rounds volumes up to {granularity}, and a running VM's disk cannot \
@@ -445,10 +545,16 @@ impl Planner<'_> {
                 ByteSize(rounded)
             );
         }
-        // A mirror writes the zeros too, which a thin pool allocates.
-        let is_whole = matches!(&volume, Volume::Logical(it) if is_mirrored || it.pool.is_none());
-        let bytes =
-            allocated.get(&disk.index).filter(|_| !is_whole).map_or(size.0, |it| size.0.min(*it));
+
+        let is_fully_allocated = match &volume {
+            // A mirror writes the zeros too, which a thin pool allocates.
+            Volume::Logical(logical) => is_mirrored || logical.pool.is_none(),
+            Volume::File(_) => false,
+        };
+        let bytes = match allocated.get(&disk.index) {
+            Some(&allocated_bytes) if !is_fully_allocated => size.0.min(allocated_bytes),
+            _ => size.0,
+        };
         let total = self.needed.entry(storage.to_owned()).or_default();
         *total = total.saturating_add(bytes);
         let needed = ByteSize(*total);
@@ -460,6 +566,7 @@ impl Planner<'_> {
                 "the storage {storage} is too full: it has {free} free, and this needs {needed}"
             );
         }
+
         self.push(CheckKind::Storage.ok(format!(
             "{name} is copied to {storage}, and takes {bytes} of the {free} that are free"
         )));
@@ -469,6 +576,7 @@ impl Planner<'_> {
                     .warning(format!("{name} is linked to a base, and becomes a full copy")),
             );
         }
+
         let format = if volume.as_file().is_some() { ImageFormat::Qcow2 } else { ImageFormat::Raw };
         disk.chain = Chain { volume, format, size, bases: Vec::new() };
         self.copied.insert(disk.index);

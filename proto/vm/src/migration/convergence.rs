@@ -17,7 +17,8 @@ const THROTTLE_MAX: u64 = 99;
 /// How many passes over the memory are tried with each downtime, at the strongest throttle.
 const THROTTLED_PASSES_MAX: u64 = 3;
 
-/// The same for a guest that is too slow to be throttled further, but never quite done.
+/// How many passes are tried with each downtime, at any throttle. This limit is for a guest that
+/// writes too slowly to be throttled further, but whose migration never quite finishes.
 const PASSES_MAX: u64 = 100;
 
 /// The largest backlog of the disks must fall from one such period to the next. A burst of writes
@@ -57,12 +58,16 @@ pub enum ConvergenceError {
 pub struct Convergence {
     downtime: Duration,
     last: Sample,
-    /// The passes with the current downtime: all, and those at the strongest throttle.
-    passes: (u64, u64),
+    /// The passes with the current downtime.
+    passes: u64,
+    /// How many of those passes had the strongest throttle.
+    throttled_passes: u64,
     /// When the current [`DISK_PERIOD`] began.
     period_start: Duration,
-    /// The largest backlog of the disks in the previous period, and in this one.
-    backlog_peaks: (u64, u64),
+    /// The largest backlog of the disks in the previous period.
+    previous_backlog_peak: u64,
+    /// The largest backlog of the disks in the current period.
+    backlog_peak: u64,
 }
 
 impl Default for Convergence {
@@ -70,9 +75,11 @@ impl Default for Convergence {
         Self {
             downtime: DOWNTIME_FIRST,
             last: Sample::default(),
-            passes: (0, 0),
+            passes: 0,
+            throttled_passes: 0,
             period_start: Duration::ZERO,
-            backlog_peaks: (u64::MAX, 0),
+            previous_backlog_peak: u64::MAX,
+            backlog_peak: 0,
         }
     }
 }
@@ -92,28 +99,36 @@ impl Convergence {
         if sample.passes == 0 && sample.disk_backlog > 0 {
             self.check_disks(sample.disk_backlog, now)?;
         }
+
         let last = std::mem::replace(&mut self.last, sample);
         // Short passes count once for each sample, since QEMU adjusts its throttle by the second.
         if sample.passes > last.passes {
-            self.passes.0 += 1;
-            self.passes.1 += u64::from(last.throttle >= THROTTLE_MAX);
+            self.passes += 1;
+            if last.throttle >= THROTTLE_MAX {
+                self.throttled_passes += 1;
+            }
         }
-        if self.passes.0 >= PASSES_MAX || self.passes.1 >= THROTTLED_PASSES_MAX {
+
+        if self.passes >= PASSES_MAX || self.throttled_passes >= THROTTLED_PASSES_MAX {
             if self.downtime >= DOWNTIME_MAX {
                 return Err(ConvergenceError::TooBusy(sample.throttle));
             }
-            (self.downtime, self.passes) = (self.downtime * 2, (0, 0));
+            self.downtime *= 2;
+            self.passes = 0;
+            self.throttled_passes = 0;
         }
         Ok(())
     }
 
+    /// Fails at the end of a period whose largest backlog is not below the previous period's.
     fn check_disks(&mut self, backlog: u64, now: Duration) -> Result<(), ConvergenceError> {
-        let previous = self.backlog_peaks.0;
-        let current = self.backlog_peaks.1.max(backlog);
+        let peak = self.backlog_peak.max(backlog);
         if now.saturating_sub(self.period_start) < DISK_PERIOD {
-            self.backlog_peaks.1 = current;
-        } else if current < previous {
-            (self.period_start, self.backlog_peaks) = (now, (current, 0));
+            self.backlog_peak = peak;
+        } else if peak < self.previous_backlog_peak {
+            self.period_start = now;
+            self.previous_backlog_peak = peak;
+            self.backlog_peak = 0;
         } else {
             return Err(ConvergenceError::DisksTooBusy);
         }

@@ -14,13 +14,13 @@ use crate::{Result, fail};
 /// The elements that are kept with their children.
 const KEPT: [&str; 5] = ["feature", "nbd", "statistics", "cpu", "capabilities"];
 
-/// None of them has grandchildren.
+/// The most levels in a kept element, including itself. No such element has grandchildren.
 const DEPTH_MAX: usize = 2;
 
 /// Returns a cookie of the other host as this host's libvirt may see it.
 ///
-/// The migration's ID stands in for the other host's UUID. libvirt refuses its own, which cloned
-/// hosts and some mainboards share.
+/// The migration's ID stands in for the other host's UUID. libvirt refuses a cookie with the UUID
+/// of its own host, and cloned hosts and some mainboards share a UUID.
 ///
 /// # Errors
 /// It holds a definition, or a value that is not a plain word.
@@ -32,11 +32,18 @@ pub fn sanitize_cookie(cookie: &str, spec: &VmSpec, migration: &MigrationId) -> 
         element("hostname").text("peer"),
         element("hostuuid").text(migration),
     ]
-    .map(|it| it.to_string())
+    .map(|element| element.to_string())
     .concat();
+
     for child in document.root_element().children().filter(Node::is_element) {
         let name = child.tag_name().name();
-        if name == "domain" || (KEPT.contains(&name) && copy(child, 1, &mut content).is_none()) {
+        let is_valid = if KEPT.contains(&name) {
+            copy_element(child, 1, &mut content).is_some()
+        } else {
+            // Other elements are dropped, but a definition is refused.
+            name != "domain"
+        };
+        if !is_valid {
             fail!(Refused, "the other node has sent migration data with an invalid element {name}");
         }
     }
@@ -45,22 +52,33 @@ pub fn sanitize_cookie(cookie: &str, spec: &VmSpec, migration: &MigrationId) -> 
 
 /// Returns how long the source's VM had been paused when its Perform phase returned this cookie.
 pub fn downtime_ms(cookie: &str) -> Option<u64> {
-    value(parse(cookie).ok()?.root_element(), "statistics/downtime")?.parse().ok()
+    let document = parse(cookie).ok()?;
+    value(document.root_element(), "statistics/downtime")?.parse().ok()
 }
 
-fn copy(node: Node<'_, '_>, depth: usize, to: &mut String) -> Option<()> {
-    (depth <= DEPTH_MAX).then_some(())?;
-    let name = plain(node.tag_name().name())?;
-    *to += &format!("<{name}");
-    for attribute in node.attributes() {
-        *to += &format!(" {}='{}'", plain(attribute.name())?, plain(attribute.value())?);
+/// Appends an element and its children to `xml`. Returns `None` if the element is nested too
+/// deeply, or has a name or a value that is not a plain word.
+fn copy_element(node: Node<'_, '_>, depth: usize, xml: &mut String) -> Option<()> {
+    if depth > DEPTH_MAX {
+        return None;
     }
-    *to += &format!(">{}", plain(node.text().unwrap_or_default().trim())?);
-    node.children().filter(Node::is_element).try_for_each(|it| copy(it, depth + 1, to))?;
-    *to += &format!("</{name}>");
+
+    let name = plain_word(node.tag_name().name())?;
+    *xml += &format!("<{name}");
+    for attribute in node.attributes() {
+        *xml += &format!(" {}='{}'", plain_word(attribute.name())?, plain_word(attribute.value())?);
+    }
+    let text = node.text().unwrap_or_default().trim();
+    *xml += &format!(">{}", plain_word(text)?);
+    for child in node.children().filter(Node::is_element) {
+        copy_element(child, depth + 1, xml)?;
+    }
+    *xml += &format!("</{name}>");
     Some(())
 }
 
-fn plain(text: &str) -> Option<&str> {
-    text.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it)).then_some(text)
+/// Returns `text` if it has only letters, digits, dots, underscores and hyphens.
+fn plain_word(text: &str) -> Option<&str> {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    if is_plain { Some(text) } else { None }
 }

@@ -1,9 +1,9 @@
 //! The handover of a VM: a two-phase commit whose coordinator is the source.
 //!
 //! The target votes by storing `Ready`. The source then stores `Released`, or at any time before
-//! that `Aborting`. No input is a timeout, so a target that has voted waits for as long as it takes.
-//! Each side keeps its record until the other's report shows that it is no longer needed, so a
-//! missing record never has to be interpreted as a decision.
+//! that `Aborting`. No input is a timeout, so a target that has voted waits for as long as it
+//! takes. Each side keeps its record until the other's report shows that it is no longer needed, so
+//! a missing record never has to be interpreted as a decision.
 //!
 //! Every action is idempotent, since a crash can fall between it and the next phase.
 
@@ -51,7 +51,9 @@ pub trait Participant {
 pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result<(), P::Error> {
     while let Some(phase) = side.phase() {
         let (action, next) = transition(phase, input);
-        action.into_iter().try_for_each(|action| side.perform(action))?;
+        if let Some(action) = action {
+            side.perform(action)?;
+        }
         if next == Some(phase) {
             break;
         }
@@ -64,7 +66,8 @@ pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result
     Ok(())
 }
 
-/// Returns the action to take in a phase, and the phase to store after it.
+/// Returns the action to take in a phase, and the phase to store after the action. The same phase
+/// means that the side waits, and `None` that it deletes its record.
 fn transition(
     phase: MigrationPhase,
     input: HandoverInput,
@@ -72,16 +75,17 @@ fn transition(
     use HandoverInput::{Operator, Peer, Transferred};
     use Resolution::{Discard, Keep};
     match (phase, input) {
+        // The source.
         (Sending, Peer(Some(Receiving))) => (None, Some(Sending)),
         (Sending, Peer(Some(Ready))) => (None, Some(Released)),
         (Sending, _) | (Released, Operator(Keep)) => (None, Some(Aborting)),
         // An operator gives up on an action that keeps failing.
         (Aborting, Operator(Keep)) => (None, Some(Aborted)),
-        (Activating, Operator(Keep)) => (None, Some(Committed)),
         (Aborting, _) => (Some(Action::Restore), Some(Aborted)),
         (Released, Peer(Some(Committed)) | Operator(Discard)) => (None, Some(Deleting)),
         (Released, _) => (Some(Action::Stop), Some(Released)),
 
+        // The target.
         (Receiving, Peer(Some(Sending))) => (None, Some(Receiving)),
         (Receiving, Transferred) => (None, Some(Ready)),
         (Receiving, _) | (Ready, Peer(Some(Aborting | Aborted)) | Operator(Discard)) => {
@@ -89,8 +93,11 @@ fn transition(
         }
         // The source's decision is durable, so the VM need not wait for a write here.
         (Ready, Peer(Some(Released)) | Operator(Keep)) => (Some(Action::Resume), Some(Activating)),
+        // An operator gives up on an activation that keeps failing.
+        (Activating, Operator(Keep)) => (None, Some(Committed)),
         (Activating, _) => (Some(Action::Activate), Some(Committed)),
 
+        // Either side.
         (Deleting | Discarding, _) => (Some(Action::Delete), None),
         (Aborted | Committed, Peer(None) | Operator(Keep)) => (None, None),
         (Ready | Aborted | Committed, _) => (None, Some(phase)),

@@ -1,8 +1,10 @@
-//! Plans changes to a VM.
+//! Plans changes to the hardware and the options of an existing VM.
+
+use std::collections::BTreeSet;
 
 use peerage_guest::vm::{ByteSize, DiskGrowth, VmChanges};
 
-use super::draft::{Draft, Plan, PlanHost};
+use super::draft::{DiskContent, Draft, Plan, PlanHost};
 use crate::domain::Domain;
 use crate::spec::{CDROM, Disk, Nic, VmSpec};
 use crate::{Result, fail};
@@ -18,18 +20,32 @@ pub fn plan_change(
     changes: &VmChanges,
 ) -> Result<Plan> {
     let mut draft = Draft::new(host, spec.clone());
-    changes.memory.into_iter().try_for_each(|memory| draft.set_memory(memory))?;
-    changes.cores.into_iter().try_for_each(|cores| draft.set_cores(cores))?;
-    changes.cpu.iter().try_for_each(|cpu| draft.set_cpu(cpu))?;
+    if let Some(memory) = changes.memory {
+        draft.set_memory(memory)?;
+    }
+    if let Some(cores) = changes.cores {
+        draft.set_cores(cores)?;
+    }
+    if let Some(cpu) = &changes.cpu {
+        draft.set_cpu(cpu)?;
+    }
+
     change_disks(&mut draft, spec, live, changes)?;
     change_nics(&mut draft, changes)?;
-    match (&changes.iso, changes.eject) {
-        (Some(_), true) => fail!(Invalid, "a change cannot both insert and eject a CD"),
-        (Some(iso), false) => draft.insert_cd(iso)?,
-        (None, true) => draft.spec.cd = None,
-        (None, false) => {}
+    if let Some(iso) = &changes.iso {
+        if changes.eject {
+            fail!(Invalid, "a change cannot both insert and eject a CD");
+        }
+        draft.insert_cd(iso)?;
+    } else if changes.eject {
+        draft.spec.cd = None;
     }
-    change_boot_order(&mut draft, spec, changes.boot.as_deref())?;
+
+    // The boot order comes after the devices, since it may name new devices.
+    match &changes.boot {
+        Some(order) => set_boot_order(&mut draft.spec, order)?,
+        None => repair_boot_order(&mut draft.spec, spec),
+    }
 
     let next = &mut draft.spec;
     next.protection = changes.protection.unwrap_or(spec.protection);
@@ -61,11 +77,13 @@ fn change_disks(
     if old.protection && !changes.remove_disks.is_empty() {
         fail!(Refused, "{name} is protected: turn its protection off first");
     }
-    let find = |wanted: &str| position(old.disks.iter().map(Disk::name), wanted);
+
+    // Until the removals, a disk has the same position in the draft as in the old spec.
     for DiskGrowth { disk, size, relative } in &changes.grow_disks {
-        let at = find(disk)?;
-        let current = draft.spec.disks[at].chain.size;
-        let size = ByteSize(size.0.saturating_add(if *relative { current.0 } else { 0 })).aligned();
+        let position = disk_position(old, disk)?;
+        let current = draft.spec.disks[position].chain.size;
+        let bytes = if *relative { size.0.saturating_add(current.0) } else { size.0 };
+        let size = ByteSize(bytes).aligned();
         if size < current {
             fail!(
                 Refused,
@@ -74,19 +92,23 @@ fn change_disks(
             );
         }
         draft.check_disk_size(size)?;
-        draft.spec.disks[at].chain.size = size;
+        draft.spec.disks[position].chain.size = size;
     }
+
     for disk in &changes.attach_disks {
         if changes.remove_disks.contains(disk) {
             fail!(Invalid, "a change cannot both attach and remove {disk}");
         }
-        draft.spec.disks[find(disk)?].is_detached = false;
+        draft.spec.disks[disk_position(old, disk)?].is_detached = false;
     }
-    // Before the removals, so that a new volume never gets the name of one that still exists.
-    changes.add_disks.iter().try_for_each(|disk| draft.add_disk(disk, None, false))?;
+
+    // Add before removing, so that a new volume never gets the name of a volume that still exists.
+    for disk in &changes.add_disks {
+        draft.add_disk(disk, DiskContent::Empty)?;
+    }
     for disk in &changes.remove_disks {
-        let removed = &old.disks[find(disk)?];
-        draft.spec.disks.retain(|it| it.index != removed.index);
+        let removed = &old.disks[disk_position(old, disk)?];
+        draft.spec.disks.retain(|other| other.index != removed.index);
         if live.is_some_and(|live| live.sources.contains(&removed.path())) {
             draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
             draft.warnings.push(format!(
@@ -99,19 +121,20 @@ fn change_disks(
 }
 
 fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
-    let take = |nics: &mut Vec<Nic>, wanted| {
-        position(nics.iter().map(Nic::name), wanted).map(|at| nics.remove(at))
-    };
-    let macs = Vec::from_iter(draft.spec.nics.iter().map(|it| it.mac.clone()));
+    let old_macs: Vec<String> = draft.spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     for change in &changes.set_nets {
-        let nic = take(&mut draft.spec.nics, change.net.as_str())?;
+        let nic = remove_nic(&mut draft.spec, change.net.as_str())?;
         draft.connect_nic(nic, &change.to)?;
     }
     for net in &changes.remove_nets {
-        take(&mut draft.spec.nics, net)?;
+        remove_nic(&mut draft.spec, net)?;
     }
-    changes.add_nets.iter().try_for_each(|nic| draft.add_nic(nic))?;
-    if draft.spec.cloud_init.is_some() && draft.spec.nics.iter().any(|it| !macs.contains(&it.mac)) {
+    for nic in &changes.add_nets {
+        draft.add_nic(nic)?;
+    }
+
+    let has_new_mac = draft.spec.nics.iter().any(|nic| !old_macs.contains(&nic.mac));
+    if draft.spec.cloud_init.is_some() && has_new_mac {
         draft.warnings.push(
             "cloud-init sets up network cards only at the first boot: after that, \
             configure a new card or MAC address inside the guest"
@@ -121,34 +144,65 @@ fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
     Ok(())
 }
 
-fn change_boot_order(draft: &mut Draft<'_>, old: &VmSpec, wanted: Option<&[String]>) -> Result<()> {
-    let spec = &mut draft.spec;
-    let disks = Vec::from_iter(spec.attached_disks().map(Disk::name));
-    let devices =
-        [disks.clone(), vec![CDROM.to_owned()], spec.nics.iter().map(Nic::name).collect()].concat();
-    let Some(wanted) = wanted else {
-        spec.boot.retain(|device| devices.contains(device));
-        let has_other_disks = !old.attached_disks().map(Disk::name).eq(disks.iter().cloned());
-        if has_other_disks && !spec.boot.iter().any(|device| disks.contains(device)) {
-            spec.boot.splice(..0, disks.first().cloned());
-        }
-        if spec.boot.is_empty() {
-            spec.boot.push(CDROM.to_owned());
-        }
-        return Ok(());
-    };
-    wanted.iter().try_for_each(|device| position(devices.iter().cloned(), device).map(drop))?;
-    if wanted.is_empty() || (1..wanted.len()).any(|at| wanted[..at].contains(&wanted[at])) {
+fn remove_nic(spec: &mut VmSpec, name: &str) -> Result<Nic> {
+    let names: Vec<String> = spec.nics.iter().map(Nic::name).collect();
+    let position = find_device(&names, name)?;
+    Ok(spec.nics.remove(position))
+}
+
+fn set_boot_order(spec: &mut VmSpec, order: &[String]) -> Result<()> {
+    let devices = bootable_devices(spec);
+    for device in order {
+        find_device(&devices, device)?;
+    }
+    let distinct: BTreeSet<&String> = order.iter().collect();
+    if order.is_empty() || distinct.len() < order.len() {
         fail!(Invalid, "the boot order must name at least one device, and each only once");
     }
-    spec.boot = wanted.to_vec();
+    spec.boot = order.to_vec();
     Ok(())
 }
 
-fn position(names: impl Iterator<Item = String>, wanted: &str) -> Result<usize> {
-    let names = Vec::from_iter(names);
+/// Drops the devices that are gone from the boot order. If the disks have changed and the order
+/// names none of them, the first disk goes to its front.
+fn repair_boot_order(spec: &mut VmSpec, old: &VmSpec) {
+    let devices = bootable_devices(spec);
+    spec.boot.retain(|device| devices.contains(device));
+
+    let disks = attached_disk_names(spec);
+    let disks_changed = disks != attached_disk_names(old);
+    let boots_from_disk = spec.boot.iter().any(|device| disks.contains(device));
+    if disks_changed
+        && !boots_from_disk
+        && let Some(first_disk) = disks.first()
+    {
+        spec.boot.insert(0, first_disk.clone());
+    }
+    if spec.boot.is_empty() {
+        spec.boot.push(CDROM.to_owned());
+    }
+}
+
+fn bootable_devices(spec: &VmSpec) -> Vec<String> {
+    let mut devices = attached_disk_names(spec);
+    devices.push(CDROM.to_owned());
+    devices.extend(spec.nics.iter().map(Nic::name));
+    devices
+}
+
+fn attached_disk_names(spec: &VmSpec) -> Vec<String> {
+    spec.attached_disks().map(Disk::name).collect()
+}
+
+fn disk_position(spec: &VmSpec, name: &str) -> Result<usize> {
+    let names: Vec<String> = spec.disks.iter().map(Disk::name).collect();
+    find_device(&names, name)
+}
+
+/// Returns the position of a device in `names`, or an error that lists the choices.
+fn find_device(names: &[String], wanted: &str) -> Result<usize> {
     match names.iter().position(|name| name == wanted) {
-        Some(at) => Ok(at),
+        Some(position) => Ok(position),
         None if names.is_empty() => {
             fail!(NotFound, "the VM has no device {wanted:?}, and none of that kind")
         }

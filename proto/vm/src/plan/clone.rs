@@ -1,8 +1,8 @@
-//! Plans a clone.
+//! Plans a clone: a new VM whose disks are copies of those of its source, or are linked to them.
 
 use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
 
-use super::draft::{Draft, Plan, PlanHost};
+use super::draft::{DiskContent, Draft, Plan, PlanHost};
 use crate::cloud_init::CloudInit;
 use crate::spec::{Disk, Nic, VmSpec, Volume};
 use crate::{Result, fail};
@@ -17,8 +17,6 @@ pub fn plan_clone(
     name: &VmName,
     options: &CloneOptions,
 ) -> Result<Plan> {
-    let is_thick =
-        |disk: &Disk| matches!(&disk.chain.volume, Volume::Logical(it) if it.pool.is_none());
     let can_link =
         source.template && options.storage.is_none() && !source.attached_disks().any(is_thick);
     let is_linked = options.linked.unwrap_or(can_link);
@@ -29,6 +27,7 @@ pub fn plan_clone(
             source.name
         );
     }
+
     let spec = VmSpec {
         id: VmId::from_random(host.random()),
         name: name.to_string(),
@@ -46,42 +45,55 @@ pub fn plan_clone(
     if source.platform.firmware != Firmware::Bios {
         draft.assign_nvram();
     }
+
     for disk in source.attached_disks() {
         let storage = options.storage.as_deref().or(disk.chain.volume.storage());
-        let chain = draft.new_chain(
-            disk.index,
-            storage,
-            disk.chain.size.aligned(),
-            Some(&disk.chain),
-            is_linked,
-        )?;
+        let content = if is_linked {
+            DiskContent::LinkedTo(&disk.chain)
+        } else {
+            DiskContent::CopyOf(&disk.chain)
+        };
+        let chain = draft.new_chain(disk.index, storage, disk.chain.size.aligned(), content)?;
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
     for nic in &source.nics {
-        let to = NicOptions { network: nic.network.clone(), tag: nic.tag, mac: None };
+        let connection = NicOptions { network: nic.network.clone(), tag: nic.tag, mac: None };
         let nic = Nic { mac: draft.new_mac(), ..nic.clone() };
-        draft.connect_nic(nic, &to)?;
+        draft.connect_nic(nic, &connection)?;
     }
+
     if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {
         draft.set_cloud_init(name, &options.cloud_init)?;
     }
-    let had_address = source.cloud_init.as_ref().is_some_and(CloudInit::has_fixed_address);
-    let warnings = [
-        (
-            had_address && options.cloud_init.addresses.is_empty(),
-            "the clone uses DHCP, because it cannot share the fixed address of its source",
-        ),
-        (
-            draft.spec.cloud_init.is_none(),
-            "the source has no cloud-init settings, so the clone has the same host name, host \
-             keys and fixed addresses until you change them",
-        ),
-        (
-            source.platform.tpm,
-            "the clone has a new TPM, so a disk that BitLocker has encrypted needs its recovery \
-             key",
-        ),
-    ];
-    draft.warnings.extend(warnings.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    add_warnings(&mut draft, source, options);
     draft.finish()
+}
+
+/// Returns whether a disk is a logical volume outside a thin pool. Such a disk cannot be linked to.
+fn is_thick(disk: &Disk) -> bool {
+    matches!(&disk.chain.volume, Volume::Logical(volume) if volume.pool.is_none())
+}
+
+fn add_warnings(draft: &mut Draft<'_>, source: &VmSpec, options: &CloneOptions) {
+    let had_address = source.cloud_init.as_ref().is_some_and(CloudInit::has_fixed_address);
+    if had_address && options.cloud_init.addresses.is_empty() {
+        draft.warnings.push(
+            "the clone uses DHCP, because it cannot share the fixed address of its source"
+                .to_owned(),
+        );
+    }
+    if draft.spec.cloud_init.is_none() {
+        draft.warnings.push(
+            "the source has no cloud-init settings, so the clone has the same host name, host \
+             keys and fixed addresses until you change them"
+                .to_owned(),
+        );
+    }
+    if source.platform.tpm {
+        draft.warnings.push(
+            "the clone has a new TPM, so a disk that BitLocker has encrypted needs its recovery \
+             key"
+            .to_owned(),
+        );
+    }
 }

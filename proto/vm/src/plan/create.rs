@@ -1,8 +1,8 @@
-//! Plans a new VM.
+//! Plans a new VM from the user's options, and the defaults for its operating system.
 
 use peerage_guest::vm::{ByteSize, CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
-use super::draft::{Draft, EMULATION_WARNING, Plan, PlanHost};
+use super::draft::{DiskContent, Draft, EMULATION_WARNING, Plan, PlanHost};
 use crate::capabilities::Capabilities;
 use crate::spec::{CDROM, Platform, VmSpec};
 use crate::{Result, fail};
@@ -32,29 +32,26 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         template: false,
         cloud_init: None,
     };
+
     let mut draft = Draft::new(host, spec);
     draft.set_memory(options.memory.unwrap_or(draft.spec.platform.memory))?;
     draft.set_cores(options.cores.unwrap_or(draft.spec.platform.cores))?;
-    options.cpu.iter().try_for_each(|cpu| draft.set_cpu(cpu))?;
+    if let Some(cpu) = &options.cpu {
+        draft.set_cpu(cpu)?;
+    }
     if draft.spec.platform.firmware != Firmware::Bios {
         draft.assign_nvram();
     }
-    let image = match &options.image {
-        Some(image) if image.name().is_iso() => {
-            fail!(Invalid, "{image} is a CD image: use it with --iso")
-        }
-        None if options.linked => {
-            fail!(Invalid, "a linked disk needs an image: name one with --image")
-        }
-        image => image.as_ref().map(|image| host.image(image)).transpose()?,
-    };
-    let first = options.disks.first().cloned().unwrap_or_default();
-    draft.add_disk(&first, image.as_ref(), options.linked)?;
-    options.disks.iter().skip(1).try_for_each(|disk| draft.add_disk(disk, None, false))?;
-    options.nets.iter().flatten().try_for_each(|nic| draft.add_nic(nic))?;
-    options.iso.iter().try_for_each(|iso| draft.insert_cd(iso))?;
 
-    let is_cloud_image = image.is_some() && options.os == OsType::Linux;
+    add_disks(&mut draft, options)?;
+    for nic in options.nets.iter().flatten() {
+        draft.add_nic(nic)?;
+    }
+    if let Some(iso) = &options.iso {
+        draft.insert_cd(iso)?;
+    }
+
+    let is_cloud_image = options.image.is_some() && options.os == OsType::Linux;
     if is_cloud_image || options.cloud_init != CloudInitOptions::default() {
         draft.set_cloud_init(name, &options.cloud_init)?;
         if !is_cloud_image {
@@ -65,35 +62,81 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
             );
         }
     }
-    draft.warnings.extend((!host.capabilities().kvm).then(|| EMULATION_WARNING.to_owned()));
+    if !host.capabilities().kvm {
+        draft.warnings.push(EMULATION_WARNING.to_owned());
+    }
     draft.finish()
 }
 
+/// Adds at least one disk. The first disk gets the image, and the others are empty.
+fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
+    let image = match &options.image {
+        Some(image) if image.name().is_iso() => {
+            fail!(Invalid, "{image} is a CD image: use it with --iso")
+        }
+        Some(image) => Some(draft.host.image(image)?),
+        None if options.linked => {
+            fail!(Invalid, "a linked disk needs an image: name one with --image")
+        }
+        None => None,
+    };
+    let content = match &image {
+        Some(image) if options.linked => DiskContent::LinkedTo(image),
+        Some(image) => DiskContent::CopyOf(image),
+        None => DiskContent::Empty,
+    };
+
+    let first_disk = options.disks.first().cloned().unwrap_or_default();
+    draft.add_disk(&first_disk, content)?;
+    for disk in options.disks.iter().skip(1) {
+        draft.add_disk(disk, DiskContent::Empty)?;
+    }
+    Ok(())
+}
+
 pub(super) fn default_cpu(capabilities: &Capabilities) -> String {
-    let cpu = DEFAULT_CPUS.into_iter().find(|cpu| capabilities.cpus.iter().any(|it| it == cpu));
-    cpu.unwrap_or("qemu64").to_owned()
+    for model in DEFAULT_CPUS {
+        if capabilities.cpus.iter().any(|usable| usable == model) {
+            return model.to_owned();
+        }
+    }
+    "qemu64".to_owned()
+}
+
+/// The default hardware for an operating system.
+struct Preset {
+    memory: ByteSize,
+    cores: u32,
+    firmware: Firmware,
+    tpm: bool,
 }
 
 fn default_platform(host: &dyn PlanHost, options: &VmOptions) -> Result<Platform> {
     let capabilities = host.capabilities();
     let limits = host.limits();
-    let (gibibytes, cores, firmware, tpm) = match options.os {
-        OsType::Linux => (2, 1, Firmware::Bios, false),
-        OsType::Windows => (4, 2, Firmware::UefiSecure, true),
+    let preset = match options.os {
+        OsType::Linux => {
+            Preset { memory: ByteSize::gib(2), cores: 1, firmware: Firmware::Bios, tpm: false }
+        }
+        OsType::Windows => {
+            Preset { memory: ByteSize::gib(4), cores: 2, firmware: Firmware::UefiSecure, tpm: true }
+        }
     };
-    let firmware = options.firmware.unwrap_or(firmware);
+
+    let firmware = options.firmware.unwrap_or(preset.firmware);
     if firmware != Firmware::Bios && !capabilities.uefi {
         fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
     }
-    if tpm && !capabilities.tpm {
+    if preset.tpm && !capabilities.tpm {
         fail!(
             Refused,
             "this node cannot emulate a TPM: install the package swtpm-tools, and restart libvirt"
         );
     }
+
     Ok(Platform {
-        memory: ByteSize::gib(gibibytes).min(limits.memory),
-        cores: limits.cores.min(cores),
+        memory: preset.memory.min(limits.memory),
+        cores: preset.cores.min(limits.cores),
         cpu: default_cpu(capabilities),
         machine: capabilities.machine.clone(),
         kvm: capabilities.kvm,
@@ -102,6 +145,6 @@ fn default_platform(host: &dyn PlanHost, options: &VmOptions) -> Result<Platform
         nvram: None,
         loader: None,
         nvram_template: None,
-        tpm,
+        tpm: preset.tpm,
     })
 }

@@ -11,7 +11,8 @@ use peerage_model::guests::mac;
 use crate::capabilities::{Capabilities, Limits};
 use crate::cloud_init::CloudInit;
 use crate::spec::{
-    Base, Chain, Disk, FileRef, FirmwareFile, LogicalVolume, Nic, PciAddress, VmSpec, Volume,
+    Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, LogicalVolume, Nic, PciAddress,
+    VLAN_TAGS, VmSpec, Volume,
 };
 use crate::{Result, fail};
 
@@ -20,7 +21,7 @@ pub const DISKS_MAX: u8 = 10;
 /// Maximum number of network cards of a VM.
 pub const NICS_MAX: u8 = 8;
 
-/// What is said of a VM that does not use KVM.
+/// The warning for a VM that does not use KVM.
 pub const EMULATION_WARNING: &str =
     "the VM is emulated and slow, because its host had no KVM when it was created";
 
@@ -29,6 +30,10 @@ const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
 
 const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 const BASES_MAX: usize = 8;
+
+const MAC_BYTES: usize = 6;
+const MAC_PREFIX_BYTES_MAX: usize = 3;
+const DEFAULT_MAC_PREFIX: &str = "52:54:00";
 
 /// The directory of UEFI variables, where the security policies of distributions expect them.
 pub const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
@@ -84,6 +89,16 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
+/// Where a new disk gets its data.
+#[derive(Clone, Copy)]
+pub(super) enum DiskContent<'c> {
+    Empty,
+    /// A full copy of the chain.
+    CopyOf(&'c Chain),
+    /// An overlay or a thin snapshot, which shares its data with the chain.
+    LinkedTo(&'c Chain),
+}
+
 /// A plan in the making.
 pub(super) struct Draft<'h> {
     pub(super) host: &'h dyn PlanHost,
@@ -101,9 +116,11 @@ impl<'h> Draft<'h> {
         let Self { mut spec, fills, warnings, .. } = self;
         spec.disks.sort_by_key(|disk| disk.index);
         spec.nics.sort_by_key(|nic| nic.index);
-        let is_repeated = |nic: &&Nic| spec.nics.iter().filter(|it| it.mac == nic.mac).count() > 1;
-        if let Some(nic) = spec.nics.iter().find(is_repeated) {
-            fail!(Invalid, "two network cards have the MAC address {}", nic.mac);
+        for nic in &spec.nics {
+            let uses = spec.nics.iter().filter(|other| other.mac == nic.mac).count();
+            if uses > 1 {
+                fail!(Invalid, "two network cards have the MAC address {}", nic.mac);
+            }
         }
         Ok(Plan { spec, fills, warnings })
     }
@@ -133,7 +150,7 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
-    /// Also accepts Proxmox VE's names for the levels of x86-64.
+    /// Sets the CPU model. Also accepts Proxmox VE's names for the levels of x86-64.
     pub(super) fn set_cpu(&mut self, name: &str) -> Result<()> {
         let model = match name.to_ascii_lowercase().as_str() {
             "x86-64-v2" => "Nehalem",
@@ -144,7 +161,7 @@ impl<'h> Draft<'h> {
             fail!(Invalid, "the CPU model host needs KVM, and this VM is emulated");
         }
         let usable = &self.host.capabilities().cpus;
-        let Some(model) = usable.iter().find(|it| it.eq_ignore_ascii_case(model)) else {
+        let Some(model) = usable.iter().find(|cpu| cpu.eq_ignore_ascii_case(model)) else {
             fail!(
                 Invalid,
                 "this node cannot run the CPU model {name:?}; it can run: {}",
@@ -157,7 +174,7 @@ impl<'h> Draft<'h> {
 
     /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
     pub(super) fn assign_nvram(&mut self) {
-        let format = self.spec.platform.nvram.take().and_then(|it| it.format);
+        let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
         let path = format!("{NVRAM_DIR}/{}_VARS.fd", self.spec.id);
         self.spec.platform.nvram = Some(FirmwareFile { path, format });
     }
@@ -205,26 +222,38 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
-    /// Adds a disk that is empty, a copy of `source`, or linked to it.
+    /// Adds a disk with the first free index.
     pub(super) fn add_disk(
         &mut self,
         options: &DiskOptions,
-        source: Option<&Chain>,
-        is_linked: bool,
+        content: DiskContent<'_>,
     ) -> Result<()> {
         let index = self.free_disk_index()?;
         let is_windows = self.spec.platform.os == OsType::Windows;
-        let least = source.map(|it| it.size.aligned()).unwrap_or_default();
-        let usual = ByteSize::gib(if is_windows { 64 } else { 32 }).min(self.host.limits().disk);
-        let size = options.size.unwrap_or(usual.max(least)).aligned();
-        if size < least {
-            fail!(Invalid, "a disk of {size} would cut off the image: make it at least {least}");
+
+        let min_size = match content {
+            DiskContent::Empty => ByteSize(0),
+            DiskContent::CopyOf(source) | DiskContent::LinkedTo(source) => source.size.aligned(),
+        };
+        let default_gib = if is_windows { 64 } else { 32 };
+        let default_size = ByteSize::gib(default_gib).min(self.host.limits().disk).max(min_size);
+        let size = options.size.unwrap_or(default_size).aligned();
+        if size < min_size {
+            fail!(
+                Invalid,
+                "a disk of {size} would cut off the image: make it at least {least}",
+                least = min_size
+            );
         }
-        let chain = self.new_chain(index, options.storage.as_deref(), size, source, is_linked)?;
-        // The guest has a driver for the bus of its first disk.
-        let usual = if is_windows { "sata" } else { "virtio" };
-        let bus = self.spec.disks.first().map_or(usual, |it| &it.bus).to_owned();
-        let address = self.free_address(NICS_MAX + index).filter(|_| bus == "virtio");
+        let chain = self.new_chain(index, options.storage.as_deref(), size, content)?;
+
+        let bus = match self.spec.disks.first() {
+            // The guest has a driver for the bus of its first disk.
+            Some(first_disk) => first_disk.bus.clone(),
+            None if is_windows => "sata".to_owned(),
+            None => "virtio".to_owned(),
+        };
+        let address = if bus == "virtio" { self.free_address(NICS_MAX + index) } else { None };
         self.spec.disks.push(Disk {
             index,
             instance: Some(self.host.random() as u32),
@@ -237,20 +266,31 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
-    /// Adds a disk of the VM as detached, and returns its name, which is new if the old one is taken.
+    /// Adds an existing disk as detached, and returns its name. The disk gets a new name if its
+    /// old name is taken.
     pub(super) fn keep_detached(&mut self, disk: &Disk) -> Result<String> {
         let mut disk = Disk { is_detached: true, ..disk.clone() };
-        if self.spec.disks.iter().any(|it| it.index == disk.index) {
+        if self.has_disk(disk.index) {
             disk.index = self.free_disk_index()?;
-            disk.address = disk.address.and(self.free_address(NICS_MAX + disk.index));
+            if disk.address.is_some() {
+                disk.address = self.free_address(NICS_MAX + disk.index);
+            }
         }
         let name = disk.name();
         self.spec.disks.push(disk);
         Ok(name)
     }
 
+    fn has_disk(&self, index: u8) -> bool {
+        self.spec.disks.iter().any(|disk| disk.index == index)
+    }
+
+    fn has_nic(&self, index: u8) -> bool {
+        self.spec.nics.iter().any(|nic| nic.index == index)
+    }
+
     fn free_disk_index(&self) -> Result<u8> {
-        match (0..DISKS_MAX).find(|it| self.spec.disks.iter().all(|disk| disk.index != *it)) {
+        match (0..DISKS_MAX).find(|&index| !self.has_disk(index)) {
             Some(index) => Ok(index),
             None => fail!(Invalid, "a VM can have at most {DISKS_MAX} disks"),
         }
@@ -262,43 +302,41 @@ impl<'h> Draft<'h> {
         index: u8,
         storage: Option<&str>,
         size: ByteSize,
-        source: Option<&Chain>,
-        is_linked: bool,
+        content: DiskContent<'_>,
     ) -> Result<Chain> {
         self.check_disk_size(size)?;
         let Some(storage) = storage else {
             fail!(Invalid, "disk{index} is on no storage: choose one with --storage");
         };
         let volume = self.host.new_volume(storage, &self.spec.id, index)?;
-        let (fill, bases) = match source {
-            None => (Fill::Empty, Vec::new()),
-            Some(source) if is_linked => self.link(&volume, source)?,
-            Some(source) => (Fill::Copy(source.clone()), Vec::new()),
+        let (fill, bases) = match content {
+            DiskContent::Empty => (Fill::Empty, Vec::new()),
+            DiskContent::LinkedTo(source) => self.link(&volume, source)?,
+            DiskContent::CopyOf(source) => (Fill::Copy(source.clone()), Vec::new()),
         };
         self.fills.push((index, fill));
         let format = if volume.as_file().is_some() { ImageFormat::Qcow2 } else { ImageFormat::Raw };
         Ok(Chain { volume, format, size, bases })
     }
 
+    /// Returns the fill and the backing files with which `volume` shares the data of `source`.
     fn link(&self, volume: &Volume, source: &Chain) -> Result<(Fill, Vec<Base>)> {
+        if source.bases.len() >= BASES_MAX {
+            fail!(Refused, "a disk can have at most {BASES_MAX} backing files: make a full clone");
+        }
         match (volume, &source.volume) {
-            _ if source.bases.len() >= BASES_MAX => {
-                fail!(
-                    Refused,
-                    "a disk can have at most {BASES_MAX} backing files: make a full clone"
-                )
-            }
-            (Volume::File(own), Volume::File(file)) if own.dir.root == file.dir.root => {
+            (Volume::File(overlay), Volume::File(file)) if overlay.dir.root == file.dir.root => {
                 let base = Base {
                     file: file.clone(),
                     format: source.format,
                     fingerprint: self.host.fingerprint(file, source.format)?,
                 };
-                Ok((Fill::Empty, [base].into_iter().chain(source.bases.clone()).collect()))
+                let mut bases = vec![base];
+                bases.extend_from_slice(&source.bases);
+                Ok((Fill::Empty, bases))
             }
-            (Volume::Logical(own), Volume::Logical(origin))
-                if own.pool.is_some()
-                    && (&own.group, &own.pool) == (&origin.group, &origin.pool) =>
+            (Volume::Logical(snapshot), Volume::Logical(origin))
+                if share_thin_pool(snapshot, origin) =>
             {
                 Ok((Fill::Snapshot(origin.clone()), Vec::new()))
             }
@@ -311,9 +349,7 @@ impl<'h> Draft<'h> {
     }
 
     pub(super) fn add_nic(&mut self, options: &NicOptions) -> Result<()> {
-        let Some(index) =
-            (0..NICS_MAX).find(|it| self.spec.nics.iter().all(|nic| nic.index != *it))
-        else {
+        let Some(index) = (0..NICS_MAX).find(|&index| !self.has_nic(index)) else {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
         let is_windows = self.spec.platform.os == OsType::Windows;
@@ -332,9 +368,9 @@ impl<'h> Draft<'h> {
 
     /// Connects a card that is not in the spec, and adds it.
     pub(super) fn connect_nic(&mut self, nic: Nic, options: &NicOptions) -> Result<()> {
-        let NicOptions { network, tag, mac: text } = options.clone();
+        let NicOptions { network, tag, mac: requested_mac } = options.clone();
         let Bridge { mtu, is_vlan_aware } = self.host.bridge(&network)?;
-        if tag.is_some_and(|tag| !(1..=4094).contains(&tag)) {
+        if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
             fail!(Invalid, "a VLAN tag must be between 1 and 4094");
         }
         if tag.is_some() && !is_vlan_aware {
@@ -344,11 +380,14 @@ impl<'h> Draft<'h> {
                  use a vnet in a VLAN zone"
             );
         }
-        let text = text.unwrap_or(nic.mac);
-        let Some(mac) = mac(&text).filter(|it| is_usable_prefix(it)) else {
-            fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56");
+
+        let text = requested_mac.unwrap_or(nic.mac);
+        let mac = match mac(&text) {
+            Some(mac) if is_usable_prefix(&mac) => mac,
+            _ => fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"),
         };
-        if mtu < 1500 && nic.model != "virtio" {
+
+        if mtu < DEFAULT_MTU && nic.model != "virtio" {
             self.warnings.push(format!(
                 "set the MTU of net{} to {mtu} inside the guest, because \
                 only a VirtIO card passes it on",
@@ -366,28 +405,42 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
+    /// Returns a random MAC address, with the host's prefix if that is usable.
     pub(super) fn new_mac(&self) -> String {
-        let prefix = self.host.mac_prefix().filter(|it| is_usable_prefix(it)).unwrap_or("52:54:00");
-        let prefix = prefix.split(':').map_while(|it| u8::from_str_radix(it, 16).ok()).take(3);
-        let bytes = prefix.chain(self.host.random().to_le_bytes()).take(6);
-        Vec::from_iter(bytes.map(|byte| format!("{byte:02x}"))).join(":")
+        let prefix = match self.host.mac_prefix() {
+            Some(prefix) if is_usable_prefix(prefix) => prefix,
+            _ => DEFAULT_MAC_PREFIX,
+        };
+        let prefix_bytes = prefix
+            .split(':')
+            .map_while(|digits| u8::from_str_radix(digits, 16).ok())
+            .take(MAC_PREFIX_BYTES_MAX);
+        let bytes = prefix_bytes.chain(self.host.random().to_le_bytes()).take(MAC_BYTES);
+        let octets: Vec<String> = bytes.map(|byte| format!("{byte:02x}")).collect();
+        octets.join(":")
     }
 
     /// Returns the slot at this position, or the next free one if an adopted device is there.
     fn free_address(&self, position: u8) -> Option<PciAddress> {
-        let used = self
-            .spec
-            .disks
-            .iter()
-            .map(|it| it.address)
-            .chain(self.spec.nics.iter().map(|it| it.address));
-        let mut slots = SLOTS.skip(position.into()).chain(SLOTS).map(|slot| [0, slot, 0]);
-        slots.find(|slot| !used.clone().any(|it| it == Some(*slot)))
+        let disk_addresses = self.spec.disks.iter().filter_map(|disk| disk.address);
+        let nic_addresses = self.spec.nics.iter().filter_map(|nic| nic.address);
+        let used: Vec<PciAddress> = disk_addresses.chain(nic_addresses).collect();
+
+        // The search wraps around after the last slot.
+        let slots = SLOTS.skip(position.into()).chain(SLOTS);
+        slots.map(|slot| [0, slot, 0]).find(|address| !used.contains(address))
     }
 }
 
-/// libvirt gives the host's side of a card the same address with `fe` as its first byte.
+fn share_thin_pool(a: &LogicalVolume, b: &LogicalVolume) -> bool {
+    a.pool.is_some() && a.group == b.group && a.pool == b.pool
+}
+
+/// Returns whether a MAC address or prefix is unicast, and does not start with `fe`. libvirt gives
+/// the host's side of a card the same address with `fe` as its first byte.
 fn is_usable_prefix(mac: &str) -> bool {
-    let first = mac.get(..2).and_then(|it| u8::from_str_radix(it, 16).ok());
-    first.is_some_and(|byte| byte & 1 == 0 && byte != 0xfe)
+    let Some(digits) = mac.get(..2) else { return false };
+    let Ok(first_byte) = u8::from_str_radix(digits, 16) else { return false };
+    let is_unicast = first_byte & 1 == 0;
+    is_unicast && first_byte != 0xfe
 }

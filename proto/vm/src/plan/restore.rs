@@ -1,17 +1,18 @@
 //! Plans the VM that a backup becomes.
 //!
-//! Whoever can write to the storage can forge a backup's spec, so every path is derived again and the
-//! allowlist applies. Hardware that this host lacks is replaced, since the host may be the only one
-//! that is left.
+//! Whoever can write to the storage can forge a backup's spec, so every path is derived again and
+//! the allowlist applies. Hardware that this host lacks is replaced, since the host may be the only
+//! one that is left.
 
 use std::collections::BTreeMap;
 
 use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
 
 use super::create::default_cpu;
-use super::draft::{DISKS_MAX, Draft, NICS_MAX, Plan, PlanHost};
+use super::draft::{DISKS_MAX, DiskContent, Draft, NICS_MAX, Plan, PlanHost};
+use crate::cloud_init::CloudInit;
 use crate::paths::{is_firmware_path, is_plain_path};
-use crate::spec::{Chain, Disk, Nic, VmSpec};
+use crate::spec::{Chain, DISK_BUSES, Disk, Nic, VmSpec};
 use crate::{Result, fail};
 
 /// A backup, as far as the plan needs it.
@@ -43,6 +44,7 @@ pub fn plan_restore(
         Some(current) => current.clone(),
         None => new_identity(host, saved, options)?,
     };
+
     let platform = saved.platform.clone();
     let boot = saved.boot.clone();
     let mut draft = Draft::new(
@@ -51,43 +53,15 @@ pub fn plan_restore(
     );
     fit_platform(&mut draft)?;
     fit_firmware(&mut draft, source, current)?;
-    for disk in &saved.disks {
-        let from = &source.chains[&disk.index];
-        let own = current.iter().flat_map(|it| &it.disks);
-        let mut places = own.filter(|it| is_same_disk(it, disk)).chain([disk]);
-        let storage =
-            options.storage.as_deref().or(places.find_map(|it| it.chain.volume.storage()));
-        let chain = draft.new_chain(disk.index, storage, from.size, Some(from), false);
-        let chain = chain.map_err(|why| match storage.is_some() && options.storage.is_none() {
-            true => why
-                .kind
-                .error(format_args!("{why}; --storage restores the disks to another storage")),
-            false => why,
-        })?;
-        draft.spec.disks.push(Disk { chain, ..disk.clone() });
-    }
-    let mut others = Vec::from_iter(current.iter().flat_map(|it| &it.disks));
-    others.retain(|own| !saved.disks.iter().any(|it| is_same_disk(it, own)));
-    // Those that can keep their names come first.
-    others.sort_by_key(|it| source.chains.contains_key(&it.index));
-    for disk in others {
-        let old = disk.name();
-        let new = draft.keep_detached(disk)?;
-        draft.warnings.push(match old == new {
-            true => format!("{old} is not in the backup, so it is detached and keeps its data"),
-            false => format!("{old} is not the disk of that name in the backup, so it is detached as {new} and keeps its data"),
-        });
-    }
-    for nic in saved.nics.iter().filter(|_| options.network.as_deref() != Some("none")) {
-        connect_nic(&mut draft, nic, current, options)?;
-    }
-    let nics = Vec::from_iter(draft.spec.nics.iter().map(Nic::name));
-    draft.spec.boot.retain(|it| !it.starts_with("net") || nics.contains(it));
-    if current.is_none() && !nics.is_empty() {
-        draft.warnings.push(
-            "the VM has new MAC addresses, but the host name and fixed IP addresses of its original: do not run both on one network".to_owned(),
-        );
-    }
+
+    let current_disks: &[Disk] = match current {
+        Some(current) => &current.disks,
+        None => &[],
+    };
+    restore_disks(&mut draft, source, current_disks, options)?;
+    keep_other_disks(&mut draft, source, current_disks)?;
+    restore_nics(&mut draft, saved, current, options)?;
+
     if draft.spec.template && options.start {
         fail!(
             Invalid,
@@ -98,40 +72,100 @@ pub fn plan_restore(
     draft.finish()
 }
 
-fn is_same_disk(a: &Disk, b: &Disk) -> bool {
-    (a.index, a.instance) == (b.index, b.instance)
+/// Plans a new volume for each disk of the backup.
+fn restore_disks(
+    draft: &mut Draft<'_>,
+    source: &RestoreSource<'_>,
+    current_disks: &[Disk],
+    options: &RestoreOptions,
+) -> Result<()> {
+    for disk in &source.spec.disks {
+        let backup = &source.chains[&disk.index];
+        let current_storage = current_disks
+            .iter()
+            .filter(|current| is_same_disk(current, disk))
+            .find_map(|current| current.chain.volume.storage());
+        let saved_storage = disk.chain.volume.storage();
+        let storage = options.storage.as_deref().or(current_storage).or(saved_storage);
+        let is_default_storage = storage.is_some() && options.storage.is_none();
+
+        match draft.new_chain(disk.index, storage, backup.size, DiskContent::CopyOf(backup)) {
+            Ok(chain) => draft.spec.disks.push(Disk { chain, ..disk.clone() }),
+            Err(why) if is_default_storage => {
+                let message = format!("{why}; --storage restores the disks to another storage");
+                return Err(why.kind.error(message));
+            }
+            Err(why) => return Err(why),
+        }
+    }
+    Ok(())
 }
 
-fn check_devices(RestoreSource { spec, chains, .. }: &RestoreSource<'_>) -> Result<()> {
-    let is_valid = spec.disks.iter().map(|it| &it.index).eq(chains.keys())
-        && spec.disks.iter().all(|it| {
-            it.index < DISKS_MAX && ["virtio", "sata", "scsi"].contains(&it.bus.as_str())
-        })
-        && spec.nics.is_sorted_by(|a, b| a.index < b.index)
-        && spec.nics.iter().all(|it| it.index < NICS_MAX && is_plain_path(&it.model));
-    if !is_valid {
+/// Keeps the VM's disks that are not in the backup, as detached disks.
+fn keep_other_disks(
+    draft: &mut Draft<'_>,
+    source: &RestoreSource<'_>,
+    current_disks: &[Disk],
+) -> Result<()> {
+    let is_in_backup =
+        |disk: &Disk| source.spec.disks.iter().any(|saved| is_same_disk(saved, disk));
+    let mut others: Vec<&Disk> = current_disks.iter().filter(|disk| !is_in_backup(disk)).collect();
+    // The disks that can keep their names come first, so that no renamed disk takes such a name.
+    others.sort_by_key(|disk| source.chains.contains_key(&disk.index));
+
+    for disk in others {
+        let old = disk.name();
+        let new = draft.keep_detached(disk)?;
+        let warning = if old == new {
+            format!("{old} is not in the backup, so it is detached and keeps its data")
+        } else {
+            format!(
+                "{old} is not the disk of that name in the backup, so it is detached as {new} and \
+                 keeps its data"
+            )
+        };
+        draft.warnings.push(warning);
+    }
+    Ok(())
+}
+
+fn is_same_disk(a: &Disk, b: &Disk) -> bool {
+    a.index == b.index && a.instance == b.instance
+}
+
+fn check_devices(source: &RestoreSource<'_>) -> Result<()> {
+    let VmSpec { disks, nics, .. } = source.spec;
+    let disks_match_files = disks.iter().map(|disk| &disk.index).eq(source.chains.keys());
+    let are_disks_valid =
+        disks.iter().all(|disk| disk.index < DISKS_MAX && DISK_BUSES.contains(&disk.bus.as_str()));
+    let are_nics_valid = nics.is_sorted_by(|a, b| a.index < b.index)
+        && nics.iter().all(|nic| nic.index < NICS_MAX && is_plain_path(&nic.model));
+    if !(disks_match_files && are_disks_valid && are_nics_valid) {
         fail!(Refused, "the backup has devices that peerage does not support");
     }
     Ok(())
 }
 
+/// Returns the saved spec with the UUID, the name and the options of a new VM.
 fn new_identity(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -> Result<VmSpec> {
-    let name = options.name.clone().map_or_else(|| saved.name.parse::<VmName>(), Ok);
-    Ok(VmSpec {
-        id: VmId::from_random(host.random()),
-        name: name.or_else(|why| fail!(Invalid, "{why}"))?.to_string(),
-        cd: None,
-        onboot: false,
-        protection: false,
+    let id = VmId::from_random(host.random());
+    let name = match &options.name {
+        Some(name) => name.to_string(),
+        None => match saved.name.parse::<VmName>() {
+            Ok(name) => name.to_string(),
+            Err(why) => fail!(Invalid, "{why}"),
+        },
+    };
+    let cloud_init = if saved.template {
         // The clones of a template still have their first boot ahead.
-        cloud_init: saved
-            .cloud_init
-            .clone()
-            .map(|it| if saved.template { it } else { it.restored() }),
-        ..saved.clone()
-    })
+        saved.cloud_init.clone()
+    } else {
+        saved.cloud_init.clone().map(CloudInit::restored)
+    };
+    Ok(VmSpec { id, name, cd: None, onboot: false, protection: false, cloud_init, ..saved.clone() })
 }
 
+/// Reduces or replaces the hardware that this host cannot provide, and warns of each change.
 fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
     let capabilities = draft.host.capabilities();
     let limits = draft.host.limits();
@@ -142,6 +176,7 @@ fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
             "this node cannot emulate a TPM: install the package swtpm-tools, and restart libvirt"
         );
     }
+
     draft.set_memory(saved.memory.min(limits.memory))?;
     draft.set_cores(saved.cores.min(limits.cores))?;
     let platform = &mut draft.spec.platform;
@@ -160,6 +195,7 @@ fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
         }
         platform.machine.clone_from(&capabilities.machine);
     }
+
     let items = [
         ("memory", saved.memory.aligned().to_string(), platform.memory.to_string()),
         ("cores", saved.cores.to_string(), platform.cores.to_string()),
@@ -167,39 +203,75 @@ fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
         ("cpu", saved.cpu, platform.cpu.clone()),
         ("machine", saved.machine, platform.machine.clone()),
     ];
-    draft.warnings.extend(items.into_iter().filter(|it| it.1 != it.2).map(|(item, old, new)| {
-        format!("this node cannot provide the backup's {item}={old}, so the VM gets {new}")
-    }));
+    for (item, old, new) in items {
+        if old != new {
+            draft.warnings.push(format!(
+                "this node cannot provide the backup's {item}={old}, so the VM gets {new}"
+            ));
+        }
+    }
     Ok(())
 }
 
-/// Keeps the firmware if the host has it. Without a loader, the plan does not take the UEFI variables.
+/// Keeps the backup's firmware build if the host has it. Otherwise the plan has no loader, and does
+/// not take the UEFI variables from the backup.
 fn fit_firmware(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
     current: Option<&VmSpec>,
 ) -> Result<()> {
     let platform = &mut draft.spec.platform;
-    let is_uefi = platform.firmware != Firmware::Bios;
-    if is_uefi && !draft.host.capabilities().uefi {
+    if platform.firmware == Firmware::Bios {
+        platform.clear_firmware_files();
+        return Ok(());
+    }
+    if !draft.host.capabilities().uefi {
         fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
     }
-    let mut paths = platform.loader.iter().map(|it| &it.path).chain(&platform.nvram_template);
-    let mut formats = platform.loader.iter().chain(&platform.nvram).flat_map(|it| &it.format);
-    let is_usable = paths.all(|it| is_firmware_path(it) && (source.has_file)(it))
-        && formats.all(|it| ["raw", "qcow2"].contains(&it.as_str()));
-    if !(is_uefi && is_usable) {
-        (platform.loader, platform.nvram, platform.nvram_template) = (None, None, None);
+
+    let is_installed =
+        platform.firmware_paths().all(|path| is_firmware_path(path) && (source.has_file)(path));
+    if !is_installed || platform.unsupported_firmware_format().is_some() {
+        platform.clear_firmware_files();
+        draft.warnings.push(
+            "this node lacks the firmware build of the backup, so the UEFI variables are reset: \
+             you may have to add the boot entry again"
+                .to_owned(),
+        );
     }
-    if is_uefi && !is_usable {
-        draft.warnings.push("this node lacks the firmware build of the backup, so the UEFI variables are reset: you may have to add the boot entry again".to_owned());
+
+    draft.assign_nvram();
+    // A VM that is restored in place keeps the path of its variables.
+    if let Some(current) = current
+        && let Some(current_nvram) = &current.platform.nvram
+        && let Some(nvram) = &mut draft.spec.platform.nvram
+    {
+        nvram.path.clone_from(&current_nvram.path);
     }
-    if is_uefi {
-        draft.assign_nvram();
+    Ok(())
+}
+
+/// Connects the backup's network cards, and drops the cards that the VM lacks from the boot order.
+fn restore_nics(
+    draft: &mut Draft<'_>,
+    saved: &VmSpec,
+    current: Option<&VmSpec>,
+    options: &RestoreOptions,
+) -> Result<()> {
+    if options.network.as_deref() != Some("none") {
+        for nic in &saved.nics {
+            connect_nic(draft, nic, current, options)?;
+        }
     }
-    let own = current.and_then(|it| it.platform.nvram.as_ref());
-    if let Some((nvram, own)) = draft.spec.platform.nvram.as_mut().zip(own) {
-        nvram.path.clone_from(&own.path);
+
+    let nic_names: Vec<String> = draft.spec.nics.iter().map(Nic::name).collect();
+    draft.spec.boot.retain(|device| !device.starts_with("net") || nic_names.contains(device));
+    if current.is_none() && !nic_names.is_empty() {
+        draft.warnings.push(
+            "the VM has new MAC addresses, but the host name and fixed IP addresses of its \
+             original: do not run both on one network"
+                .to_owned(),
+        );
     }
     Ok(())
 }
@@ -211,28 +283,25 @@ fn connect_nic(
     options: &RestoreOptions,
 ) -> Result<()> {
     // An adopted VM may be on a network that no new card could get.
-    if options.network.is_none() && current.is_some_and(|it| it.nics.contains(nic)) {
+    if options.network.is_none() && current.is_some_and(|current| current.nics.contains(nic)) {
         draft.spec.nics.push(nic.clone());
         return Ok(());
     }
-    let mac = current.is_none().then(|| draft.new_mac());
-    if let Some(tag) = nic.tag.filter(|_| options.network.is_some()) {
-        draft.warnings.push(format!(
-            "{} loses its VLAN tag {tag}: `peerage guest set` can set one",
-            nic.name()
-        ));
+
+    // A VM that is restored in place keeps the MAC addresses of the backup.
+    let mac = if current.is_none() { Some(draft.new_mac()) } else { None };
+    if let Some(network) = options.network.clone() {
+        if let Some(tag) = nic.tag {
+            draft.warnings.push(format!(
+                "{} loses its VLAN tag {tag}: `peerage guest set` can set one",
+                nic.name()
+            ));
+        }
+        return draft.connect_nic(nic.clone(), &NicOptions { network, tag: None, mac });
     }
-    match options.network.clone() {
-        Some(network) => draft.connect_nic(nic.clone(), &NicOptions { network, tag: None, mac }),
-        None => draft
-            .connect_nic(
-                nic.clone(),
-                &NicOptions { network: nic.network.clone(), tag: nic.tag, mac },
-            )
-            .map_err(|why| {
-                why.kind.error(format_args!(
-                    "{why}; --net connects the VM to another network, or to none"
-                ))
-            }),
-    }
+
+    let saved_connection = NicOptions { network: nic.network.clone(), tag: nic.tag, mac };
+    draft.connect_nic(nic.clone(), &saved_connection).map_err(|why| {
+        why.kind.error(format_args!("{why}; --net connects the VM to another network, or to none"))
+    })
 }

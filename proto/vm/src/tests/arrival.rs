@@ -49,9 +49,9 @@ impl Target {
     #[track_caller]
     fn assert_check(&self, offer: &Offer, kind: CheckKind, result: CheckResult, text: &str) {
         let checks = plan_arrival(self, offer).checks.checks;
-        let is_found = checks
-            .iter()
-            .any(|it| (it.check, it.result) == (kind, result) && it.message.contains(text));
+        let is_found = checks.iter().any(|check| {
+            check.check == kind && check.result == result && check.message.contains(text)
+        });
         assert!(is_found, "{text:?} is not in {checks:#?}");
     }
 
@@ -106,14 +106,16 @@ impl ArrivalHost for Target {
 
 fn stopped(options: Value) -> Offer {
     let mut spec = TestHost::new().spec(options);
-    spec.disks.iter_mut().for_each(|it| it.is_direct = true);
+    for disk in &mut spec.disks {
+        disk.is_direct = true;
+    }
     Offer {
         id: VmId::from_random(99),
         running: None,
         is_paused: false,
         storage: None,
-        allocated: spec.disks.iter().map(|it| (it.index, 1 << 30)).collect(),
-        cd_sizes: spec.cd.iter().map(|it| (it.label(), ByteSize::gib(40))).collect(),
+        allocated: spec.disks.iter().map(|disk| (disk.index, 1 << 30)).collect(),
+        cd_sizes: spec.cd.iter().map(|image| (image.label(), ByteSize::gib(40))).collect(),
         qemu_user: 1,
         qemu_version: 7_002_000,
         spec,
@@ -131,7 +133,7 @@ fn running(options: Value) -> Offer {
 #[test]
 fn every_check_is_reported_when_it_passes() {
     let checks = Target::new().accept(&running(json!({}))).checks.checks;
-    let kinds = Vec::from_iter(checks.iter().map(|it| it.check.as_str()));
+    let kinds: Vec<_> = checks.iter().map(|check| check.check.as_str()).collect();
     assert_eq!(kinds, ["versions", "storage", "cpu", "machine", "memory", "network", "cd"]);
 }
 
@@ -192,7 +194,8 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
     let mut target = Target::new();
     target.host.0.machine = "pc-q35-10.0".into();
     assert_eq!(target.accept(&offer).running.unwrap().platform.machine, "pc-q35-7.2");
-    (target.host.0.machines, target.host.0.cpus) = (vec!["pc-q35-10.0".into()], Vec::new());
+    target.host.0.machines = vec!["pc-q35-10.0".into()];
+    target.host.0.cpus = Vec::new();
     target.assert_refuses(&offer, CheckKind::Machine, "pc-q35-7.2");
     target.assert_refuses(&offer, CheckKind::Cpu, "Westmere");
     target.host.0.kvm = false;
@@ -217,7 +220,10 @@ fn memory_must_be_free_only_for_what_runs_now() {
     let mut offer = running(json!({"memory": 1 << 30}));
     offer.spec.platform.memory = ByteSize::gib(6);
     let Arrival { spec, running, .. } = target.accept(&offer);
-    assert_eq!([spec, running.unwrap()].map(|it| it.platform.memory), [6, 1].map(ByteSize::gib));
+    assert_eq!(
+        [spec, running.unwrap()].map(|spec| spec.platform.memory),
+        [6, 1].map(ByteSize::gib)
+    );
     offer.running = None;
     target.assert_check(&offer, CheckKind::Memory, CheckResult::Warning, "4 GiB free");
     target.assert_refuses(&start(offer), CheckKind::Memory, "4 GiB free");
@@ -232,11 +238,11 @@ fn network_must_exist_with_the_mtu_and_the_vlans_of_the_card() {
         start(offer)
     };
     for (offer, text) in [
-        (with(|it| it.network = "dmz".into()), "no bridge"),
-        (with(|it| it.mtu = Some(9000)), "has only 1450"),
-        (with(|it| it.tag = Some(5)), "not VLAN-aware"),
-        (with(|it| it.is_libvirt_network = true), "only on its host"),
-        (with(|it| it.model = "e1000'/>".into()), "does not accept"),
+        (with(|nic| nic.network = "dmz".into()), "no bridge"),
+        (with(|nic| nic.mtu = Some(9000)), "has only 1450"),
+        (with(|nic| nic.tag = Some(5)), "not VLAN-aware"),
+        (with(|nic| nic.is_libvirt_network = true), "only on its host"),
+        (with(|nic| nic.model = "e1000'/>".into()), "does not accept"),
     ] {
         Target::new().assert_refuses(&offer, CheckKind::Network, text);
     }
@@ -251,8 +257,10 @@ fn cd_image_is_found_by_its_name_and_size() {
     offer.spec.cd.as_mut().unwrap().dir.root = "/elsewhere".into();
     let mut offer = start(offer);
     let Arrival { spec, running, .. } = Target::new().accept(&offer);
-    assert_eq!([spec, running.unwrap()].map(|it| it.cd.unwrap().dir.root), ["/mnt/nas"; 2]);
-    offer.cd_sizes.values_mut().for_each(|it| it.0 += 2048);
+    assert_eq!([spec, running.unwrap()].map(|spec| spec.cd.unwrap().dir.root), ["/mnt/nas"; 2]);
+    for size in offer.cd_sizes.values_mut() {
+        size.0 += 2048;
+    }
     Target::new().assert_refuses(&offer, CheckKind::Cd, "--iso none");
 }
 
@@ -263,16 +271,15 @@ fn no_path_of_the_source_reaches_the_definition() {
     offer.spec.platform.nvram = firmware("/etc/shadow");
     let chain = &mut offer.spec.disks[0].chain;
     let Volume::File(file) = &mut chain.volume else { unreachable!() };
-    (file.dir.root, chain.bases[0].file.dir.root) = ("/etc".into(), "/etc".into());
+    file.dir.root = "/etc".into();
+    chain.bases[0].file.dir.root = "/etc".into();
     let mut offer = start(offer);
-    offer.running.as_mut().unwrap().disks[0]
-        .chain
-        .bases
-        .iter_mut()
-        .for_each(|it| it.file.file = "etc/x".into());
+    for base in &mut offer.running.as_mut().unwrap().disks[0].chain.bases {
+        base.file.file = "etc/x".into();
+    }
     for target in [Target::new(), Target::shared()] {
         let Arrival { spec, running, .. } = target.accept(&offer);
-        for xml in [spec, running.unwrap()].map(|it| incoming_xml(&it, "/seed")) {
+        for xml in [spec, running.unwrap()].map(|spec| incoming_xml(&spec, "/seed")) {
             assert!(!xml.contains("/etc") && xml.contains("/mnt/nas/images/"), "{xml}");
         }
     }
@@ -289,7 +296,8 @@ fn no_path_of_the_source_reaches_the_definition() {
 #[test]
 fn limits_of_the_target_apply_as_to_a_new_vm() {
     let mut offer = stopped(json!({}));
-    (offer.spec.platform.cores, offer.spec.platform.memory) = (5, ByteSize::gib(9));
+    offer.spec.platform.cores = 5;
+    offer.spec.platform.memory = ByteSize::gib(9);
     offer.spec.disks[0].chain.size = ByteSize::gib(101);
     for kind in [CheckKind::Cpu, CheckKind::Memory, CheckKind::Storage] {
         Target::new().assert_refuses(&offer, kind, "the target allows");

@@ -24,54 +24,102 @@ fn manifest_of_format_1_is_read_whole() {
 }
 
 fn restorable(catalog: &Catalog) -> BTreeSet<BackupName> {
-    catalog.0.keys().filter(|it| catalog.check(it).is_ok()).cloned().collect()
+    catalog.0.keys().filter(|name| catalog.check(name).is_ok()).cloned().collect()
+}
+
+fn can_be_parent(catalog: &Catalog, name: &BackupName) -> bool {
+    catalog.check(name).is_ok() && catalog.lineage(name).count() < CHAIN_LENGTH_MAX
+}
+
+/// Returns whether another backup is based on `name`, or is newer and has no readable manifest.
+fn may_have_child(catalog: &Catalog, name: &BackupName) -> bool {
+    catalog.0.iter().any(|(other, entry)| match &entry.manifest {
+        Some(manifest) => manifest.origin.parent.as_ref() == Some(name),
+        None => other > name,
+    })
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
-    /// Each step is a backup: the hours since the last, which a wrong clock makes negative, who makes
-    /// it, whether it is full, and what becomes of it.
+    /// Each step is a backup, described by four numbers:
+    /// - `hours` since the last backup, which a wrong clock makes negative;
+    /// - `maker`: another cluster (0), a user (1), another job (2), or else the job under test;
+    /// - `kind`: full (0), or else incremental where possible;
+    /// - `fate`: unreadable (0), damaged (1 to 3), or else good.
     #[test]
     fn pruning_keeps_chains_the_last_good_backup_and_all_of_others(
         counts in proptest::array::uniform6(0..3_u16),
         steps in vec((-20..400_i64, 0..10_usize, 0..3, 0..40), 1..40),
     ) {
-        let job = JobOrder { id: "job".into(), run_ms: 0, retention: Retention(counts), zone: "UTC".into(), verify_days: 0 };
+        let job = JobOrder {
+            id: "job".into(),
+            run_ms: 0,
+            retention: Retention(counts),
+            zone: "UTC".into(),
+            verify_days: 0,
+        };
         let template: Manifest = serde_json::from_str(GOLDEN).unwrap();
         let mut catalog = Catalog::default();
         let mut time_ms = 1_u64 << 40;
         let mut last = None;
         for (hours, maker, kind, fate) in steps {
             time_ms = time_ms.saturating_add_signed(hours * 3_600_000 + 1000);
-            let (cluster, id) = [("11111111", Some("job")), (OWN, None), (OWN, Some("other")), (OWN, Some("job"))][maker.min(3)];
+            let (cluster, id) = match maker {
+                0 => ("11111111", Some("job")),
+                1 => (OWN, None),
+                2 => (OWN, Some("other")),
+                _ => (OWN, Some("job")),
+            };
             let name = backup_name(cluster, time_ms).unwrap();
-            let parent = last.replace(name.clone()).filter(|it| kind > 0 && catalog.check(it).is_ok() && catalog.lineage(it).count() < CHAIN_LENGTH_MAX);
-            let origin = BackupOrigin { time_ms, cluster: cluster.into(), job: id.map(Into::into), parent, ..BackupOrigin::default() };
+            let parent = match last.replace(name.clone()) {
+                Some(previous) if kind > 0 && can_be_parent(&catalog, &previous) => Some(previous),
+                _ => None,
+            };
+            let origin = BackupOrigin {
+                time_ms,
+                cluster: cluster.into(),
+                job: id.map(Into::into),
+                parent,
+                ..BackupOrigin::default()
+            };
             let manifest = (fate > 0).then(|| Manifest { origin, ..template.clone() });
-            catalog.0.insert(name.clone(), CatalogEntry { manifest, damage: (fate < 4).then(|| "damaged".into()), verified_ms: None });
+            let damage = (fate < 4).then(|| "damaged".into());
+            catalog.0.insert(name.clone(), CatalogEntry { manifest, damage, verified_ms: None });
             if maker < 3 {
                 continue;
             }
+
             let mut good = restorable(&catalog);
             let expired = catalog.expired(&job, &name);
             prop_assert!(!expired.contains(&name) && (good.contains(&name) || expired.is_empty()));
-            let own = catalog.of_cluster(OWN).filter(|it| *it.0 <= name && it.1.origin.job.as_deref() == id);
-            let own = BTreeMap::from_iter(own.map(|it| (it.0.clone(), it.1.origin.time_ms)));
-            let (names, times): (Vec<_>, Vec<u64>) = own.iter().rev().filter(|it| good.contains(it.0)).unzip();
+
+            let mut job_backups: BTreeMap<BackupName, u64> = BTreeMap::new();
+            for (backup, manifest) in catalog.of_cluster(OWN) {
+                if *backup <= name && manifest.origin.job.as_deref() == id {
+                    job_backups.insert(backup.clone(), manifest.origin.time_ms);
+                }
+            }
+            let (names, times): (Vec<_>, Vec<u64>) =
+                job_backups.iter().rev().filter(|(backup, _)| good.contains(*backup)).unzip();
             let verdicts = job.retention.select(&times, &Zone::default());
-            prop_assert!(verdicts.iter().take(counts[0].max(1).into()).all(|it| *it));
-            prop_assert!(counts == [0; 6] || verdicts.iter().filter(|it| **it).count() <= counts.iter().sum::<u16>().into());
+            let keep_last = usize::from(counts[0].max(1));
+            prop_assert!(verdicts.iter().take(keep_last).all(|is_kept| *is_kept));
+            let kept = verdicts.iter().filter(|is_kept| **is_kept).count();
+            prop_assert!(counts == [0; 6] || kept <= usize::from(counts.iter().sum::<u16>()));
+
             // A crash can follow any deletion.
             for gone in &expired {
-                prop_assert!(own.contains_key(gone));
+                prop_assert!(job_backups.contains_key(gone));
                 catalog.0.remove(gone);
                 good.remove(gone);
                 prop_assert_eq!(&restorable(&catalog), &good);
             }
-            for (own, is_kept) in names.into_iter().zip(verdicts).filter(|_| good.contains(&name)) {
-                let needs_it = |(other, it): (&BackupName, &CatalogEntry)| it.manifest.as_ref().map_or(other > own, |it| it.origin.parent.as_ref() == Some(own));
-                prop_assert_eq!(good.contains(own), is_kept || catalog.0.iter().any(needs_it));
+            if good.contains(&name) {
+                for (backup, is_kept) in names.into_iter().zip(verdicts) {
+                    let should_remain = is_kept || may_have_child(&catalog, backup);
+                    prop_assert_eq!(good.contains(backup), should_remain);
+                }
             }
         }
     }
@@ -111,7 +159,7 @@ fn another_network_drops_the_vlan_tag_with_a_warning() {
 }
 
 fn restore(host: &TestHost, saved: &VmSpec, options: Value) -> Result<Plan> {
-    let chains = saved.disks.iter().map(|it| (it.index, it.chain.clone())).collect();
+    let chains = saved.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
     plan_restore(
         host,
         &RestoreSource { spec: saved, chains: &chains, has_file: &|_| true },
@@ -124,8 +172,10 @@ fn restore(host: &TestHost, saved: &VmSpec, options: Value) -> Result<Plan> {
 fn restored_vm_has_its_own_identity_and_fits_a_smaller_host() {
     let mut host = TestHost::new();
     let mut saved = host.spec(json!({"onboot": true, "cpu": "host", "iso": "nas/a.iso"}));
-    (saved.platform.memory, saved.platform.machine) = (ByteSize::gib(64), "pc-q35-99.0".into());
-    (host.0.kvm, host.0.cpus) = (false, vec!["Nehalem".into()]);
+    saved.platform.memory = ByteSize::gib(64);
+    saved.platform.machine = "pc-q35-99.0".into();
+    host.0.kvm = false;
+    host.0.cpus = vec!["Nehalem".into()];
     let Plan { spec, warnings, .. } = restore(&host, &saved, json!({})).unwrap();
     assert!(
         spec.id != saved.id
@@ -137,7 +187,7 @@ fn restored_vm_has_its_own_identity_and_fits_a_smaller_host() {
         (spec.platform.memory, &*spec.platform.cpu, &*spec.platform.machine),
         (ByteSize::gib(8), "Nehalem", "pc-q35-7.2")
     );
-    assert_eq!(warnings.iter().filter(|it| it.contains("cannot provide")).count(), 4);
+    assert_eq!(warnings.iter().filter(|warning| warning.contains("cannot provide")).count(), 4);
 }
 
 #[test]
@@ -145,10 +195,11 @@ fn forged_manifest_reaches_no_file_or_bridge_of_the_host() {
     let host = TestHost::new();
     let mut saved = host.spec(json!({"firmware": "uefi"}));
     let file = |path: &str| Some(FirmwareFile { path: path.into(), format: None });
-    (saved.platform.loader, saved.platform.nvram) =
-        (file("/usr/share/OVMF/../../../etc/shadow"), file("/etc/shadow"));
+    saved.platform.loader = file("/usr/share/OVMF/../../../etc/shadow");
+    saved.platform.nvram = file("/etc/shadow");
     assert!(!json!(restore(&host, &saved, json!({})).unwrap().spec).to_string().contains("shadow"));
-    (saved.nics[0].network, saved.nics[0].is_libvirt_network) = ("secret".into(), true);
+    saved.nics[0].network = "secret".into();
+    saved.nics[0].is_libvirt_network = true;
     assert_refused(restore(&host, &saved, json!({})), "--net");
     assert_eq!(restore(&host, &saved, json!({"network": "none"})).unwrap().spec.nics, []);
     saved.name = "../x".into();

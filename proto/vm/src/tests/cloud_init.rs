@@ -1,3 +1,5 @@
+//! The validation of cloud-init settings, and the files on the seed disk.
+
 use std::io::{Cursor, read_to_string};
 
 use fatfs::{FileSystem, FsOptions};

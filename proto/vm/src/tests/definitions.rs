@@ -1,3 +1,5 @@
+//! Building and parsing domain XML, and the checks of storages.
+
 use peerage_guest::vm::{StorageBackend, StorageUse, VmStorage};
 use serde_json::json;
 
@@ -88,20 +90,28 @@ fn text_stays_text() {
 fn pending_changes_are_the_differences_from_the_running_domain() {
     let host = TestHost::new();
     let spec = host.spec(json!({"nets": [{"network": "trunk", "tag": 5}]}));
-    let changes = json!({"cores": 2, "onboot": true, "add_disks": [{"storage": "thin"}], "set_nets": [{"net": "net0", "to": {"network": "trunk", "tag": 6}}]});
+    let changes = json!({
+        "cores": 2,
+        "onboot": true,
+        "add_disks": [{"storage": "thin"}],
+        "set_nets": [{"net": "net0", "to": {"network": "trunk", "tag": 6}}],
+    });
     let pending =
         domain(&spec).differences(&host.change(&spec, true, changes).unwrap().spec).unwrap();
-    assert_eq!(Vec::from_iter(pending.iter().map(|it| &it.item)), ["cores", "disk1", "net0"]);
+    let items: Vec<_> = pending.iter().map(|change| &change.item).collect();
+    assert_eq!(items, ["cores", "disk1", "net0"]);
 }
 
 #[test]
 fn what_a_spec_cannot_express_is_listed() {
-    let xml = "<domain xmlns:q='q'><os><kernel>/k</kernel></os><devices><hostdev/><graphics type='spice'/>
+    let xml = "<domain xmlns:q='q'><os><kernel>/k</kernel></os>\
+        <devices><hostdev/><graphics type='spice'/>
         <disk type='file' device='disk'><target dev='hda' bus='ide'/><shareable/></disk>
         <interface type='direct'/></devices><q:commandline/></domain>";
     assert_eq!(
         Domain::parse(xml).unwrap().obstacles.join(" "),
-        "<os><kernel> <hostdev> <graphics>[spice] <disk><shareable> <interface>[direct] <commandline> <disk>[hda,bus=ide]"
+        "<os><kernel> <hostdev> <graphics>[spice] <disk><shareable> <interface>[direct] \
+         <commandline> <disk>[hda,bus=ide]"
     );
 }
 
@@ -114,11 +124,13 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
     assert_refused(storage("rbd").check_use(StorageUse::Disks), "cannot use yet");
     assert_refused(storage("nfs").check_use(StorageUse::Isos), "content=images,iso");
     assert_eq!(storage("cephfs").check_use(StorageUse::Disks), Ok(()));
-    assert!(
-        matches!(storage("cephfs").backend, StorageBackend::Directory { mount_point: Some(at), .. } if at == "/mnt/s")
-    );
+    assert!(matches!(
+        storage("cephfs").backend,
+        StorageBackend::Directory { mount_point: Some(path), .. } if path == "/mnt/s"
+    ));
 
-    let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:9 / /mnt/a rw - nfs h:/a rw,nolock,local_lock=all\n\
+    let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n\
+        2 1 0:9 / /mnt/a rw - nfs h:/a rw,nolock,local_lock=all\n\
         3 1 0:8 / /mnt/ab rw - nfs4 h:/b rw,local_lock=none";
     let option = |path| Mount::containing(table, path).unwrap().local_lock_option();
     assert_eq!(["/mnt/a/x", "/mnt/ab/x", "/mnt/ac"].map(option), [Some("nolock"), None, None]);
@@ -129,7 +141,7 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
     };
     assert_eq!(["rw", "rw,nobrl"].map(is_mandatory), [true, false]);
     assert_eq!(
-        ["/mnt/ab/x", "/x"].map(|it| Mount::containing(table, it).unwrap().is_remote()),
+        ["/mnt/ab/x", "/x"].map(|path| Mount::containing(table, path).unwrap().is_remote()),
         [true, false]
     );
 }

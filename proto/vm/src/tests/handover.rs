@@ -1,7 +1,7 @@
 //! A seeded simulation of the handover between two hosts.
 //!
-//! Each write, action and message is a fault point. A run has one fault at a chosen point, or many at
-//! random ones. Reports are also delayed, reordered and duplicated. The VM writes to its disk
+//! Each write, action and message is a fault point. A run has one fault at a chosen point, or many
+//! at random ones. Reports are also delayed, reordered and duplicated. The VM writes to its disk
 //! whenever it runs, so a stale copy differs from the current one.
 
 use peerage_guest::vm::MigrationPhase::{self, Aborting, Ready, Receiving, Released, Sending};
@@ -48,6 +48,13 @@ enum Message {
     Response(Option<MigrationPhase>),
 }
 
+impl Message {
+    /// Returns whether the message travels on the migration's connection, which is a stream.
+    fn is_on_stream(self) -> bool {
+        !matches!(self, Self::Request(_) | Self::Response(_))
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Host {
     phase: Option<MigrationPhase>,
@@ -62,7 +69,7 @@ struct Host {
 impl Host {
     /// Returns whether a user could start the VM here.
     fn may_run(&self) -> bool {
-        self.disk.is_some() && self.phase.is_none_or(|it| it.is_owner() || it == Sending)
+        self.disk.is_some() && self.phase.is_none_or(|phase| phase.is_owner() || phase == Sending)
     }
 }
 
@@ -84,7 +91,7 @@ impl World {
     fn new(seed: u64, planned: Option<(usize, Fault)>, fault_rate: f64) -> Self {
         let source = Host { is_running: true, has_memory: true, disk: Some(0), ..Host::default() };
         let mut world = Self {
-            hosts: [source, Host::default()].map(|it| Host { has_worker: true, ..it }),
+            hosts: [source, Host::default()].map(|host| Host { has_worker: true, ..host }),
             network: Vec::new(),
             writes: 0,
             rng: StdRng::seed_from_u64(seed),
@@ -102,11 +109,15 @@ impl World {
 
     fn fault(&mut self) -> Option<Fault> {
         self.points += 1;
-        let planned = self.planned.filter(|it| it.0 == self.points).map(|it| it.1);
-        let random = FAULTS[self.rng.random_range(..FAULTS.len())];
-        let fault = planned.or(self.rng.random_bool(self.fault_rate).then_some(random));
-        self.trace.extend(fault.map(|it| format!("{it:?}")));
-        fault
+        let random_fault = FAULTS[self.rng.random_range(..FAULTS.len())];
+        let is_random_due = self.rng.random_bool(self.fault_rate);
+        let fault = match self.planned {
+            Some((point, fault)) if point == self.points => fault,
+            _ if is_random_due => random_fault,
+            _ => return None,
+        };
+        self.trace.push(format!("{it:?}", it = fault));
+        Some(fault)
     }
 
     /// Makes a change on a host, unless a fault gets in the way.
@@ -118,17 +129,21 @@ impl World {
             change(&mut self.hosts[me]);
         }
         if let Some(Fault::PowerCut { .. }) = fault {
-            (self.hosts[me].is_running, self.hosts[me].has_memory) = (false, false);
+            self.hosts[me].is_running = false;
+            self.hosts[me].has_memory = false;
             self.had_power_cut = true;
         }
         self.hosts[me].has_worker &= fault.is_none();
         self.check();
-        fault.map_or(Ok(()), Err)
+        match fault {
+            Some(fault) => Err(fault),
+            None => Ok(()),
+        }
     }
 
     /// Lets the VM write, and checks what must hold at every moment.
     fn check(&mut self) {
-        for host in self.hosts.iter_mut().filter(|it| it.is_running) {
+        for host in self.hosts.iter_mut().filter(|host| host.is_running) {
             assert_eq!(host.disk, Some(self.writes), "a stale copy runs: {:#?}", self.trace);
             self.writes += 1;
             host.disk = Some(self.writes);
@@ -136,16 +151,17 @@ impl World {
         let hosts = &self.hosts;
         let trace = &self.trace;
         let is_current = |host: &Host| host.disk == Some(self.writes);
-        assert!(!hosts.iter().all(|it| it.is_running), "it runs twice: {trace:#?}");
+        assert!(!hosts.iter().all(|host| host.is_running), "it runs twice: {trace:#?}");
         assert!(!hosts.iter().all(Host::may_run), "it has two owners: {trace:#?}");
         assert!(hosts.iter().any(is_current), "it is lost: {trace:#?}");
         assert!(
-            hosts.iter().all(|it| !it.may_run() || is_current(it)),
+            hosts.iter().all(|host| !host.may_run() || is_current(host)),
             "a stale owner: {trace:#?}"
         );
     }
 
     fn advance(&mut self, me: usize, input: HandoverInput) {
+        // An error is an injected fault, whose effects `attempt` has already applied.
         let _ = advance(&mut Side { world: self, me }, input);
     }
 
@@ -158,12 +174,19 @@ impl World {
         match (message, has_worker) {
             (Message::Start, true) => drop(Side { world: self, me }.store(Some(Receiving))),
             (Message::Report(Some(Receiving)), true) if phase == Some(Sending) => {
-                let paused = self.attempt(me, |it| it.is_running = false);
-                self.network.extend(paused.ok().map(|()| (TARGET, Message::Complete(self.writes))));
+                let paused = self.attempt(me, |host| host.is_running = false);
+                if paused.is_ok() {
+                    self.network.push((TARGET, Message::Complete(self.writes)));
+                }
             }
             (Message::Complete(writes), true) if phase == Some(Receiving) => {
-                let stored = self.attempt(me, |it| (it.disk, it.has_memory) = (Some(writes), true));
-                stored.iter().for_each(|()| self.advance(me, HandoverInput::Transferred));
+                let stored = self.attempt(me, |host| {
+                    host.disk = Some(writes);
+                    host.has_memory = true;
+                });
+                if stored.is_ok() {
+                    self.advance(me, HandoverInput::Transferred);
+                }
             }
             (Message::Report(peer), true) => self.advance(me, HandoverInput::Peer(peer)),
             (Message::Request(peer) | Message::Response(peer), false) => {
@@ -197,21 +220,27 @@ impl World {
             self.hosts[me].has_worker = false;
             self.advance(me, HandoverInput::Interrupted);
             let phase = self.hosts[me].phase;
-            self.network.extend(phase.map(|_| (1 - me, Message::Request(phase))));
+            if phase.is_some() {
+                self.network.push((1 - me, Message::Request(phase)));
+            }
             return;
         }
-        let index = self.rng.random_range(..self.network.len());
-        let (recipient, message) = self.network[index];
-        let is_report = matches!(message, Message::Request(_) | Message::Response(_));
-        // The migration's connection is a stream, so its messages stay in order.
-        let is_first = |it: &(usize, Message)| {
-            it.0 == recipient && !matches!(it.1, Message::Request(_) | Message::Response(_))
-        };
-        let index = if is_report { index } else { self.network.iter().position(is_first).unwrap() };
-        let (_, message) = match is_report && self.rng.random_bool(self.fault_rate) {
-            true => self.network[index],
-            false => self.network.remove(index),
-        };
+
+        let mut index = self.rng.random_range(..self.network.len());
+        let (recipient, chosen) = self.network[index];
+        if chosen.is_on_stream() {
+            // The messages of a stream stay in order, so the oldest is delivered instead.
+            index = self
+                .network
+                .iter()
+                .position(|(to, message)| *to == recipient && message.is_on_stream())
+                .unwrap();
+        }
+        let (_, message) = self.network[index];
+        let is_duplicated = !message.is_on_stream() && self.rng.random_bool(self.fault_rate);
+        if !is_duplicated {
+            self.network.remove(index);
+        }
         self.deliver(recipient, message);
     }
 
@@ -221,7 +250,7 @@ impl World {
             if step == FAULTY_STEPS {
                 self.fault_rate = 0.0;
             }
-            if self.network.is_empty() && self.hosts.iter().all(|it| it.phase.is_none()) {
+            if self.network.is_empty() && self.hosts.iter().all(|host| host.phase.is_none()) {
                 let hosts = &self.hosts;
                 let trace = &self.trace;
                 let owner = hosts.iter().position(Host::may_run).expect("an owner");
@@ -255,7 +284,7 @@ impl Participant for Side<'_> {
         let world = &mut *self.world;
         let me = self.me;
         world.trace.push(format!("{me} stores {phase:?}"));
-        world.attempt(me, |it| it.phase = phase)?;
+        world.attempt(me, |host| host.phase = phase)?;
         if world.hosts[me].has_worker {
             world.network.push((1 - me, Message::Report(phase)));
         }
@@ -267,9 +296,19 @@ impl Participant for Side<'_> {
         self.world.trace.push(format!("{} performs {action:?}", self.me));
         self.world.attempt(self.me, |host| match action {
             Action::Restore | Action::Resume => host.is_running = host.has_memory,
-            Action::Activate => (host.is_running, host.has_memory) = (true, true),
-            Action::Stop => (host.is_running, host.has_memory) = (false, false),
-            Action::Delete => (host.is_running, host.has_memory, host.disk) = (false, false, None),
+            Action::Activate => {
+                host.is_running = true;
+                host.has_memory = true;
+            }
+            Action::Stop => {
+                host.is_running = false;
+                host.has_memory = false;
+            }
+            Action::Delete => {
+                host.is_running = false;
+                host.has_memory = false;
+                host.disk = None;
+            }
         })
     }
 }
@@ -303,11 +342,13 @@ fn one_owner_remains_after_many_faults() {
 fn in_doubt(is_released: bool) -> World {
     let mut world = World::new(0, None, 0.0);
     let phases = [Some(if is_released { Released } else { Sending }), Some(Ready)];
-    while world.hosts.map(|it| it.phase) != phases {
+    while world.hosts.map(|host| host.phase) != phases {
         world.step();
     }
     world.network.clear();
-    world.hosts.iter_mut().for_each(|it| it.has_worker = false);
+    for host in &mut world.hosts {
+        host.has_worker = false;
+    }
     world
 }
 
@@ -321,7 +362,7 @@ fn timeout_decides_nothing_once_the_vm_is_released() {
         world.advance(me, HandoverInput::Peer(None));
     }
     assert_eq!(
-        world.hosts.map(|it| (it.phase, it.is_running)),
+        world.hosts.map(|host| (host.phase, host.is_running)),
         [(Some(Released), false), (Some(Ready), false)]
     );
     assert_eq!(world.run(), TARGET);

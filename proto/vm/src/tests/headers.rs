@@ -1,13 +1,19 @@
+//! The checks of image headers.
+
 use peerage_guest::vm::ImageFormat;
 
 use crate::image_header::{HeaderError, check_qcow2, inspect};
 
+/// Returns zeros, with each part written at its offset.
 fn header(parts: &[(usize, &[u8])]) -> Vec<u8> {
     let mut bytes = vec![0; 0x9000];
-    parts.iter().for_each(|(at, part)| bytes[*at..][..part.len()].copy_from_slice(part));
+    for (offset, part) in parts {
+        bytes[*offset..][..part.len()].copy_from_slice(part);
+    }
     bytes
 }
 
+/// Returns the header of a version 3 image of 512 bytes, with `parts` written over it.
 fn qcow2(parts: &[(usize, &[u8])]) -> Vec<u8> {
     header(&[&[(0, &b"QFI\xfb\0\0\0\x03"[..]), (30, b"\x02")], parts].concat())
 }

@@ -1,3 +1,5 @@
+//! The plans for creating, changing and cloning a VM.
+
 use peerage_guest::vm::ByteSize;
 use serde_json::json;
 
@@ -47,7 +49,8 @@ fn disk_never_cuts_off_its_image() {
 fn host_without_kvm_warns_and_one_without_a_package_names_it() {
     let mut host = TestHost::new();
     assert!(host.create(json!({})).unwrap().warnings.is_empty());
-    (host.0.kvm, host.0.tpm) = (false, false);
+    host.0.kvm = false;
+    host.0.tpm = false;
     assert_eq!(host.create(json!({})).unwrap().warnings, [EMULATION_WARNING]);
     assert_refused(host.create(json!({"os": "windows"})), "swtpm-tools");
     host.0.uefi = false;
@@ -71,22 +74,21 @@ fn changes_that_lose_data_or_name_no_device_are_refused() {
     }
 }
 
-/// vm-bhyve 478: a moved card gets another name in the guest. OpenNebula 4045: q35 runs out of ports.
+/// vm-bhyve 478: a moved card gets another name in the guest. OpenNebula 4045: q35 runs out of
+/// ports.
 #[test]
 fn devices_keep_their_addresses_and_all_of_them_fit() {
     let host = TestHost::new();
-    let all = json!({"add_disks": vec![json!({"storage": "nas"}); 9], "add_nets": vec![json!({"network": "lan"}); 7]});
+    let all = json!({
+        "add_disks": vec![json!({"storage": "nas"}); 9],
+        "add_nets": vec![json!({"network": "lan"}); 7],
+    });
     let full = host.change(&host.spec(json!({})), true, all).unwrap().spec;
     let addresses = |spec| {
         let domain = domain(spec);
-        Vec::from_iter(
-            domain
-                .ports
-                .iter()
-                .map(|it| it.nic.address)
-                .chain(domain.disks.iter().map(|it| it.address))
-                .flatten(),
-        )
+        let nics = domain.ports.iter().filter_map(|port| port.nic.address);
+        let disks = domain.disks.iter().filter_map(|disk| disk.address);
+        nics.chain(disks).collect::<Vec<_>>()
     };
     let mut before = addresses(&full);
     assert!(before.len() == 18 && before.is_sorted_by(|a, b| a < b));
@@ -107,7 +109,7 @@ fn disk_in_use_is_only_detached_and_its_volume_is_never_reused() {
     let swap = json!({"remove_disks": ["disk0"], "add_disks": [{"storage": "nas"}]});
     let disks = |is_running| {
         let spec = host.change(&spec, is_running, swap.clone()).unwrap().spec;
-        Vec::from_iter(spec.disks.iter().map(|it| (it.index, it.is_detached)))
+        spec.disks.iter().map(|disk| (disk.index, disk.is_detached)).collect::<Vec<_>>()
     };
     assert_eq!(disks(true), [(0, true), (1, false)]);
     assert_eq!(disks(false), [(1, false)]);
@@ -117,7 +119,12 @@ fn disk_in_use_is_only_detached_and_its_volume_is_never_reused() {
 fn clone_shares_no_identity_with_its_source() {
     let host = TestHost::new();
     let cloud_init = json!({"user": "ada", "password": "x", "addresses": ["10.0.0.5/24"]});
-    let source = host.spec(json!({"image": "nas/a.qcow2", "firmware": "uefi", "onboot": true, "cloud_init": cloud_init}));
+    let source = host.spec(json!({
+        "image": "nas/a.qcow2",
+        "firmware": "uefi",
+        "onboot": true,
+        "cloud_init": cloud_init,
+    }));
     let plan = host.clone_vm(&source, json!({})).unwrap();
     let clone = &plan.spec;
     let settings = plan.spec.to_details().cloud_init.unwrap();
@@ -137,14 +144,18 @@ fn only_a_template_has_linked_clones_and_only_where_its_storage_allows() {
     let host = TestHost::new();
     let template =
         |options| host.change(&host.spec(options), false, json!({"template": true})).unwrap().spec;
-    let on = |storage| template(json!({"disks": [{"storage": storage}]}));
-    let fill = |storage, options| host.clone_vm(&on(storage), options).unwrap().fills.remove(0).1;
+    let template_on = |storage| template(json!({"disks": [{"storage": storage}]}));
+    let fill =
+        |storage, options| host.clone_vm(&template_on(storage), options).unwrap().fills.remove(0).1;
     assert_refused(
         host.clone_vm(&host.spec(json!({})), json!({"linked": true})),
         "only a template",
     );
-    assert_refused(host.clone_vm(&on("thick"), json!({"linked": true})), "full copy");
-    assert_refused(host.change(&on("nas"), false, json!({"remove_disks": ["disk0"]})), "template");
+    assert_refused(host.clone_vm(&template_on("thick"), json!({"linked": true})), "full copy");
+    assert_refused(
+        host.change(&template_on("nas"), false, json!({"remove_disks": ["disk0"]})),
+        "template",
+    );
     assert!(matches!(fill("thin", json!({})), Fill::Snapshot(_)));
     assert!(matches!(fill("thick", json!({})), Fill::Copy(_)));
     assert!(matches!(fill("nas", json!({"storage": "other"})), Fill::Copy(_)));
@@ -152,7 +163,7 @@ fn only_a_template_has_linked_clones_and_only_where_its_storage_allows() {
     let source = template(json!({"image": "nas/a.qcow2", "linked": true}));
     let clone = host.clone_vm(&source, json!({})).unwrap().spec;
     assert_eq!(
-        Vec::from_iter(clone.bases().map(|it| it.path())),
+        clone.bases().map(|base| base.path()).collect::<Vec<_>>(),
         [&source.disks[0].path(), "/mnt/nas/import/a.qcow2"]
     );
 }

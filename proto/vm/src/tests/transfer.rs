@@ -25,7 +25,10 @@ fn cookie_keeps_only_what_a_migration_needs() {
     assert!(
         cookie.contains("<name>web</name>") && cookie.contains("target='vda' capacity='8388608'")
     );
-    assert!(["other", "192.0.2.1", "lockstate"].iter().all(|it| !cookie.contains(it)), "{cookie}");
+    assert!(
+        ["other", "192.0.2.1", "lockstate"].iter().all(|text| !cookie.contains(text)),
+        "{cookie}"
+    );
     assert_eq!(downtime_ms(&cookie), Some(17));
 }
 
