@@ -52,7 +52,7 @@ pub struct VmPolicy {
     pub backups: AllowedBackups,
     /// The directories in which `[storage]` allows storages.
     pub folders: Vec<PathBuf>,
-    /// The storage types that it allows.
+    /// The storage types that `[storage]` allows.
     pub types: Vec<String>,
 }
 
@@ -60,34 +60,43 @@ impl VmPolicy {
     /// Returns how long a backup or a copy of a disk may make no progress.
     pub fn stall_timeout(&self) -> Duration {
         const DEFAULT_S: u32 = 300;
-        Duration::from_secs(self.backups.stall_timeout.map_or(DEFAULT_S, Into::into).into())
+        let seconds = match self.backups.stall_timeout {
+            Some(seconds) => seconds.get(),
+            None => DEFAULT_S,
+        };
+        Duration::from_secs(seconds.into())
     }
 }
 
 fn deserialize_size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D::Error> {
-    String::deserialize(from)?.parse().map(Some).map_err(serde::de::Error::custom)
+    let text = String::deserialize(from)?;
+    let size = text.parse::<ByteSize>().map_err(serde::de::Error::custom)?;
+    Ok(Some(size))
 }
 
 /// Returns what root must install on the host at `root` before it can run VMs.
 pub(crate) fn missing_packages(root: &Path) -> Option<&'static str> {
-    let has = |paths: &[&str]| paths.iter().any(|path| root.join(path).exists());
-    let can_run = has(&["usr/sbin/libvirtd", "usr/sbin/virtqemud"])
-        && has(&["usr/bin/qemu-system-x86_64", "usr/libexec/qemu-kvm"])
-        && has(&["usr/bin/qemu-img"]);
+    let has_any = |paths: &[&str]| paths.iter().any(|path| root.join(path).exists());
+    let can_run = has_any(&["usr/sbin/libvirtd", "usr/sbin/virtqemud"])
+        && has_any(&["usr/bin/qemu-system-x86_64", "usr/libexec/qemu-kvm"])
+        && has_any(&["usr/bin/qemu-img"]);
     let can_run_windows =
-        has(&["usr/share/OVMF", "usr/share/edk2"]) && has(&["usr/bin/swtpm_setup"]);
-    match (can_run, has(&["usr/bin/dnf"])) {
-        (false, false) => Some(
-            "install libvirt and QEMU with `apt install libvirt-daemon-system qemu-system-x86 \
-             qemu-utils ovmf swtpm-tools`",
-        ),
-        (false, true) => Some(
+        has_any(&["usr/share/OVMF", "usr/share/edk2"]) && has_any(&["usr/bin/swtpm_setup"]);
+    let uses_dnf = has_any(&["usr/bin/dnf"]);
+
+    if !can_run && uses_dnf {
+        Some(
             "install libvirt and QEMU with `dnf install libvirt-daemon-kvm qemu-img edk2-ovmf \
              swtpm-tools`",
-        ),
-        _ if can_run_windows => None,
-        _ => Some(
-            "for UEFI and Windows guests, install the packages ovmf (edk2-ovmf) and swtpm-tools",
-        ),
+        )
+    } else if !can_run {
+        Some(
+            "install libvirt and QEMU with `apt install libvirt-daemon-system qemu-system-x86 \
+             qemu-utils ovmf swtpm-tools`",
+        )
+    } else if !can_run_windows {
+        Some("for UEFI and Windows guests, install the packages ovmf (edk2-ovmf) and swtpm-tools")
+    } else {
+        None
     }
 }

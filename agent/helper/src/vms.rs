@@ -28,6 +28,9 @@ pub const MIGRATION_EXTENSION: &str = "migration";
 
 const STATE_DIR: &str = "/var/lib/peerage-vms";
 
+/// Other users can reach a file in the state directory, but cannot list the directory.
+const STATE_DIR_MODE: u32 = 0o711;
+
 /// The input of a worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct WorkerInput {
@@ -42,16 +45,18 @@ pub struct WorkerInput {
 /// Reads what the allowlist permits of VMs.
 ///
 /// # Errors
-/// It does not permit the request, or cannot be read.
+/// The allowlist does not permit the request, or cannot be read.
 pub fn read_policy(allowlist_path: &Path, request: &VmRequest) -> Result<VmPolicy, GuestError> {
     Allowlist::read(allowlist_path).map_err(GuestError::NotAllowed)?.into_vm_policy(request)
 }
 
 /// Returns the directory with the specs of this host's VMs.
 pub fn state_dir(allowlist_path: &Path) -> PathBuf {
-    match allowlist_path == Path::new(FILE) {
-        true => STATE_DIR.into(),
-        false => std::path::absolute(allowlist_path).unwrap_or_default().with_file_name("vms"),
+    if allowlist_path == Path::new(FILE) {
+        STATE_DIR.into()
+    } else {
+        // An allowlist at another path has its state directory beside it.
+        std::path::absolute(allowlist_path).unwrap_or_default().with_file_name("vms")
     }
 }
 
@@ -61,9 +66,9 @@ pub fn state_dir(allowlist_path: &Path) -> PathBuf {
 /// The caller is not root.
 pub fn create_state_dir(allowlist_path: &Path) -> io::Result<PathBuf> {
     let directory = state_dir(allowlist_path);
-    DirBuilder::new().recursive(true).mode(0o711).create(&directory)?;
+    DirBuilder::new().recursive(true).mode(STATE_DIR_MODE).create(&directory)?;
     // The umask may have removed bits.
-    rustix::fs::chmod(&directory, 0o711.into())?;
+    rustix::fs::chmod(&directory, STATE_DIR_MODE.into())?;
     Ok(directory)
 }
 
@@ -78,12 +83,14 @@ impl AdoptionPermit {
     /// The caller is not root.
     pub fn create(allowlist_path: &Path, id: &VmId) -> io::Result<Self> {
         let path = create_state_dir(allowlist_path)?.join(format!("{id}.{PERMIT_EXTENSION}"));
-        fs::write(&path, "\n").map(|()| Self(path))
+        fs::write(&path, "\n")?;
+        Ok(Self(path))
     }
 }
 
 impl Drop for AdoptionPermit {
     fn drop(&mut self) {
+        // A permit that cannot be deleted still expires.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -95,16 +102,22 @@ pub(crate) fn is_managed(allowlist_path: &Path, source: Source, id: &str) -> boo
         && state_dir(allowlist_path).join(format!("{id}.{RECORD_EXTENSION}")).exists()
 }
 
-/// Returns whether a migration locks the VM with this UUID. A record that cannot be read locks none,
-/// but keeps the hook from starting any.
+/// Returns whether a migration locks the VM with this UUID.
+///
+/// A record that cannot be read locks no VM here, but it keeps the hook from starting any VM.
 pub(crate) fn is_migrating(allowlist_path: &Path, id: &str) -> bool {
-    let paths =
-        fs::read_dir(state_dir(allowlist_path)).into_iter().flatten().flatten().map(|it| it.path());
-    let mut records = paths
-        .filter(|it| it.extension().is_some_and(|it| it == MIGRATION_EXTENSION))
-        .flat_map(fs::read);
-    records.any(|bytes| {
-        serde_json::from_slice(&bytes)
-            .is_ok_and(|it: MigrationState| it.vm.as_str() == id && it.phase.locks_vm())
-    })
+    let Ok(entries) = fs::read_dir(state_dir(allowlist_path)) else { return false };
+    entries
+        .flatten()
+        .filter_map(|entry| read_migration(&entry.path()))
+        .any(|migration| migration.vm.as_str() == id && migration.phase.locks_vm())
+}
+
+/// Reads a migration's record. Returns `None` for another kind of file, or an unreadable record.
+fn read_migration(path: &Path) -> Option<MigrationState> {
+    if path.extension()? != MIGRATION_EXTENSION {
+        return None;
+    }
+    let bytes = fs::read(path).ok()?;
+    serde_json::from_slice(&bytes).ok()
 }

@@ -1,4 +1,7 @@
 //! The agent's side of a worker for VMs and images.
+//!
+//! The helper starts the worker, and passes the agent a socket to it. The worker sends its events
+//! as lines of JSON, and the agent sends its input as length-prefixed frames.
 
 use std::os::fd::OwnedFd;
 
@@ -11,6 +14,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use super::HelperClient;
 use crate::guest_protocol::GuestRequest;
 
+/// The most that is read from the worker's socket at once.
 const READ_BYTES: usize = 64 << 10;
 
 /// The messages of a worker.
@@ -71,18 +75,24 @@ impl VmEvents {
 
     /// Returns the socket of the [`VmEvent::Stream`] that was just read, if it had one.
     pub fn take_socket(&mut self) -> Option<OwnedFd> {
-        self.socket.take_if(|_| self.unread.is_empty())
+        // If more data is buffered, the socket belongs to a later line.
+        if self.unread.is_empty() { self.socket.take() } else { None }
     }
 
+    /// Reads up to the next newline, and keeps a socket that arrives with the data.
     async fn next_line(&mut self) -> Option<Vec<u8>> {
         let mut searched = 0;
         loop {
             if let Some(at) = self.unread[searched..].iter().position(|byte| *byte == b'\n') {
                 return Some(self.unread.drain(..=searched + at).collect());
             }
+
             let mut buffer = vec![0; READ_BYTES];
             let (length, socket) = receive_with_fd(self.stream.as_ref(), &mut buffer).await.ok()?;
-            (searched, self.socket) = (self.unread.len(), socket.or(self.socket.take()));
+            if socket.is_some() {
+                self.socket = socket;
+            }
+            searched = self.unread.len();
             self.unread.extend(&buffer[..length]);
         }
     }
@@ -106,6 +116,7 @@ impl VmInput {
     /// # Errors
     /// As for [`send`](Self::send).
     pub async fn finish(&mut self) -> io::Result<()> {
+        // An empty frame marks the end.
         self.0.write_u32(0).await
     }
 }
