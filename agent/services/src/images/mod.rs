@@ -1,7 +1,7 @@
 //! Adds images to this node's storages, and removes them, as jobs.
 //!
-//! The agent only carries the data. The helper's worker writes, hashes and inspects it, and discards
-//! it unless the agent says that it is complete.
+//! The agent only carries the data. The helper's worker writes, hashes and inspects it, and
+//! discards it unless the agent says that it is complete.
 
 mod source;
 mod writer;
@@ -85,12 +85,14 @@ impl Images {
         let permit = self.acquire_permit()?;
         let storage = self.find_storage(&storage).await?;
         let image = storage.image(&name)?;
+
         let spec = job_spec("image.upload", &image, user, TRANSFER_CANCELLATION);
         let request = VmRequest::AddImage { image, size, sha256 };
         let writer = ImageWriter::open(&self.vms, request, storage.context.clone()).await?;
         Ok(self.jobs.start(spec, |job| async move {
             let _permit = permit;
-            Ok(storage.addition(writer.store(source, size, &job).await?))
+            let image = writer.store(source, size, &job).await?;
+            Ok(storage.into_completion(image))
         }))
     }
 
@@ -106,21 +108,29 @@ impl Images {
     ) -> Result<ImageTask, ApiError> {
         let DownloadImage { storage, url, name, sha256, .. } = request;
         let url = DownloadUrl::parse(&url).map_err(bad_request)?;
-        let name = name.map_or_else(|| url.file_name().parse(), Ok);
-        let name = name.map_err(|error| bad_request(error).hint("choose a name for the image"))?;
+        let name = match name {
+            Some(name) => name,
+            None => url
+                .file_name()
+                .parse::<ImageName>()
+                .map_err(|error| bad_request(error).hint("choose a name for the image"))?,
+        };
+
         let permit = self.acquire_permit()?;
         let storage = self.find_storage(&storage).await?;
         let image = storage.image(&name)?;
         let location = storage.location.clone();
         let has_checksum = sha256.is_some();
         let spec = job_spec("image.download", &image, user, TRANSFER_CANCELLATION);
-        let request =
+        let request_with_size =
             move |size| VmRequest::AddImage { image: image.clone(), size, sha256: sha256.clone() };
 
         // Root's rules must be known before the server is asked, but only the server knows the size
         // that must fit. A first worker therefore just checks the request.
-        let check = ImageWriter::open(&self.vms, request(None), storage.context.clone()).await?;
+        let check =
+            ImageWriter::open(&self.vms, request_with_size(None), storage.context.clone()).await?;
         let rules = DownloadRules { allows_local: check.allows_local_downloads, has_checksum };
+        // This worker got no data, so its result cannot be an image.
         let _ = check.cancel().await;
 
         let vms = self.vms.clone();
@@ -128,14 +138,20 @@ impl Images {
         let waiter = self.jobs.start(spec, |job| async move {
             let _permit = permit;
             job.report(&format!("the node is downloading {url}"));
-            let on_redirect = |origin: &str| job.report(&format!("the server redirects to {origin}"));
+            let on_redirect =
+                |origin: &str| job.report(&format!("the server redirects to {origin}"));
             let download = tokio::select! {
-                download = egress.download(url, rules, on_redirect) => download.map_err(download_error)?,
+                download = egress.download(url, rules, on_redirect) => {
+                    download.map_err(download_error)?
+                }
                 () = job.cancelled() => return Err(cancelled_error()),
             };
+
             let size = download.size();
-            let writer = ImageWriter::open(&vms, request(size), storage.context.clone()).await?;
-            Ok(storage.addition(writer.store(download, size, &job).await?))
+            let writer =
+                ImageWriter::open(&vms, request_with_size(size), storage.context.clone()).await?;
+            let image = writer.store(download, size, &job).await?;
+            Ok(storage.into_completion(image))
         });
         Ok(ImageTask { location, name, task: waiter.saved_id().await })
     }
@@ -153,6 +169,7 @@ impl Images {
         let storage = self.find_storage(id).await?;
         let image = storage.image(&name)?;
         let location = storage.location.clone();
+
         let vms = self.vms.clone();
         let spec = job_spec(
             "image.remove",
@@ -162,12 +179,14 @@ impl Images {
         );
         let waiter = self.jobs.start(spec, |job| async move {
             let ActiveStorage { location, context } = storage;
-            let summary = match location.shared {
-                true => format!("removed the image {image}"),
-                false => format!("removed the image {image} from the node {}", location.node),
+            let summary = if location.shared {
+                format!("removed the image {image}")
+            } else {
+                format!("removed the image {image} from the node {}", location.node)
             };
             job.set_progress(0, 1);
-            let image = into_image(vms.run(VmRequest::RemoveImage(image), context, &job).await?)?;
+            let outcome = vms.run(VmRequest::RemoveImage(image), context, &job).await?;
+            let image = into_image(outcome)?;
             Ok(Completion::ok(summary, StoredImage { location, image }).stored())
         });
         Ok(ImageTask { location, name, task: waiter.saved_id().await })
@@ -198,17 +217,23 @@ impl ActiveStorage {
         format!("{}/{name}", self.location.storage).parse().map_err(bad_request)
     }
 
-    fn addition(self, image: Image) -> Completion<StoredImage> {
+    /// Returns the result of the job that has added `image` to this storage.
+    fn into_completion(self, image: Image) -> Completion<StoredImage> {
         let ImageLocation { storage, node, shared } = &self.location;
         let Image { name, size, .. } = &image;
-        let summary = match shared {
-            true => format!("added the image {storage}/{name} ({size})"),
-            false => format!(
-                "added the image {storage}/{name} ({size}) on {node} only, because the storage is not shared"
-            ),
+        let summary = if *shared {
+            format!("added the image {storage}/{name} ({size})")
+        } else {
+            format!(
+                "added the image {storage}/{name} ({size}) on {node} only, because the storage is \
+                 not shared"
+            )
         };
-        let checksum = image.sha256.as_ref().map(|it| format!("its SHA-256 is {it}"));
-        let lines = Vec::from_iter([summary].into_iter().chain(checksum));
+
+        let mut lines = vec![summary];
+        if let Some(checksum) = &image.sha256 {
+            lines.push(format!("its SHA-256 is {it}", it = checksum));
+        }
         Completion::ok(lines.join("\n"), StoredImage { location: self.location, image }).stored()
     }
 }

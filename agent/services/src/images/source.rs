@@ -1,4 +1,4 @@
-//! Where the data of an image comes from.
+//! Where the data of an image comes from. The trait lets uploads and downloads share one writer.
 
 use bytes::Bytes;
 use peerage_api::{ApiError, ErrorCode};

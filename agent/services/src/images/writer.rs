@@ -43,11 +43,15 @@ impl ImageWriter {
     ) -> Result<Self, ApiError> {
         let (mut events, input) = vms.start_worker(request, context).await?;
         loop {
-            match timeout(WORKER_TIMEOUT, events.next()).await.map_err(|_| hung_error())? {
+            let event = timeout(WORKER_TIMEOUT, events.next()).await.map_err(|_| hung_error())?;
+            match event {
                 VmEvent::Ready { allows_local_downloads } => {
                     return Ok(Self { vms: vms.clone(), events, input, allows_local_downloads });
                 }
-                VmEvent::Done(result) => return vms.finish(result).and(Err(unexpected_outcome())),
+                VmEvent::Done(result) => {
+                    vms.finish(result)?;
+                    return Err(unexpected_outcome());
+                }
                 _ => {}
             }
         }
@@ -65,6 +69,7 @@ impl ImageWriter {
             Err(error) = copy(source, &mut self.input, size, job) => error,
             () = job.cancelled() => cancelled_error(),
         };
+        // The worker may have stored the image already. If not, report why it was cancelled.
         self.cancel().await.map_err(|_| error)
     }
 
@@ -72,29 +77,37 @@ impl ImageWriter {
     pub(super) async fn cancel(self) -> Result<Image, ApiError> {
         let Self { vms, mut events, input, .. } = self;
         drop(input);
-        timeout(WORKER_TIMEOUT, wait_for_result(&vms, &mut events, None)).await.unwrap_or_else(
-            |_| {
+        match timeout(WORKER_TIMEOUT, wait_for_result(&vms, &mut events, None)).await {
+            Ok(result) => result,
+            Err(_) => {
                 vms.request_recovery();
                 Err(hung_error())
-            },
-        )
+            }
+        }
     }
 }
 
+/// Waits until the worker ends. Its output goes to `job`, if there is one.
 async fn wait_for_result(
     vms: &Vms,
     events: &mut VmEvents,
     job: Option<&JobContext>,
 ) -> Result<Image, ApiError> {
     loop {
-        match (events.next().await, job) {
-            (VmEvent::Done(result), _) => return into_image(vms.finish(result)?),
-            (VmEvent::Output(line), Some(job)) => job.report(&line),
+        match events.next().await {
+            VmEvent::Done(result) => return into_image(vms.finish(result)?),
+            VmEvent::Output(line) => {
+                if let Some(job) = job {
+                    job.report(&line);
+                }
+            }
             _ => {}
         }
     }
 }
 
+/// Sends all of `source` to the worker, and reports the progress.
+///
 /// A worker that stops reading is no error here, because its result has the cause.
 async fn copy(
     mut source: impl ImageSource,
@@ -103,23 +116,25 @@ async fn copy(
     job: &JobContext,
 ) -> Result<(), ApiError> {
     let mut done = 0;
-    while let Some(chunk) =
-        timeout(STALL_TIMEOUT, source.next_chunk()).await.map_err(|_| stall_error())??
-    {
-        if timeout(WRITE_TIMEOUT, input.send(&chunk)).await.map_err(|_| hung_error())?.is_err() {
+    loop {
+        let received =
+            timeout(STALL_TIMEOUT, source.next_chunk()).await.map_err(|_| stall_error())?;
+        let Some(chunk) = received? else { break };
+        let sent = timeout(WRITE_TIMEOUT, input.send(&chunk)).await.map_err(|_| hung_error())?;
+        if sent.is_err() {
             return Ok(());
         }
-        done += chunk.len() as u64;
-        match size {
-            Some(total) => job.set_progress(done, total),
-            None if done % REPORT_BYTES < chunk.len() as u64 => {
-                job.report(&format!(
-                    "{} have arrived so far",
-                    ByteSize(done - done % REPORT_BYTES)
-                ));
-            }
-            None => {}
+
+        let chunk_bytes = chunk.len() as u64;
+        done += chunk_bytes;
+        if let Some(total) = size {
+            job.set_progress(done, total);
+        } else if done % REPORT_BYTES < chunk_bytes {
+            // This chunk has reached the next multiple of `REPORT_BYTES`.
+            let rounded = ByteSize(done - done % REPORT_BYTES);
+            job.report(&format!("{} have arrived so far", rounded));
         }
+
         // The agent has one thread, on which a fast transfer must not delay the failure detector.
         yield_now().await;
     }
