@@ -1,7 +1,9 @@
 //! Keeps the replicated record of a VM's backups in line with what a worker has seen.
+//!
+//! The scheduler decides from these records which backups are due, and which VMs need a warning.
 
 use peerage_crdt::{Actor, Replica};
-use peerage_guest::vm::{BackupReport, BackupRequest, VmId};
+use peerage_guest::vm::{BackupReport, BackupRequest, VmBackup, VmId};
 use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup};
 use peerage_node::replica::{TransactionError, Views};
 use tracing::warn;
@@ -12,50 +14,63 @@ use crate::vms::snapshots::vm_id;
 /// Maximum length of an error in a record, in characters.
 const PROBLEM_CHARS_MAX: usize = 600;
 
+/// Truncates an error message to the length that a record allows.
 pub(super) fn shorten(problem: &str) -> String {
     format!("{problem:.PROBLEM_CHARS_MAX$}")
 }
 
 impl Vms {
-    /// Changes a VM's record. If that fails, a job repeats its run, and finds it on the storage.
+    /// Changes a VM's record.
+    ///
+    /// A failed write is only logged: a job then repeats its run, and finds its backup on the
+    /// storage.
     pub(super) async fn update_backup_record(
         &self,
         vm: &VmId,
         change: impl FnOnce(&mut BackupRecord) + Send + 'static,
     ) {
-        let (Some(membership), vm) = (self.0.node.membership(), vm.clone()) else { return };
+        let Some(membership) = self.0.node.membership() else { return };
+        let vm = vm.clone();
         let decide = move |replica: &Replica, _: &Views| {
-            BackupRecord::update(replica, vm.as_str(), change)
-                .map(|edit| ((), vec![edit]))
-                .ok_or(())
+            match BackupRecord::update(replica, vm.as_str(), change) {
+                Some(edit) => Ok(((), vec![edit])),
+                // The record is unchanged, so nothing is written.
+                None => Err(()),
+            }
         };
-        if let Err(TransactionError::Failed(why)) =
-            membership.replica.transact(Actor::agent(), false, decide).await
-        {
+        let result = membership.replica.transact(Actor::agent(), false, decide).await;
+        if let Err(TransactionError::Failed(why)) = result {
             warn!("the state of a VM's backups cannot be saved: {why}");
         }
     }
 
-    /// Returns the last good backups that a list can confirm: those of the VM whose UUID it asks for, or
-    /// else of this node's VMs. They are read before the list, which may miss a backup that ends later.
+    /// Returns the recorded last good backups that a `List` request can confirm. If the request
+    /// names a UUID, that is the backup of one VM. Otherwise they are those of this node's VMs.
+    ///
+    /// Call this before the storage is listed, since the list may miss a backup that ends later.
     pub(super) async fn expected_backups(
         &self,
         request: &BackupRequest,
     ) -> Vec<(VmId, GoodBackup)> {
-        let (Some(membership), BackupRequest::List(storage, vm)) =
-            (self.0.node.membership(), request.clone())
-        else {
-            return Vec::new();
+        let Some(membership) = self.0.node.membership() else { return Vec::new() };
+        let BackupRequest::List(storage, vm_filter) = request.clone() else { return Vec::new() };
+        let ids: Vec<VmId> = if let Some(text) = vm_filter
+            && let Ok(id) = text.parse::<VmId>()
+        {
+            vec![id]
+        } else {
+            self.0.guests.inventory().guests.iter().filter_map(vm_id).collect()
         };
-        let ids = match vm.and_then(|it| it.parse().ok()) {
-            Some(id) => vec![id],
-            None => Vec::from_iter(self.0.guests.inventory().guests.iter().filter_map(vm_id)),
-        };
+
         let read = membership.replica.read(move |replica: &Replica| {
-            let last = |id: VmId| {
-                BackupRecord::of(replica, id.as_str()).last.remove(&storage).map(|it| (id, it))
-            };
-            ids.into_iter().filter_map(last).collect()
+            let mut expected = Vec::new();
+            for id in ids {
+                let mut record = BackupRecord::of(replica, id.as_str());
+                if let Some(backup) = record.last.remove(&storage) {
+                    expected.push((id, backup));
+                }
+            }
+            expected
         });
         read.await.unwrap_or_default()
     }
@@ -67,27 +82,33 @@ impl Vms {
         expected: Vec<(VmId, GoodBackup)>,
         report: &BackupReport,
     ) {
-        let BackupRequest::List(storage, asked) = request else { return };
-        for (vm, old) in expected {
-            let backups =
-                Vec::from_iter(report.backups.iter().filter(|it| it.id.uuid == vm).cloned());
-            let is_covered = !backups.is_empty()
-                || (!report.is_partial && asked.iter().all(|it| it == vm.as_str()));
-            let problem = match backups.iter().find(|it| it.id.backup.as_str() == old.name) {
-                Some(found) if found.problem.is_some() => found.problem.as_deref().map(shorten),
-                // Another node's local storage of the same ID has other backups.
-                None if is_covered && old.node == self.0.node.id() => None,
+        let BackupRequest::List(storage, vm_filter) = request else { return };
+        for (vm, recorded) in expected {
+            let backups: Vec<_> =
+                report.backups.iter().filter(|backup| backup.id.uuid == vm).cloned().collect();
+            let was_requested = vm_filter.as_ref().is_none_or(|filter| filter == vm.as_str());
+            let list_covers_vm = !backups.is_empty() || (!report.is_partial && was_requested);
+
+            let listed = backups.iter().find(|backup| backup.id.backup.as_str() == recorded.name);
+            let problem = match listed {
+                // The backup is damaged.
+                Some(backup) if backup.problem.is_some() => backup.problem.as_deref().map(shorten),
+                // The backup is gone. Only the node that recorded it can know, because another
+                // node's local storage of the same ID has other backups.
+                None if list_covers_vm && recorded.node == self.0.node.id() => None,
                 _ => continue,
             };
+
             let last = self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
             let storage = storage.clone();
             let at_ms = self.0.node.now().wall_ms;
             self.update_backup_record(&vm, move |record| {
-                if record.last.get(&storage) == Some(&old) {
+                // Leave the record alone if its last backup has changed since it was read.
+                if record.last.get(&storage) == Some(&recorded) {
                     set_last(record, storage, last);
-                    record.failure = problem
-                        .map(|message| BackupFailure { at_ms, message })
-                        .or(record.failure.take());
+                    if let Some(message) = problem {
+                        record.failure = Some(BackupFailure { at_ms, message });
+                    }
                 }
             })
             .await;
@@ -96,11 +117,10 @@ impl Vms {
 
     /// Returns the backup that was just made if it is good, and else the newest good one.
     pub(super) fn last_good_backup(&self, report: &BackupReport) -> Option<GoodBackup> {
-        let mut good = report.backups.iter().filter(|it| it.problem.is_none());
-        let last = good
-            .clone()
-            .find(|it| Some(&it.id.backup) == report.created.as_ref())
-            .or(good.next())?;
+        let last = match created_backup(report) {
+            Some(backup) => backup,
+            None => report.backups.iter().find(|backup| backup.problem.is_none())?,
+        };
         Some(GoodBackup {
             name: last.id.backup.to_string(),
             time_ms: last.origin.time_ms,
@@ -109,7 +129,17 @@ impl Vms {
     }
 }
 
+/// Returns the backup that the worker has just made, unless that backup has a problem.
+pub(super) fn created_backup(report: &BackupReport) -> Option<&VmBackup> {
+    let name = report.created.as_ref()?;
+    report.backups.iter().find(|backup| backup.id.backup == *name && backup.problem.is_none())
+}
+
+/// Sets or clears the last good backup on a storage.
 pub(super) fn set_last(record: &mut BackupRecord, storage: String, last: Option<GoodBackup>) {
-    record.last.remove(&storage);
-    record.last.extend(last.map(|it| (storage, it)));
+    if let Some(backup) = last {
+        record.last.insert(storage, backup);
+    } else {
+        record.last.remove(&storage);
+    }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use peerage_api::ErrorCode;
 use peerage_api::target::{Key, Subject};
 use peerage_api::vm_backups::{BACKUP_NOTICE, JobFilter, assess};
+use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{BackupOrder, BackupRequest, JobOrder, VmId};
 use peerage_model::guests::Guest;
@@ -38,23 +39,50 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(2 * 3600));
 const BUSY_DELAY: Duration = Duration::from_secs(10);
 
-/// A job's ID, and a VM.
-type RunKey = (String, VmId);
+/// Identifies the runs of one job for one VM.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RunKey {
+    job_id: String,
+    vm: VmId,
+}
+
+/// A backup job as a poll has read it from the replica.
+struct JobEntry {
+    id: String,
+    job: BackupJob,
+    filter: JobFilter,
+    /// Why the job cannot use its storage.
+    obstacle: Option<String>,
+}
 
 /// A run that is due.
 struct DueRun {
     key: RunKey,
-    name: String,
+    vm_name: String,
     job: BackupJob,
+    /// When the run became due.
     run_ms: u64,
+    /// The time up to which the job's runs for this VM are done.
+    done_ms: u64,
+    /// Why the job cannot use its storage.
     obstacle: Option<String>,
 }
 
-/// The attempts at a run. They count for as long as the job and the run's record stay the same.
+/// The attempts at a run. They count for as long as `job` and `done_ms` stay the same.
 struct Attempts {
-    of: (BackupJob, u64),
+    job: BackupJob,
+    done_ms: u64,
     count: u32,
+    /// The earliest time for the next attempt.
     next: Instant,
+}
+
+/// How an attempt at a run has ended.
+enum AttemptEnd {
+    /// A backup task has run, successfully or not.
+    Tried,
+    /// No task was started, because the VM or the storage was unavailable.
+    Postponed,
 }
 
 struct Scheduler<'a> {
@@ -65,8 +93,8 @@ struct Scheduler<'a> {
     /// immediate backup would keep a new VM from starting.
     baselines: BTreeMap<String, JobRun>,
     attempts: BTreeMap<RunKey, Attempts>,
-    /// The current attempt, which returns whether a task was started.
-    running: JoinSet<(RunKey, bool)>,
+    /// The current attempt. There is at most one.
+    running: JoinSet<(RunKey, AttemptEnd)>,
     /// The VMs that the health warning is about.
     affected: BTreeSet<VmId>,
 }
@@ -80,18 +108,16 @@ impl Vms {
             let membership = memberships.borrow_and_update().clone();
             let work = async {
                 if let Some(membership) = &membership {
-                    let (baselines, attempts, running, affected) = Default::default();
-                    Scheduler {
+                    let scheduler = Scheduler {
                         vms: &self,
                         membership,
                         started,
-                        baselines,
-                        attempts,
-                        running,
-                        affected,
-                    }
-                    .run()
-                    .await;
+                        baselines: BTreeMap::new(),
+                        attempts: BTreeMap::new(),
+                        running: JoinSet::new(),
+                        affected: BTreeSet::new(),
+                    };
+                    scheduler.run().await;
                 }
                 pending().await
             };
@@ -102,66 +128,60 @@ impl Vms {
         }
     }
 
-    /// Makes the backup of a run, unless the VM or the storage is busy. Returns whether it has tried.
-    async fn attempt_run(
-        &self,
-        DueRun { key: (id, vm), name, job, run_ms, obstacle }: DueRun,
-    ) -> bool {
+    /// Makes the backup of a run, unless the VM or the storage is busy.
+    async fn attempt_run(&self, run: DueRun) -> AttemptEnd {
+        let DueRun { key, vm_name, job, run_ms, obstacle, .. } = run;
         let BackupJob { retention, verify_days, requested_ms, .. } = job;
-        let of_job = JobOrder {
-            id,
+        let job_order = JobOrder {
+            id: key.job_id,
             run_ms,
             retention,
             zone: job.schedule.zone().name().to_owned(),
             verify_days,
         };
         let order = BackupOrder {
-            vm,
+            vm: key.vm,
             storage: job.storage,
             is_full: false,
             freezes: job.freeze,
-            job: Some(of_job),
+            job: Some(job_order),
         };
-        let is_mounting = self
-            .settings()
-            .await
-            .is_ok_and(|it| it.is_pending(&format!("storage/{}", order.storage)));
+
+        let storage_path = format!("storage/{}", order.storage);
+        let is_mounting =
+            self.settings().await.is_ok_and(|settings| settings.is_pending(&storage_path));
+        let dry_run = self.query_backups(BackupRequest::Create(order.clone())).await;
         // A VM that is not found has just been removed or migrated.
-        let checked = self.query_backups(BackupRequest::Create(order.clone())).await;
-        if obstacle.is_none()
-            && (is_mounting
-                || checked
-                    .is_err_and(|it| matches!(it.code, ErrorCode::Busy | ErrorCode::NotFound)))
-        {
-            return false;
+        let is_unavailable =
+            dry_run.is_err_and(|error| matches!(error.code, ErrorCode::Busy | ErrorCode::NotFound));
+        if obstacle.is_none() && (is_mounting || is_unavailable) {
+            return AttemptEnd::Postponed;
         }
-        let _ = self
-            .start_backup_for(order, &name, Requester::Job { requested_ms, obstacle })
-            .wait()
-            .await;
-        true
+
+        let requester = Requester::Job { requested_ms, obstacle };
+        // The task writes its result to the VM's record, where the next poll reads it.
+        let _ = self.start_backup_for(order, &vm_name, requester).wait().await;
+        AttemptEnd::Tried
     }
 }
 
 impl Scheduler<'_> {
+    /// Polls after each change. Returns only if the replica or the list of guests is unavailable.
     async fn run(mut self) -> Option<()> {
         let guests = &self.vms.0.guests;
         tokio::join!(sleep(CATCH_UP_DELAY), guests.wait_for_inventory());
+
         let mut commits = self.membership.replica.progress();
         let mut listings = guests.changes();
         loop {
             commits.mark_unchanged();
             self.poll().await?;
             sleep(INTERVAL_MIN).await;
+
             let is_watching = !(self.baselines.is_empty() && self.affected.is_empty());
             tokio::select! {
                 biased;
-                Some(Ok((key, has_tried))) = self.running.join_next() => {
-                    if let Some(attempts) = self.attempts.get_mut(&key) {
-                        attempts.next = Instant::now() + if has_tried { RETRY.wait(attempts.count) } else { BUSY_DELAY };
-                        attempts.count += u32::from(has_tried);
-                    }
-                }
+                Some(Ok((key, end))) = self.running.join_next() => self.schedule_retry(&key, end),
                 changed = commits.changed() => changed.ok()?,
                 changed = listings.changed() => changed.ok()?,
                 () = sleep(INTERVAL_MAX), if is_watching => {}
@@ -169,65 +189,77 @@ impl Scheduler<'_> {
         }
     }
 
+    /// Sets the time of the next attempt, which is made only if the run is still due by then.
+    fn schedule_retry(&mut self, key: &RunKey, end: AttemptEnd) {
+        let Some(attempts) = self.attempts.get_mut(key) else { return };
+        match end {
+            AttemptEnd::Tried => {
+                attempts.next = Instant::now() + RETRY.wait(attempts.count);
+                attempts.count += 1;
+            }
+            AttemptEnd::Postponed => attempts.next = Instant::now() + BUSY_DELAY,
+        }
+    }
+
+    /// Finds the runs that are due, starts the next one, and updates the health warning. Returns
+    /// `None` if the replica cannot be read.
     async fn poll(&mut self) -> Option<()> {
         let inventory = self.vms.0.guests.inventory();
         let roster = self.membership.roster();
         let now_ms = self.vms.0.node.now().wall_ms;
-        let (guests, ids): (Vec<_>, Vec<_>) =
-            inventory.guests.iter().filter_map(|it| Some((it, vm_id(it)?))).unzip();
+
+        let mut local_vms = Vec::new();
+        for guest in &inventory.guests {
+            if let Some(vm) = vm_id(guest) {
+                local_vms.push((guest, vm));
+            }
+        }
+        let ids: Vec<VmId> = local_vms.iter().map(|(_, vm)| vm.clone()).collect();
         let read = self.membership.replica.read(move |replica: &Replica| {
-            let jobs = BackupJob::all(replica).into_iter().filter_map(|(id, job)| {
-                Some((
-                    JobFilter::of(&job).ok()?,
-                    job.storage_problem(&id, replica, &roster),
-                    id,
-                    job,
-                ))
-            });
-            (
-                Vec::from_iter(jobs),
-                Vec::from_iter(
-                    ids.into_iter().map(|id| (BackupRecord::of(replica, id.as_str()), id)),
-                ),
-            )
+            let jobs = read_jobs(replica, &roster);
+            let records: Vec<_> =
+                ids.iter().map(|id| BackupRecord::of(replica, id.as_str())).collect();
+            (jobs, records)
         });
         let (jobs, records) = read.await.ok()?;
+
         let mut due = Vec::new();
         let mut affected = BTreeSet::new();
-        for (guest, (mut record, vm)) in guests.into_iter().zip(records) {
+        for ((guest, vm), mut record) in local_vms.into_iter().zip(records) {
             let subject = LocalVm { guest, membership: self.membership };
-            let own = Vec::from_iter(jobs.iter().filter(|it| it.0.matches(&subject)));
-            self.enroll(&vm, &mut record, own.iter().map(|it| it.2.clone()).collect()).await;
-            if assess(own.iter().map(|it| (&it.2, &it.3)), &record, now_ms).0.is_warning() {
+            let vm_jobs: Vec<&JobEntry> =
+                jobs.iter().filter(|entry| entry.filter.matches(&subject)).collect();
+            let job_ids = vm_jobs.iter().map(|entry| entry.id.clone()).collect();
+            self.enroll(&vm, &mut record, job_ids).await;
+
+            let (state, _) =
+                assess(vm_jobs.iter().map(|entry| (&entry.id, &entry.job)), &record, now_ms);
+            if state.is_warning() {
                 affected.insert(vm.clone());
             }
             if self.must_wait(guest) {
                 continue;
             }
-            for (_, obstacle, id, job) in own {
-                let run = &record.runs[id];
-                if let Some(run_ms) = job.next_run_ms(run, now_ms).filter(|it| *it <= now_ms) {
-                    let key = (id.clone(), vm.clone());
-                    let name = guest.name.clone();
-                    due.push((
-                        run.done_ms,
-                        DueRun { key, name, job: job.clone(), run_ms, obstacle: obstacle.clone() },
-                    ));
+            for entry in vm_jobs {
+                if let Some(run) = entry.due_run(&vm, &guest.name, &record, now_ms) {
+                    due.push(run);
                 }
             }
         }
-        let baseline = |job: BackupJob| JobRun {
-            done_ms: now_ms,
-            requested_ms: job.requested_ms,
-            problem: None,
-        };
-        self.baselines = jobs.into_iter().map(|(.., id, job)| (id, baseline(job))).collect();
+
+        self.baselines.clear();
+        for JobEntry { id, job, .. } in jobs {
+            let baseline =
+                JobRun { done_ms: now_ms, requested_ms: job.requested_ms, problem: None };
+            self.baselines.insert(id, baseline);
+        }
         self.update_notice(affected);
         self.start_next(due);
         Some(())
     }
 
-    /// Returns whether a backup could keep a drain, a resume or the boot from moving or starting a VM.
+    /// Returns whether a backup could keep a drain, a resume or the boot from moving or starting a
+    /// VM.
     fn must_wait(&self, guest: &Guest) -> bool {
         let views = self.membership.replica.views().borrow().clone();
         let is_booting =
@@ -235,59 +267,101 @@ impl Scheduler<'_> {
         is_booting || views.marks.maintenance(&self.membership.me).is_some()
     }
 
-    /// Gives a VM's record a run for exactly these jobs.
-    async fn enroll(&self, vm: &VmId, record: &mut BackupRecord, jobs: Vec<String>) {
-        if record.runs.keys().eq(&jobs) {
+    /// Gives a VM's record a run for exactly these jobs, both in `record` and in the replica.
+    /// A job that is new for the VM begins at its baseline.
+    async fn enroll(&self, vm: &VmId, record: &mut BackupRecord, job_ids: Vec<String>) {
+        if record.runs.keys().eq(&job_ids) {
             return;
         }
         let baselines = self.baselines.clone();
         let change = move |record: &mut BackupRecord| {
-            let run = |id: &String| {
-                record.runs.get(id).or(baselines.get(id)).cloned().unwrap_or_default()
-            };
-            record.runs = jobs.iter().map(|id| (id.clone(), run(id))).collect();
+            let mut runs = BTreeMap::new();
+            for id in &job_ids {
+                let run = record.runs.get(id).or(baselines.get(id));
+                runs.insert(id.clone(), run.cloned().unwrap_or_default());
+            }
+            record.runs = runs;
         };
         change(record);
         self.vms.update_backup_record(vm, change).await;
     }
 
-    /// Starts the run that has waited longest, given each with the time up to which it is done.
-    fn start_next(&mut self, mut due: Vec<(u64, DueRun)>) {
-        self.attempts.retain(|key, it| {
-            due.iter().any(|(done_ms, run)| {
-                run.key == *key && (&run.job, *done_ms) == (&it.of.0, it.of.1)
+    /// Starts the due run that has waited longest, unless an attempt is in progress.
+    fn start_next(&mut self, mut due: Vec<DueRun>) {
+        // Forget the attempts at runs that have changed or are no longer due.
+        self.attempts.retain(|key, attempts| {
+            due.iter().any(|run| {
+                run.key == *key && run.job == attempts.job && run.done_ms == attempts.done_ms
             })
         });
-        due.retain(|(_, run)| {
-            self.running.is_empty()
-                && self.attempts.get(&run.key).is_none_or(|it| it.next <= Instant::now())
-        });
-        // Runs that keep failing must not starve the others.
-        let rank = |run: &DueRun| (self.attempts.get(&run.key).map(|it| it.next), run.run_ms);
-        let Some((done_ms, run)) = due.into_iter().min_by_key(|it| rank(&it.1)) else { return };
+        if !self.running.is_empty() {
+            return;
+        }
+
+        let retry_time = |run: &DueRun| self.attempts.get(&run.key).map(|attempts| attempts.next);
+        due.retain(|run| retry_time(run).is_none_or(|time| time <= Instant::now()));
+        // Runs that keep failing must not starve the others, so runs without an attempt sort first.
+        let next_run = due.into_iter().min_by_key(|run| (retry_time(run), run.run_ms));
+        let Some(run) = next_run else { return };
+
         let vms = self.vms.clone();
         let key = run.key.clone();
         self.attempts.entry(key.clone()).or_insert_with(|| Attempts {
-            of: (run.job.clone(), done_ms),
+            job: run.job.clone(),
+            done_ms: run.done_ms,
             count: 0,
             next: Instant::now(),
         });
         self.running.spawn(async move { (key, vms.attempt_run(run).await) });
     }
 
+    /// Raises or clears the health warning, and reports it again if it affects further VMs.
     fn update_notice(&mut self, affected: BTreeSet<VmId>) {
         const HINT: &str = "`peerage guest backup status` shows which VM, and why";
         let notices = self.vms.0.node.notices();
         if !self.affected.is_empty() && !affected.is_subset(&self.affected) {
             notices.report_newly_affected(NoticeKind::Backups, format!("{BACKUP_NOTICE}; {HINT}"));
         }
-        notices.set_part(
-            NoticeKind::Backups,
-            "vms",
-            (!affected.is_empty()).then_some((BACKUP_NOTICE, HINT)),
-        );
+        let warning = if affected.is_empty() { None } else { Some((BACKUP_NOTICE, HINT)) };
+        notices.set_part(NoticeKind::Backups, "vms", warning);
         self.affected = affected;
     }
+}
+
+impl JobEntry {
+    /// Returns this job's run for a VM, if one is due. The VM must be enrolled in the job.
+    fn due_run(
+        &self,
+        vm: &VmId,
+        vm_name: &str,
+        record: &BackupRecord,
+        now_ms: u64,
+    ) -> Option<DueRun> {
+        let last_run = &record.runs[&self.id];
+        let run_ms = self.job.next_run_ms(last_run, now_ms)?;
+        if run_ms > now_ms {
+            return None;
+        }
+        Some(DueRun {
+            key: RunKey { job_id: self.id.clone(), vm: vm.clone() },
+            vm_name: vm_name.to_owned(),
+            job: self.job.clone(),
+            run_ms,
+            done_ms: last_run.done_ms,
+            obstacle: self.obstacle.clone(),
+        })
+    }
+}
+
+/// Reads the jobs, in the order of their IDs. Skips a job whose filter is invalid.
+fn read_jobs(replica: &Replica, roster: &Roster) -> Vec<JobEntry> {
+    let mut entries = Vec::new();
+    for (id, job) in BackupJob::all(replica) {
+        let Ok(filter) = JobFilter::of(&job) else { continue };
+        let obstacle = job.storage_problem(&id, replica, roster);
+        entries.push(JobEntry { id, job, filter, obstacle });
+    }
+    entries
 }
 
 /// A VM of this node, with the keys of a [`JobFilter`].
@@ -301,19 +375,18 @@ impl Subject for LocalVm<'_> {
         let Guest { engine, id, name, tags, .. } = self.guest;
         let me = &self.membership.me;
         let views = self.membership.replica.views().borrow().clone();
-        let any = |texts: &[String]| texts.iter().any(|it| predicate(it));
+        let any_matches = |texts: &[String]| texts.iter().any(|text| predicate(text));
         match key {
             Some(Key::Id) => predicate(id),
             Some(Key::Name) => predicate(name),
-            Some(Key::Node) => any(&[views.roster.name_of(me), me.to_string()]),
-            Some(Key::NodeTag) => any(views.marks.tags_of_node(me)),
+            Some(Key::Node) => any_matches(&[views.roster.name_of(me), me.to_string()]),
+            Some(Key::NodeTag) => any_matches(views.marks.tags_of_node(me)),
             Some(Key::Tag) => {
-                any(tags)
-                    || any(&views.marks.tags_across(
-                        &views.access.pve_hosts().hosts_of(me, *engine, id),
-                        *engine,
-                        id,
-                    ))
+                if any_matches(tags) {
+                    return true;
+                }
+                let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
+                any_matches(&views.marks.tags_across(&hosts, *engine, id))
             }
             _ => false,
         }

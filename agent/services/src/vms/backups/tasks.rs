@@ -1,17 +1,19 @@
 //! The tasks that make, verify and delete backups.
+//!
+//! Each task runs a worker, and then writes what the worker reported to the VM's replicated record.
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
-    BackupOrder, BackupReport, BackupRequest, Consistency, VmBackup, VmContext, VmId, VmOutcome,
-    VmRequest,
+    BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, VmBackup, VmContext, VmId,
+    VmOutcome, VmRequest,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Verb;
 use peerage_model::guests::Engine;
 use peerage_model::tasks::TaskRecord;
-use peerage_model::vm_backups::{BackupFailure, JobRun};
+use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup, JobRun};
 
-use super::records::{set_last, shorten};
+use super::records::{created_backup, set_last, shorten};
 use crate::vms::job::task_subject;
 use crate::vms::{Vms, unexpected_outcome};
 
@@ -22,11 +24,59 @@ pub(super) enum Requester {
     User(String),
     /// The job in the order.
     Job {
-        /// Its last request to run now.
+        /// When the job was last asked to run immediately.
         requested_ms: u64,
-        /// Why it must not use its storage.
+        /// Why the job must not use its storage.
         obstacle: Option<String>,
     },
+}
+
+/// What an attempt to make a backup means for the VM's record.
+struct AttemptOutcome {
+    /// Whether the worker has reported the backups on the storage.
+    has_report: bool,
+    /// The last good backup in that report.
+    last_good: Option<GoodBackup>,
+    /// The time of the new backup, if a good one was made.
+    created_ms: Option<u64>,
+    ended_ms: u64,
+    problem: Option<String>,
+    is_busy: bool,
+    is_cancelled: bool,
+}
+
+impl AttemptOutcome {
+    fn apply_to(self, record: &mut BackupRecord, order: BackupOrder, requester: Requester) {
+        if self.has_report {
+            set_last(record, order.storage, self.last_good);
+            record.failure = None;
+        }
+        if self.is_busy {
+            return;
+        }
+
+        let failure =
+            self.problem.clone().map(|message| BackupFailure { at_ms: self.ended_ms, message });
+        if let Some(job) = order.job
+            && let Requester::Job { requested_ms, .. } = requester
+        {
+            let run = record.runs.entry(job.id).or_default();
+            // Whoever cancels a run does not want it repeated a minute later.
+            if self.created_ms.is_some() || self.is_cancelled {
+                let done_ms = self.created_ms.unwrap_or(self.ended_ms).max(job.run_ms);
+                *run = JobRun { done_ms, requested_ms, problem: None };
+            }
+            run.problem = self.problem;
+
+            // A disabled job no longer shows the problem of a run that is done, so the record
+            // keeps the problem too.
+            if self.created_ms.is_some() {
+                record.failure = failure;
+            }
+        } else if !self.is_cancelled {
+            record.failure = failure;
+        }
+    }
 }
 
 impl Vms {
@@ -37,7 +87,8 @@ impl Vms {
     pub async fn query_backups(&self, request: BackupRequest) -> Result<BackupReport, ApiError> {
         let context = self.backup_context(&request).await?;
         let expected = self.expected_backups(&request).await;
-        let report = into_report(self.query(VmRequest::Backup(request.clone()), context).await?)?;
+        let outcome = self.query(VmRequest::Backup(request.clone()), context).await?;
+        let report = into_report(outcome)?;
         self.correct_records(&request, expected, &report).await;
         Ok(report)
     }
@@ -61,81 +112,46 @@ impl Vms {
         self.0.guests.jobs().start(spec, |job| self.clone().back_up(order, requester, job))
     }
 
+    /// Makes a backup, and writes its success or failure to the VM's record.
     async fn back_up(
         self,
         order: BackupOrder,
         requester: Requester,
         job: JobContext,
     ) -> Result<Completion<VmBackup>, ApiError> {
-        order
-            .job
-            .iter()
-            .for_each(|it| job.report(&format!("this is a run of the backup job {}", it.id)));
+        if let Some(job_order) = &order.job {
+            job.report(&format!("this is a run of the backup job {}", job_order.id));
+        }
         let report = match &requester {
             Requester::Job { obstacle: Some(why), .. } => {
                 Err(ApiError::new(ErrorCode::Refused, why))
             }
             _ => self.run_backup_request(BackupRequest::Create(order.clone()), &job).await,
         };
-        let seen = report.as_ref().ok();
-        let last = seen.map(|it| self.last_good_backup(it));
-        let created = seen
-            .and_then(|all| {
-                all.backups
-                    .iter()
-                    .find(|it| Some(&it.id.backup) == all.created.as_ref() && it.problem.is_none())
-            })
-            .cloned();
-        let made_ms = created.as_ref().map(|it| it.origin.time_ms);
-        let at_ms = self.0.node.now().wall_ms;
-        let is_cancelled = job.is_cancelled();
-        let result = report
-            .and_then(|it| check_report(&it))
-            .and_then(|()| created.ok_or_else(unexpected_outcome));
-        let problem = result.as_ref().err().map(|it| shorten(&it.message));
-        let is_busy = result.as_ref().is_err_and(|it| it.code == ErrorCode::Busy);
-        self.update_backup_record(&order.vm, move |record| {
-            if let Some(last) = last {
-                set_last(record, order.storage, last);
-                record.failure = None;
-            }
-            match (order.job, requester) {
-                _ if is_busy => {}
-                (Some(job), Requester::Job { requested_ms, .. }) => {
-                    let run = record.runs.entry(job.id).or_default();
-                    // Whoever cancels a run does not want it repeated a minute later.
-                    if let Some(done_ms) = made_ms.or(is_cancelled.then_some(at_ms)) {
-                        *run = JobRun {
-                            done_ms: done_ms.max(job.run_ms),
-                            requested_ms,
-                            problem: None,
-                        };
-                    }
-                    // The run is done, so a disabled job no longer shows its problem.
-                    if made_ms.is_some() {
-                        record.failure =
-                            problem.clone().map(|message| BackupFailure { at_ms, message });
-                    }
-                    run.problem = problem;
-                }
-                _ if is_cancelled => {}
-                _ => record.failure = problem.map(|message| BackupFailure { at_ms, message }),
-            }
-        })
-        .await;
+
+        let has_report = report.is_ok();
+        let mut last_good = None;
+        let mut created_ms = None;
+        if let Ok(report) = &report {
+            last_good = self.last_good_backup(report);
+            created_ms = created_backup(report).map(|backup| backup.origin.time_ms);
+        }
+        let result = report.and_then(into_created_backup);
+        let outcome = AttemptOutcome {
+            has_report,
+            last_good,
+            created_ms,
+            ended_ms: self.0.node.now().wall_ms,
+            problem: result.as_ref().err().map(|error| shorten(&error.message)),
+            is_busy: result.as_ref().is_err_and(|error| error.code == ErrorCode::Busy),
+            is_cancelled: job.is_cancelled(),
+        };
+        let vm = order.vm.clone();
+        self.update_backup_record(&vm, move |record| outcome.apply_to(record, order, requester))
+            .await;
 
         let backup = result?;
-        job.report(match backup.origin.consistency {
-            Consistency::Stopped => {
-                "the VM was stopped, so the backup has exactly what is on its disks"
-            }
-            Consistency::Frozen => {
-                "the file systems were frozen, so the backup is file-system consistent"
-            }
-            Consistency::Crash => {
-                "the backup is crash-consistent: it has the disks as after a power failure"
-            }
-        });
+        job.report(describe_consistency(&backup));
         let id = backup.label();
         let size = backup.size;
         let summary = match backup.origin.parent {
@@ -154,49 +170,56 @@ impl Vms {
     ) -> String {
         let label = backup.label();
         let VmBackup { id, name, .. } = backup;
-        let vms = self.clone();
-        let (request, action, summary) = match verifies {
-            true => (
-                BackupRequest::Verify(id.clone()),
-                "backup.verify",
-                format!("the backup {label} is intact"),
-            ),
-            false => (
-                BackupRequest::Remove(id.clone()),
-                "backup.remove",
-                format!("the backup {label} was deleted"),
-            ),
+        let (request, action, summary) = if verifies {
+            let summary = format!("the backup {label} is intact");
+            (BackupRequest::Verify(id.clone()), "backup.verify", summary)
+        } else {
+            let summary = format!("the backup {label} was deleted");
+            (BackupRequest::Remove(id.clone()), "backup.remove", summary)
         };
-        let spec = JobSpec::cancellable(
-            self.backup_task(action, &id.uuid, &name).by(user),
-            Verb::GUEST_BACKUP,
-            CANCEL_EFFECT,
-        );
-        let job = self.0.guests.jobs().start(spec, |job| async move {
+
+        let task = self.backup_task(action, &id.uuid, &name).by(user);
+        let spec = JobSpec::cancellable(task, Verb::GUEST_BACKUP, CANCEL_EFFECT);
+        let vms = self.clone();
+        let waiter = self.0.guests.jobs().start(spec, |job| async move {
             let report = vms.run_backup_request(request, &job).await?;
-            let last = vms.last_good_backup(&report);
-            let at_ms = vms.0.node.now().wall_ms;
             let result = check_report(&report);
-            let me = vms.0.node.id();
-            vms.update_backup_record(&id.uuid, move |record| {
-                // Another node's local storage of the same ID has other backups.
-                let mut seen = report.backups.iter().map(|it| &it.id.backup).chain([&id.backup]);
-                let is_here = record
-                    .last
-                    .get(&id.storage)
-                    .is_none_or(|old| old.node == me || seen.any(|it| it.as_str() == old.name));
-                // A VM without a record is gone, or belongs to another cluster.
-                if is_here && *record != Default::default() {
-                    set_last(record, id.storage, last);
-                    let failure =
-                        report.problem.map(|it| BackupFailure { at_ms, message: shorten(&it) });
-                    record.failure = failure.or(record.failure.take());
-                }
-            })
-            .await;
+            vms.record_report(id, report).await;
             result.map(|()| Completion::ok(summary, ()).stored())
         });
-        job.saved_id().await
+        waiter.saved_id().await
+    }
+
+    /// Updates a VM's record after its backup `id` was verified or deleted.
+    async fn record_report(&self, id: BackupRef, report: BackupReport) {
+        let last = self.last_good_backup(&report);
+        let at_ms = self.0.node.now().wall_ms;
+        let me = self.0.node.id();
+        let vm = id.uuid.clone();
+        let change = move |record: &mut BackupRecord| {
+            // A VM without a record is gone, or belongs to another cluster.
+            if *record == BackupRecord::default() {
+                return;
+            }
+            // Another node's local storage of the same ID has other backups.
+            if let Some(recorded) = record.last.get(&id.storage) {
+                let is_same_storage = recorded.node == me
+                    || id.backup.as_str() == recorded.name
+                    || report
+                        .backups
+                        .iter()
+                        .any(|listed| listed.id.backup.as_str() == recorded.name);
+                if !is_same_storage {
+                    return;
+                }
+            }
+
+            set_last(record, id.storage, last);
+            if let Some(problem) = &report.problem {
+                record.failure = Some(BackupFailure { at_ms, message: shorten(problem) });
+            }
+        };
+        self.update_backup_record(&vm, change).await;
     }
 
     fn backup_task(&self, action: &str, vm: &VmId, name: &str) -> TaskRecord {
@@ -216,13 +239,15 @@ impl Vms {
         into_report(self.run(VmRequest::Backup(request), context, job).await?)
     }
 
-    /// Only a new backup needs an active storage. One that is full or read-only still has its backups.
+    /// Returns the worker's context for a request. Only a new backup needs an active storage: a
+    /// storage that is full or read-only still has its backups.
     async fn backup_context(&self, request: &BackupRequest) -> Result<VmContext, ApiError> {
         let id = request.storage();
         let settings = self.settled(&[format!("storage/{id}")]).await?;
-        let context =
-            settings.context_with(|it| it == id && !matches!(request, BackupRequest::Create(_)));
-        if context.storages.iter().all(|it| it.id != id) {
+        let allows_inactive = !matches!(request, BackupRequest::Create(_));
+        let context = settings.context_with(|storage| storage == id && allows_inactive);
+        if !context.storages.iter().any(|storage| storage.id == id) {
+            // This returns the error that says why the storage is missing.
             settings.storage(id)?;
         }
         Ok(context)
@@ -230,7 +255,30 @@ impl Vms {
 }
 
 fn check_report(report: &BackupReport) -> Result<(), ApiError> {
-    report.problem.as_ref().map_or(Ok(()), |why| Err(ApiError::new(ErrorCode::Failed, why)))
+    match &report.problem {
+        Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the new backup, or the report's problem as an error.
+fn into_created_backup(report: BackupReport) -> Result<VmBackup, ApiError> {
+    check_report(&report)?;
+    created_backup(&report).cloned().ok_or_else(unexpected_outcome)
+}
+
+fn describe_consistency(backup: &VmBackup) -> &'static str {
+    match backup.origin.consistency {
+        Consistency::Stopped => {
+            "the VM was stopped, so the backup has exactly what is on its disks"
+        }
+        Consistency::Frozen => {
+            "the file systems were frozen, so the backup is file-system consistent"
+        }
+        Consistency::Crash => {
+            "the backup is crash-consistent: it has the disks as after a power failure"
+        }
+    }
 }
 
 fn into_report(outcome: VmOutcome) -> Result<BackupReport, ApiError> {
