@@ -1,11 +1,16 @@
 //! Finds the nodes that a guest can migrate to.
+//!
+//! Checking a node takes a dry run of the migration. So the most promising nodes are checked first,
+//! in small batches, and the search stops once it has enough results.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerage_api::migration::{CheckKind, MigrationCandidate, MigrationChecks};
+use peerage_guest::vm::MigrationCheck;
+use peerage_model::guests::Labels;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,14 +31,21 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(90);
 pub enum Search {
     /// Until a node passes the checks, or they show that none can.
     First,
-    /// As far as that, and until the list of candidates is full.
+    /// As far as `First`, and then until the list of candidates is full.
     All,
 }
 
+/// A node, with the future that will check a migration to it.
+struct PendingCandidate<F> {
+    id: NodeId,
+    name: String,
+    checks: F,
+}
+
 impl Vms {
-    /// Checks a migration to each of the `permitted` members, instead of to the order's target. Those
-    /// with the most free memory come first, less the bytes that are `assigned` to them and that
-    /// gossip does not show yet.
+    /// Checks a migration to each of the `permitted` members, instead of to the order's target.
+    /// Those with the most free memory come first, less the bytes that are `assigned` to them and
+    /// that gossip does not show yet.
     pub async fn check_candidates(
         &self,
         order: &MigrationOrder,
@@ -45,29 +57,23 @@ impl Vms {
         let roster = membership.roster();
         let alive = membership.members.alive();
         let marks = membership.marks();
-        let obstacle = |node: &NodeId| {
-            let name = roster.name_of(node);
-            match (alive.contains(node), marks.maintenance(node)) {
-                (_, Some(_)) => Some(CheckKind::State.failed(format!("{name} is in maintenance"))),
-                (false, _) => {
-                    Some(CheckKind::Connection.unknown(format!("{name} does not answer")))
-                }
-                _ => None,
-            }
-        };
         let metadata = membership.vitals.all().borrow().clone();
         let free_memory = |node: &NodeId| {
-            let it = &metadata.get(node)?.vitals;
-            let used =
-                it.mem_used_bytes?.saturating_add(assigned.get(node).copied().unwrap_or_default());
-            Some(i128::from(it.mem_total_bytes?) - i128::from(used))
+            let vitals = &metadata.get(node)?.vitals;
+            let assigned_bytes = assigned.get(node).copied().unwrap_or_default();
+            let used_bytes = vitals.mem_used_bytes?.saturating_add(assigned_bytes);
+            Some(i128::from(vitals.mem_total_bytes?) - i128::from(used_bytes))
         };
-        let mut nodes = Vec::from_iter(
-            roster.others(membership.me).filter(permitted).map(|it| (it, obstacle(&it))),
-        );
+
+        let mut nodes = Vec::new();
+        for node in roster.others(membership.me).filter(permitted) {
+            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &marks);
+            nodes.push((node, obstacle));
+        }
         nodes.sort_by_key(|(node, obstacle)| (obstacle.is_some(), Reverse(free_memory(node))));
 
-        let check = |(target, obstacle)| {
+        let mut pending = Vec::new();
+        for (target, obstacle) in nodes {
             let order = MigrationOrder { target, ..order.clone() };
             let checks = async move {
                 match obstacle {
@@ -75,41 +81,68 @@ impl Vms {
                     None => Box::pin(self.check_migration(&order)).await,
                 }
             };
-            (target, roster.name_of(&target), checks)
-        };
-        search.run(Vec::from_iter(nodes.into_iter().map(check))).await
+            pending.push(PendingCandidate { id: target, name: roster.name_of(&target), checks });
+        }
+        search.run(pending).await
+    }
+}
+
+/// Returns why a node cannot be a target, if that is known without asking the node.
+fn known_obstacle(
+    node: &NodeId,
+    name: &str,
+    alive: &BTreeSet<NodeId>,
+    marks: &Labels,
+) -> Option<MigrationCheck> {
+    if marks.maintenance(node).is_some() {
+        Some(CheckKind::State.failed(format!("{name} is in maintenance")))
+    } else if !alive.contains(node) {
+        Some(CheckKind::Connection.unknown(format!("{name} does not answer")))
+    } else {
+        None
     }
 }
 
 impl Search {
-    /// Runs the checks of the named nodes, in their order. The first result decides: nodes that have
-    /// passed come first, then refusals that hold for any target, then unknown results.
+    /// Runs the checks of `nodes`, in their order.
+    ///
+    /// The results are sorted so that the first one shows whether the guest can migrate: nodes that
+    /// have passed come first, then refusals that hold for any target, then unknown results.
     async fn run(
         self,
-        nodes: Vec<(NodeId, String, impl Future<Output = MigrationChecks>)>,
+        nodes: Vec<PendingCandidate<impl Future<Output = MigrationChecks>>>,
     ) -> Vec<MigrationCandidate> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let mut nodes = nodes.into_iter();
         let mut candidates = Vec::<MigrationCandidate>::new();
-        let wanted = if self == Self::First { 1 } else { CANDIDATES_MAX };
+        let candidates_min = if self == Self::First { 1 } else { CANDIDATES_MAX };
+
         while nodes.len() > 0 {
-            let count = if candidates.is_empty() { CONCURRENCY.min(wanted) } else { CONCURRENCY };
+            // The first batch is no larger than needed if all of its nodes pass.
+            let batch_size =
+                if candidates.is_empty() { CONCURRENCY.min(candidates_min) } else { CONCURRENCY };
             let mut batch = Vec::new();
-            for (id, node, checks) in nodes.by_ref().take(count) {
+            for PendingCandidate { id, name, checks } in nodes.by_ref().take(batch_size) {
                 batch.push(async move {
                     let checks = timeout_at(deadline, checks).await.ok();
-                    (checks.is_none(), describe_candidate(id, node, checks))
+                    (id, name, checks)
                 });
             }
-            let (timeouts, batch): (Vec<_>, Vec<_>) = join_all(batch).await.into_iter().unzip();
-            candidates.extend(batch);
-            let is_decided = candidates
-                .iter()
-                .any(|it| it.checks.failure().is_none() || it.checks.fails_for_any_target());
-            if timeouts.contains(&true) || (is_decided && candidates.len() >= wanted) {
+
+            let mut has_timed_out = false;
+            for (id, name, checks) in join_all(batch).await {
+                has_timed_out |= checks.is_none();
+                candidates.push(describe_candidate(id, name, checks));
+            }
+
+            let is_decided = candidates.iter().any(|candidate| {
+                candidate.checks.failure().is_none() || candidate.checks.fails_for_any_target()
+            });
+            if has_timed_out || (is_decided && candidates.len() >= candidates_min) {
                 break;
             }
         }
+
         candidates.sort_by_key(|MigrationCandidate { checks, .. }| {
             (checks.failure().is_some(), !checks.fails_for_any_target(), !checks.may_pass_later())
         });
@@ -125,9 +158,10 @@ fn describe_candidate(
     checks: Option<MigrationChecks>,
 ) -> MigrationCandidate {
     let checks = checks.unwrap_or_else(|| {
-        CheckKind::State
-            .unknown(format!("the search for a target timed out at {node}: migrate the guest to a node that you name"))
-            .into()
+        let message = format!(
+            "the search for a target timed out at {node}: migrate the guest to a node that you name"
+        );
+        CheckKind::State.unknown(message).into()
     });
     MigrationCandidate { node, id: id.to_string(), checks }
 }
@@ -140,20 +174,26 @@ mod tests {
     async fn search(how: Search, seconds: u64, passes: fn(u8) -> bool) -> Vec<MigrationCandidate> {
         let check = async |number| {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
-            MigrationChecks::from(match passes(number) {
-                true => CheckKind::Storage.ok("it has the storage"),
-                false => CheckKind::Storage.failed("it lacks the storage"),
+            MigrationChecks::from(if passes(number) {
+                CheckKind::Storage.ok("it has the storage")
+            } else {
+                CheckKind::Storage.failed("it lacks the storage")
             })
         };
-        how.run((0..100).map(|it| (NodeId([it; 32]), format!("pve-{it}"), check(it))).collect())
-            .await
+        let nodes = (0..100).map(|number| PendingCandidate {
+            id: NodeId([number; 32]),
+            name: format!("pve-{number}"),
+            checks: check(number),
+        });
+        how.run(nodes.collect()).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_suitable_node_of_a_large_cluster_is_found() {
         for how in [Search::First, Search::All] {
-            let found = search(how, 1, |number| number == 99).await;
-            assert_eq!((found[0].node.as_str(), found.len()), ("pve-99", CANDIDATES_MAX));
+            let candidates = search(how, 1, |number| number == 99).await;
+            assert_eq!(candidates[0].node, "pve-99");
+            assert_eq!(candidates.len(), CANDIDATES_MAX);
         }
     }
 
@@ -183,8 +223,13 @@ mod tests {
                 _ => CheckKind::Snapshots.failed("it has snapshots").for_any_target(),
             })
         };
-        let nodes = (0..100).map(|it| (NodeId([it; 32]), String::new(), check(it)));
-        let found = Search::First.run(nodes.collect()).await;
-        assert_eq!((found[0].checks.may_pass_later(), found.len()), (false, 1 + CONCURRENCY));
+        let nodes = (0..100).map(|number| PendingCandidate {
+            id: NodeId([number; 32]),
+            name: String::new(),
+            checks: check(number),
+        });
+        let candidates = Search::First.run(nodes.collect()).await;
+        assert!(!candidates[0].checks.may_pass_later());
+        assert_eq!(candidates.len(), 1 + CONCURRENCY);
     }
 }

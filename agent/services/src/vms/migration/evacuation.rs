@@ -20,7 +20,7 @@ use crate::vms::{Shared, Vms};
 /// Interval at which a migration checks whether its drain has been stopped.
 const STOP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The service as the drains hold it, since it also holds them.
+/// The drains' handle to the VM service. It is weak because the service also holds the drains.
 pub(in crate::vms) struct WeakVms(pub(in crate::vms) Weak<Shared>);
 
 impl WeakVms {
@@ -29,7 +29,8 @@ impl WeakVms {
     }
 
     async fn order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
-        let bwlimit = self.upgrade()?.settings().await.map_err(|it| it.message)?.migration.bwlimit;
+        let settings = self.upgrade()?.settings().await.map_err(|error| error.message)?;
+        let bwlimit = settings.migration.bwlimit;
         Ok(MigrationOrder { guest: guest.clone(), target, storage: None, bwlimit })
     }
 }
@@ -47,16 +48,22 @@ impl Migrator for WeakVms {
         failed: &[NodeId],
     ) -> Result<NodeId, Departure> {
         let vms = self.upgrade().map_err(Departure::Failed)?;
+        // The order's target is a placeholder, which the search replaces with each candidate.
         let order = self.order(guest, vms.0.node.id()).await.map_err(Departure::Failed)?;
-        let candidates =
-            vms.check_candidates(&order, |it| !failed.contains(it), assigned, Search::First).await;
-        let passed = candidates.iter().find(|it| it.checks.failure().is_none());
-        passed.and_then(|it| it.id.parse().ok()).ok_or_else(|| {
-            match candidates.first().is_some_and(|it| it.checks.may_pass_later()) {
-                true => Departure::Failed(explain_no_target(&candidates)),
-                false => Departure::Impossible(explain_no_target(&candidates)),
-            }
-        })
+        let candidates = vms
+            .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
+            .await;
+
+        let passed = candidates.iter().find(|candidate| candidate.checks.failure().is_none());
+        if let Some(candidate) = passed
+            && let Ok(target) = candidate.id.parse::<NodeId>()
+        {
+            return Ok(target);
+        }
+
+        let why = explain_no_target(&candidates);
+        let may_pass_later = candidates.first().is_some_and(|best| best.checks.may_pass_later());
+        if may_pass_later { Err(Departure::Failed(why)) } else { Err(Departure::Impossible(why)) }
     }
 
     async fn migrate(
@@ -67,14 +74,15 @@ impl Migrator for WeakVms {
         is_stopped: StopCheck<'_>,
     ) -> Result<(), String> {
         let vms = self.upgrade()?;
-        let job = vms.start_migration(self.order(guest, target).await?, by);
+        let order = self.order(guest, target).await?;
+        let job = vms.start_migration(order, by);
         while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {
             if is_stopped() {
                 vms.cancel_job(&job, by).await;
                 break;
             }
         }
-        job.wait().await.map(drop).map_err(|it| it.message)
+        job.wait().await.map(drop).map_err(|error| error.message)
     }
 
     async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String> {
@@ -83,10 +91,10 @@ impl Migrator for WeakVms {
         let name = membership.roster().name_of(&host);
         let mut control = Control::open(&membership, host, BulkRoute::Direct, &request)
             .await
-            .map_err(|it| it.message)?;
-        let returned = read::<Returned>(&mut control.recv).await;
-        returned
-            .ok_or_else(|| format!("the connection with {name} was lost"))?
-            .map_err(|it| it.message)
+            .map_err(|error| error.message)?;
+        match read::<Returned>(&mut control.recv).await {
+            Some(result) => result.map_err(|error| error.message),
+            None => Err(format!("the connection with {name} was lost")),
+        }
     }
 }

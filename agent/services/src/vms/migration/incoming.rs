@@ -1,4 +1,7 @@
 //! Serves the bulk connections of other members.
+//!
+//! Each connection has one request: to receive a VM, to settle an interrupted migration, or to
+//! migrate a guest back to the member that asks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +9,14 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
-use peerage_guest::vm::{MigrationPhase, MigrationState, VmErrorKind, VmEvent, VmId, VmRequest};
+use peerage_guest::vm::{
+    MigrationPhase, MigrationState, VmError, VmErrorKind, VmEvent, VmId, VmRequest,
+};
+use peerage_helper::{VmEvents, VmInput};
 use peerage_mesh::{BulkConnection, PerPeerLimits};
 use peerage_model::guests::GuestKey;
 use peerage_node::membership::Membership;
+use peerage_types::id::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -17,7 +24,7 @@ use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
 use super::session::Session;
-use super::tracker::check_not_drained;
+use super::tracker::{Reporter, check_not_drained};
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 
@@ -35,7 +42,10 @@ impl Vms {
             while let Some(bulk) = connections.recv().await {
                 if let Ok(permit) = limits.semaphore_for_peer(bulk.peer).try_acquire_owned() {
                     let vms = self.clone();
-                    spawn(async move { (Box::pin(vms.serve_peer(bulk)).await, permit) });
+                    spawn(async move {
+                        let _permit = permit;
+                        Box::pin(vms.serve_peer(bulk)).await;
+                    });
                 }
             }
         };
@@ -46,23 +56,30 @@ impl Vms {
         }
     }
 
+    /// Serves one connection. Returns `None` if the peer is no member, or sends no valid request.
     async fn serve_peer(&self, bulk: BulkConnection) -> Option<()> {
         let membership = self.0.node.membership()?;
         let peer = bulk.peer;
         // The gate also admits a removed node that may still refute its removal.
-        membership.roster().is_current(&peer).then_some(())?;
+        if !membership.roster().is_current(&peer) {
+            return None;
+        }
+
         let opening = async {
             let (send, mut recv) = bulk.connection.accept_bi().await.ok()?;
-            Some((read(&mut recv).await?, send, recv))
+            let request = read::<Request>(&mut recv).await?;
+            Some((request, send, recv))
         };
         let (request, send, recv) = timeout(REQUEST_TIMEOUT, opening).await.ok()??;
         let control = Control::new(bulk, send, recv);
+
         match request {
             Request::Migrate { vm, is_dry_run, history } => {
                 self.receive_vm(&membership, control, &vm, is_dry_run, history).await
             }
             Request::Settle { id, phase } => {
-                control.finish(&self.answer_report(&id, peer, phase).await).await
+                let report = self.answer_report(&id, peer, phase).await;
+                control.finish(&report).await;
             }
             Request::Return { guest, by } => {
                 let returned = self.return_guest(&guest, &control, by).await;
@@ -72,6 +89,7 @@ impl Vms {
         Some(())
     }
 
+    /// Runs the target's side of a migration, or of its dry run.
     async fn receive_vm(
         &self,
         membership: &Membership,
@@ -81,35 +99,19 @@ impl Vms {
         history: VmHistory,
     ) {
         let peer = control.bulk.peer;
-        let mut arrival = (!is_dry_run).then(|| self.0.migrations.arrivals.clone());
-        let start = async {
-            check_not_drained(membership, &membership.me)
-                .map_err(|why| VmErrorKind::Refused.error(why))?;
-            let settings = self.settled(&["storage/".to_owned(), "network/".to_owned()]).await;
-            let mut context = settings.map_err(|why| VmErrorKind::Failed.error(why))?.context();
-            context.is_dry_run = is_dry_run;
-            if !is_dry_run {
-                self.record_hosts(membership, vm, peer)
-                    .await
-                    .map_err(|why| VmErrorKind::Failed.error(why))?;
-                self.enable_recovery_at_start().await;
-            }
-            self.0
-                .guests
-                .helper()
-                .start_vm_worker(VmRequest::Receive(peer.to_string()), context)
-                .await
-        };
-        let worker = match start.await {
+        // This guard makes the node count as migrating until the tracker has an entry.
+        let mut arrival = if is_dry_run { None } else { Some(self.0.migrations.arrivals.clone()) };
+        let worker = match self.start_receiving_worker(membership, vm, peer, is_dry_run).await {
             Ok(worker) => worker,
             Err(error) => {
                 drop(arrival);
                 return control.finish(&Frame::Ended(Some(error))).await;
             }
         };
+
         let key = guest_key(vm);
         let mut history = Some(history);
-        let mut id = None;
+        let mut migration_id: Option<VmId> = None;
         let session = Session {
             membership,
             control,
@@ -117,25 +119,52 @@ impl Vms {
             is_source: false,
             job: None,
         };
-        let observe = |event| {
-            if let VmEvent::Phase(MigrationState { vm: received, .. }) = &event
-                && let Some(VmHistory { events, graphs }) = history.take_if(|_| received == vm)
+        let observe = |event: VmEvent| {
+            // The history is imported once, when the worker confirms which VM it receives.
+            if let VmEvent::Phase(state) = &event
+                && state.vm == *vm
+                && let Some(VmHistory { events, graphs }) = history.take()
             {
                 self.0.guests.import_history(&key, events);
-                self.0.resources.import_guest_history(
-                    &key,
-                    &BASE64.decode(graphs.as_bytes()).unwrap_or_default(),
-                );
+                let graphs = BASE64.decode(graphs.as_bytes()).unwrap_or_default();
+                self.0.resources.import_guest_history(&key, &graphs);
             }
-            self.track(event, &mut id);
-            arrival.take_if(|_| id.is_some());
+            self.track(event, &mut migration_id);
+            if migration_id.is_some() {
+                drop(arrival.take());
+            }
         };
         session.run(worker, observe).await;
         if !is_dry_run {
-            self.end_session(id.as_ref());
+            self.end_session(migration_id.as_ref());
         }
     }
 
+    /// Starts the worker that receives a VM from `peer`, unless this node is drained.
+    async fn start_receiving_worker(
+        &self,
+        membership: &Membership,
+        vm: &VmId,
+        peer: NodeId,
+        is_dry_run: bool,
+    ) -> Result<(VmEvents, VmInput), VmError> {
+        check_not_drained(membership, &membership.me)
+            .map_err(|why| VmErrorKind::Refused.error(why))?;
+        let settings = self.settled(&["storage/".to_owned(), "network/".to_owned()]).await;
+        let mut context = settings.map_err(|why| VmErrorKind::Failed.error(why))?.context();
+        context.is_dry_run = is_dry_run;
+
+        if !is_dry_run {
+            self.record_hosts(membership, vm, peer)
+                .await
+                .map_err(|why| VmErrorKind::Failed.error(why))?;
+            self.enable_recovery_at_start().await;
+        }
+        let request = VmRequest::Receive(peer.to_string());
+        self.0.guests.helper().start_vm_worker(request, context).await
+    }
+
+    /// Migrates a guest to the peer of `control`, which asks for it when it resumes after a drain.
     async fn return_guest(&self, guest: &GuestKey, control: &Control, by: String) -> Returned {
         let guest = self.0.guests.local_guest(guest).await?;
         let bwlimit = self.settings().await?.migration.bwlimit;
@@ -157,7 +186,7 @@ impl Vms {
             VmEvent::Phase(state) => {
                 *id = Some(state.id.clone());
                 self.move_history(&state);
-                self.0.migrations.update(state, true);
+                self.0.migrations.update(state, Reporter::Session);
             }
             VmEvent::Settled(id) => self.0.migrations.remove(&id),
             _ => {}
@@ -166,15 +195,15 @@ impl Vms {
 
     /// Hands what a session has left to the settlement.
     pub(super) fn end_session(&self, id: Option<&VmId>) {
-        id.into_iter().for_each(|id| self.0.migrations.modify(id, |it| it.has_session = false));
+        if let Some(id) = id {
+            self.0.migrations.modify(id, |entry| entry.has_session = false);
+        }
         self.request_settlement();
     }
 
     /// Keeps the events and the graphs of a VM with the node that owns it.
-    pub(super) fn move_history(
-        &self,
-        MigrationState { vm, name, peer, phase, .. }: &MigrationState,
-    ) {
+    pub(super) fn move_history(&self, state: &MigrationState) {
+        let MigrationState { vm, name, peer, phase, .. } = state;
         let key = guest_key(vm);
         match phase {
             MigrationPhase::Deleting | MigrationPhase::Discarding => {
@@ -182,17 +211,16 @@ impl Vms {
                 self.0.resources.remove_guest_history(&key);
             }
             MigrationPhase::Committed => {
-                let source = self
-                    .0
-                    .node
-                    .membership()
-                    .zip(peer.parse().ok())
-                    .map(|(it, peer)| it.roster().name_of(&peer));
+                let source = if let Some(membership) = self.0.node.membership()
+                    && let Ok(peer) = peer.parse::<NodeId>()
+                {
+                    membership.roster().name_of(&peer)
+                } else {
+                    String::new()
+                };
                 let node = self.0.node.name();
-                let source = source.unwrap_or_default();
-                self.0
-                    .guests
-                    .add_history(&key, format!("{name} was migrated from {source} to {node}"));
+                let message = format!("{name} was migrated from {source} to {node}");
+                self.0.guests.add_history(&key, message);
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! `migration` and `bwlimit` in the document `options`.
+//! The cluster's settings for migrations: `migration` and `bwlimit` in the document `options`.
 
 use ipnet::IpNet;
 use serde_json::Value;
@@ -13,12 +13,18 @@ pub struct MigrationOptions {
 }
 
 impl MigrationOptions {
-    /// As in Proxmox VE, a limit of 0 is none, and overrides `default`.
+    /// Reads the settings from the document `options`.
     pub(in crate::vms) fn from_options(options: &Value) -> Self {
         let limit = |name: &str| options["bwlimit"][name].as_u64();
-        Self {
-            bwlimit: limit("migration").or(limit("default")).filter(|it| *it > 0),
-            network: options["migration"]["network"].as_str().and_then(|it| it.parse().ok()),
-        }
+        let bwlimit = match limit("migration").or(limit("default")) {
+            // As in Proxmox VE, 0 means unlimited. A `migration` of 0 also overrides `default`.
+            Some(0) | None => None,
+            Some(rate) => Some(rate),
+        };
+        let network = match options["migration"]["network"].as_str() {
+            Some(cidr) => cidr.parse().ok(),
+            None => None,
+        };
+        Self { bwlimit, network }
     }
 }

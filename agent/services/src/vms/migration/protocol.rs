@@ -24,6 +24,9 @@ const FRAME_BYTES_MAX: usize = 16 << 20;
 /// How long the last frame may take to be read, before the connection is closed.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// The control stream outranks the data streams, so that the handover does not wait behind data.
+const CONTROL_PRIORITY: i32 = 1;
+
 /// The first frame. Members trust each other, so the sender has authorized the user.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -39,6 +42,7 @@ pub(super) enum Request {
 /// The receiver's phase, or `None` if it has no record.
 pub(super) type Report = Result<Option<MigrationPhase>, ApiError>;
 
+/// The result of the migration that a [`Request::Return`] has asked for.
 pub(super) type Returned = Result<(), ApiError>;
 
 /// A VM's history, which moves with it.
@@ -51,14 +55,15 @@ pub(super) struct VmHistory {
     pub(super) graphs: String,
 }
 
+/// What either agent sends on the control stream during a migration.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Frame {
     /// A message of the sender's worker.
     Peer(String),
-    /// A line of its output.
+    /// A line of the worker's output.
     Output(String),
-    /// Its progress, such as in zeroing a volume: the bytes done, and their total.
+    /// The worker's progress, such as in zeroing a volume: the bytes done, and their total.
     Progress(u64, u64),
     /// The sender's worker has ended, with this error.
     Ended(Option<VmError>),
@@ -84,14 +89,17 @@ impl Control {
         if !roster.is_current(&peer) {
             return Err(CheckKind::State.failed(format!("{name} is no longer a member")));
         }
+
         let bulk = membership.mesh.dial_bulk(peer, route).await.map_err(|why| {
-            match why.is_unknown_protocol() {
-                true => CheckKind::Versions.failed(format!(
+            if why.is_unknown_protocol() {
+                CheckKind::Versions.failed(format!(
                     "{name} runs an older version, which cannot migrate VMs: upgrade it"
-                )),
-                false => CheckKind::Connection.unknown(format!("{name} cannot be reached: {why}")),
+                ))
+            } else {
+                CheckKind::Connection.unknown(format!("{name} cannot be reached: {why}"))
             }
         })?;
+
         let broken =
             || CheckKind::Connection.unknown(format!("the connection with {name} was lost"));
         let (send, recv) = bulk.connection.open_bi().await.map_err(|_| broken())?;
@@ -101,8 +109,8 @@ impl Control {
     }
 
     pub(super) fn new(bulk: BulkConnection, send: SendStream, recv: RecvStream) -> Self {
-        // The handover must not wait behind the data.
-        let _ = send.set_priority(1);
+        // This fails only on a closed stream, which the next write also notices.
+        let _ = send.set_priority(CONTROL_PRIORITY);
         Self { bulk, send, recv }
     }
 
@@ -115,16 +123,20 @@ impl Control {
     /// Closes the connection once the peer has all frames.
     pub(super) async fn close(mut self) {
         if self.send.finish().is_ok() {
+            // The connection is closed however this wait ends.
             let _ = timeout(LINGER, self.send.stopped()).await;
         }
     }
 }
 
+/// Sends a frame. Returns `None` if the frame cannot be sent.
 pub(super) async fn write(send: &mut SendStream, frame: &(impl Serialize + Sync)) -> Option<()> {
-    write_frame(send, &serde_json::to_vec(frame).ok()?, FRAME_BYTES_MAX).await.ok()
+    let json = serde_json::to_vec(frame).ok()?;
+    write_frame(send, &json, FRAME_BYTES_MAX).await.ok()
 }
 
 /// Returns the next frame, or `None` if the stream has ended or the frame cannot be read.
 pub(super) async fn read<T: DeserializeOwned>(recv: &mut RecvStream) -> Option<T> {
-    serde_json::from_slice(&read_frame(recv, FRAME_BYTES_MAX).await.ok()??).ok()
+    let Ok(Some(json)) = read_frame(recv, FRAME_BYTES_MAX).await else { return None };
+    serde_json::from_slice(&json).ok()
 }

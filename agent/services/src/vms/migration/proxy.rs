@@ -1,4 +1,6 @@
 //! Copies a data connection between a Unix socket and a QUIC stream.
+//!
+//! The data of a migration passes through here, so this is also where its bandwidth is limited.
 
 use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
@@ -19,6 +21,9 @@ use tokio::time::{Instant, sleep};
 /// The most that is read from a socket at once.
 const READ_BYTES: usize = 256 << 10;
 
+/// The smallest read size that a bandwidth limit can cause.
+const READ_BYTES_MIN: usize = 1024;
+
 /// The most packets whose data is written to a socket at once.
 const CHUNKS_MAX: usize = 256;
 
@@ -38,8 +43,8 @@ pub(super) struct Meter {
 
 impl Meter {
     pub(super) fn new(kibibytes_per_second: Option<u64>) -> Self {
-        let limit = kibibytes_per_second.map(|it| {
-            let per_second = it as f64 * 1024.0;
+        let limit = kibibytes_per_second.map(|kibibytes| {
+            let per_second = kibibytes as f64 * 1024.0;
             let limit = RateLimit { per_second, burst: per_second * BURST_SECONDS };
             (limit, Mutex::new(TokenBucket::full(limit, Duration::ZERO)))
         });
@@ -55,25 +60,28 @@ impl Meter {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Ends the limit. What is in the buffers when the VM is paused would otherwise prolong its downtime.
+    /// Ends the limit. What is in the buffers when the VM is paused would otherwise prolong its
+    /// downtime.
     pub(super) fn lift_limit(&self) {
         self.is_lifted.store(true, Ordering::Relaxed);
     }
 
-    fn read_bytes(&self) -> usize {
-        self.limit
-            .as_ref()
-            .map_or(READ_BYTES, |(limit, _)| (limit.burst as usize).clamp(1024, READ_BYTES))
+    /// Returns how many bytes to read at once. With a limit, that is about one burst.
+    fn read_size(&self) -> usize {
+        match &self.limit {
+            Some((limit, _)) => (limit.burst as usize).clamp(READ_BYTES_MIN, READ_BYTES),
+            None => READ_BYTES,
+        }
     }
 
-    /// Waits until the bytes that were just sent are within the limit.
-    async fn pay(&self, bytes: usize) {
+    /// Counts the bytes that were just sent, and waits until they are within the limit.
+    async fn throttle(&self, bytes: usize) {
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
-        let Some((limit, bucket)) =
-            self.limit.as_ref().filter(|_| !self.is_lifted.load(Ordering::Relaxed))
-        else {
+        let Some((limit, bucket)) = &self.limit else { return };
+        if self.is_lifted.load(Ordering::Relaxed) {
             return;
-        };
+        }
+
         let wait = {
             let mut bucket = bucket.lock().unwrap_or_else(PoisonError::into_inner);
             bucket.refill(*limit, self.start.elapsed());
@@ -109,15 +117,16 @@ async fn send_all(
     let mut buffer = BytesMut::new();
     loop {
         // QUIC keeps the buffer until it is acknowledged, which saves a copy.
-        if buffer.capacity() < meter.read_bytes() / 4 {
+        if buffer.capacity() < meter.read_size() / 4 {
             buffer.reserve(READ_BYTES);
         }
-        let length = (&mut socket).take(meter.read_bytes() as u64).read_buf(&mut buffer).await?;
+        let length = (&mut socket).take(meter.read_size() as u64).read_buf(&mut buffer).await?;
         if length == 0 {
             return stream.finish().map_err(io::Error::other);
         }
+
         stream.write_chunk(buffer.split().freeze()).await?;
-        meter.pay(length).await;
+        meter.throttle(length).await;
         // The agent has one thread, on which a transfer must not delay the failure detector.
         yield_now().await;
     }
@@ -126,7 +135,7 @@ async fn send_all(
 async fn receive_all(mut stream: RecvStream, mut socket: WriteHalf<'_>) -> io::Result<()> {
     let mut chunks = vec![Bytes::new(); CHUNKS_MAX];
     while let Some(count) = stream.read_chunks(&mut chunks).await? {
-        let mut slices = Vec::from_iter(chunks[..count].iter().map(|it| IoSlice::new(it)));
+        let mut slices: Vec<_> = chunks[..count].iter().map(|chunk| IoSlice::new(chunk)).collect();
         let mut rest = &mut slices[..];
         while !rest.is_empty() {
             let written = socket.write_vectored(rest).await?;
@@ -147,7 +156,7 @@ mod tests {
         let start = Instant::now();
         let connection = || async {
             for _ in 0..256 {
-                meter.pay(16 << 10).await;
+                meter.throttle(16 << 10).await;
             }
         };
         tokio::join!(connection(), connection());

@@ -1,13 +1,18 @@
 //! Connects this node's worker to the other node's, for one migration or its dry run.
+//!
+//! Three futures run side by side. One reads from the peer and queues inputs for the worker, one
+//! writes that queue to the worker, and one passes the worker's events on. The worker's last event
+//! decides the result, whatever has happened to the peer.
 
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use peerage_guest::vm::{MigrationInput, VmError, VmEvent, VmOutcome};
+use peerage_guest::vm::{DataChannel, MigrationInput, VmError, VmEvent, VmOutcome};
 use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
+use peerage_mesh::BulkConnection;
 use peerage_node::membership::Membership;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
@@ -30,6 +35,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a cancelled migration may take to end, before its connection is closed.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// One node's side of a migration, with its connection to the other node.
 pub(super) struct Session<'a> {
     pub(super) membership: &'a Membership,
     pub(super) control: Control,
@@ -46,133 +52,56 @@ pub(super) struct SessionEnd {
     pub(super) peer: PeerEnd,
 }
 
+/// How the other node's side of a session has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PeerEnd {
     /// Nothing that this node's worker does not know.
     Regular,
+    /// The other node has reported this error.
     Failed(VmError),
+    /// The control stream has ended or failed before the last frame.
     Disconnected,
     /// Nothing was transferred for this long, so the connection was closed.
     Stalled(Duration),
 }
 
+/// The state that the two directions of a running session share.
+struct Relay<'a> {
+    membership: &'a Membership,
+    bulk: &'a BulkConnection,
+    meter: Arc<Meter>,
+    is_source: bool,
+    job: Option<&'a JobContext>,
+    watchdog: Watchdog,
+    peer_end: Mutex<PeerEnd>,
+    /// On the target, the data streams that wait for a socket from the worker, oldest first.
+    accepted: Mutex<VecDeque<(SendStream, RecvStream)>>,
+}
+
 impl Session<'_> {
-    /// Relays until this node's worker ends. `observe` gets its phases and the downtime.
+    /// Relays until this node's worker ends. `observe` gets the worker's phases and the downtime.
     pub(super) async fn run(
         self,
         (mut events, input): (VmEvents, VmInput),
         mut observe: impl FnMut(VmEvent),
     ) -> SessionEnd {
         let Self { membership, mut control, meter, is_source, job } = self;
-        let peer = control.bulk.peer;
-        let peer_end = Mutex::new(PeerEnd::Regular);
-        let (inputs, queued) = mpsc::channel(INPUTS_MAX);
-        let accepted = Mutex::new(VecDeque::<(SendStream, RecvStream)>::new());
         let Control { bulk, send, recv } = &mut control;
-        let watchdog = Watchdog::default();
-        // This ends the data connections, on which QEMU may block. It is as safe as a partition.
-        let disconnect = |reason: &str| bulk.connection.close(0u32.into(), reason.as_bytes());
-
-        let from_peer = async {
-            let frames = async {
-                loop {
-                    let frame = read(recv).await;
-                    watchdog.on_frame();
-                    match frame {
-                        Some(Frame::Peer(text)) => {
-                            drop(inputs.send(MigrationInput::Peer(text)).await)
-                        }
-                        Some(Frame::Output(line)) => {
-                            job.into_iter().for_each(|job| job.report(&line))
-                        }
-                        Some(Frame::Progress(done, total)) => {
-                            job.into_iter().for_each(|job| job.set_progress(done, total))
-                        }
-                        Some(Frame::Ended(error)) => {
-                            return error.map_or(PeerEnd::Regular, PeerEnd::Failed);
-                        }
-                        None => return PeerEnd::Disconnected,
-                    }
-                }
-            };
-            let streams = async {
-                while let Ok(mut stream) = bulk.connection.accept_bi().await {
-                    if let Some(kind) = read(&mut stream.1).await {
-                        lock(&accepted).push_back(stream);
-                        let _ = inputs.send(MigrationInput::Connect(kind)).await;
-                    }
-                }
-                pending().await
-            };
-            let cancellation = async {
-                let Some(job) = job else { return pending().await };
-                job.cancelled().await;
-                let _ = inputs.send(MigrationInput::Cancel).await;
-                sleep(CANCEL_TIMEOUT).await;
-                disconnect("cancelled");
-                PeerEnd::Regular
-            };
-            let removal = async {
-                while membership.roster().is_current(&peer) {
-                    sleep(MEMBER_INTERVAL).await;
-                }
-                disconnect("no longer a member");
-                pending().await
-            };
-            let end = tokio::select! {
-                end = frames => end,
-                never = streams, if !is_source => never,
-                end = cancellation => end,
-                timeout = watchdog.wait_for_stall(|| meter.sent()), if is_source => {
-                    disconnect("stalled");
-                    PeerEnd::Stalled(timeout)
-                }
-                never = removal => never,
-            };
-            *lock(&peer_end) = end;
-            // The worker gets what is queued, and then learns that nothing more will come.
-            drop(inputs);
+        let peer_end = Mutex::new(PeerEnd::Regular);
+        let accepted = Mutex::new(VecDeque::new());
+        let relay = Relay {
+            membership,
+            bulk,
+            meter,
+            is_source,
+            job,
+            watchdog: Watchdog::default(),
+            peer_end,
+            accepted,
         };
-
-        let from_worker = async {
-            let mut copies = JoinSet::new();
-            loop {
-                let event = events.next().await;
-                watchdog.on_event(&event);
-                match event {
-                    VmEvent::Peer(text) => drop(write(send, &Frame::Peer(text)).await),
-                    VmEvent::Output(line) => match job {
-                        Some(job) => job.report(&line),
-                        None => drop(write(send, &Frame::Output(line)).await),
-                    },
-                    VmEvent::Progress(done, total) => match job {
-                        Some(job) => job.set_progress(done, total),
-                        None => drop(write(send, &Frame::Progress(done, total)).await),
-                    },
-                    VmEvent::Stream(kind) => {
-                        let stream = match is_source {
-                            true => {
-                                async {
-                                    let mut stream = bulk.connection.open_bi().await.ok()?;
-                                    write(&mut stream.0, &kind).await.map(|()| stream)
-                                }
-                                .await
-                            }
-                            false => lock(&accepted).pop_front(),
-                        };
-                        if let Some((socket, stream)) = events.take_socket().zip(stream) {
-                            let meter = meter.clone();
-                            copies.spawn(async move { proxy::copy(socket, stream, &meter).await });
-                        }
-                    }
-                    VmEvent::Done(result) => {
-                        write(send, &Frame::Ended(result.clone().err())).await;
-                        return SessionEnd { result, peer: lock(&peer_end).clone() };
-                    }
-                    event => observe(event),
-                }
-            }
-        };
+        let (inputs, queued) = mpsc::channel(INPUTS_MAX);
+        let from_peer = relay.handle_peer(recv, inputs);
+        let from_worker = relay.handle_worker(&mut events, send, &mut observe);
 
         let end = {
             let mut from_peer =
@@ -180,6 +109,7 @@ impl Session<'_> {
             let mut from_worker = Box::pin(from_worker);
             tokio::select! {
                 end = &mut from_worker => {
+                    // The result is known. This only waits for the peer's last output.
                     let _ = timeout(END_TIMEOUT, from_peer).await;
                     end
                 }
@@ -191,6 +121,155 @@ impl Session<'_> {
     }
 }
 
+impl Relay<'_> {
+    /// Queues inputs for the worker until the peer's side ends, and records how that side ended.
+    async fn handle_peer(&self, recv: &mut RecvStream, inputs: mpsc::Sender<MigrationInput>) {
+        let end = tokio::select! {
+            end = self.receive_frames(recv, &inputs) => end,
+            never = self.accept_streams(&inputs), if !self.is_source => never,
+            end = self.forward_cancellation(&inputs) => end,
+            timeout = self.watchdog.wait_for_stall(|| self.meter.sent()), if self.is_source => {
+                self.disconnect("stalled");
+                PeerEnd::Stalled(timeout)
+            }
+            never = self.disconnect_on_removal() => never,
+        };
+        *lock(&self.peer_end) = end;
+        // The worker gets what is queued, and then learns that nothing more will come.
+        drop(inputs);
+    }
+
+    /// Handles the peer's frames until the control stream ends.
+    async fn receive_frames(
+        &self,
+        recv: &mut RecvStream,
+        inputs: &mpsc::Sender<MigrationInput>,
+    ) -> PeerEnd {
+        loop {
+            let frame = read::<Frame>(recv).await;
+            self.watchdog.on_frame();
+            match frame {
+                Some(Frame::Peer(text)) => enqueue(inputs, MigrationInput::Peer(text)).await,
+                Some(Frame::Output(line)) => {
+                    if let Some(job) = self.job {
+                        job.report(&line);
+                    }
+                }
+                Some(Frame::Progress(done, total)) => {
+                    if let Some(job) = self.job {
+                        job.set_progress(done, total);
+                    }
+                }
+                Some(Frame::Ended(None)) => return PeerEnd::Regular,
+                Some(Frame::Ended(Some(error))) => return PeerEnd::Failed(error),
+                None => return PeerEnd::Disconnected,
+            }
+        }
+    }
+
+    /// Accepts the source's data streams, and asks the worker for a socket for each. Never returns.
+    async fn accept_streams(&self, inputs: &mpsc::Sender<MigrationInput>) -> PeerEnd {
+        while let Ok((send, mut recv)) = self.bulk.connection.accept_bi().await {
+            if let Some(kind) = read(&mut recv).await {
+                lock(&self.accepted).push_back((send, recv));
+                enqueue(inputs, MigrationInput::Connect(kind)).await;
+            }
+        }
+        pending().await
+    }
+
+    /// Forwards a cancellation of the job to the worker, and disconnects [`CANCEL_TIMEOUT`] later.
+    async fn forward_cancellation(&self, inputs: &mpsc::Sender<MigrationInput>) -> PeerEnd {
+        let Some(job) = self.job else { return pending().await };
+        job.cancelled().await;
+        enqueue(inputs, MigrationInput::Cancel).await;
+        sleep(CANCEL_TIMEOUT).await;
+        self.disconnect("cancelled");
+        PeerEnd::Regular
+    }
+
+    /// Disconnects once the peer is no longer a member. Never returns.
+    async fn disconnect_on_removal(&self) -> PeerEnd {
+        while self.membership.roster().is_current(&self.bulk.peer) {
+            sleep(MEMBER_INTERVAL).await;
+        }
+        self.disconnect("no longer a member");
+        pending().await
+    }
+
+    /// Closes the connection. That ends the data connections, on which QEMU may block, and is as
+    /// safe as a network partition.
+    fn disconnect(&self, reason: &str) {
+        self.bulk.connection.close(0u32.into(), reason.as_bytes());
+    }
+
+    /// Passes each of the worker's events to the peer, the job or `observe`, until the worker ends.
+    ///
+    /// Failed writes are ignored here. [`Self::receive_frames`] notices a lost connection.
+    async fn handle_worker(
+        &self,
+        events: &mut VmEvents,
+        send: &mut SendStream,
+        observe: &mut impl FnMut(VmEvent),
+    ) -> SessionEnd {
+        let mut copies = JoinSet::new();
+        loop {
+            let event = events.next().await;
+            self.watchdog.on_event(&event);
+            match event {
+                VmEvent::Peer(text) => {
+                    write(send, &Frame::Peer(text)).await;
+                }
+                VmEvent::Output(line) => {
+                    if let Some(job) = self.job {
+                        job.report(&line);
+                    } else {
+                        write(send, &Frame::Output(line)).await;
+                    }
+                }
+                VmEvent::Progress(done, total) => {
+                    if let Some(job) = self.job {
+                        job.set_progress(done, total);
+                    } else {
+                        write(send, &Frame::Progress(done, total)).await;
+                    }
+                }
+                VmEvent::Stream(kind) => {
+                    let stream = self.next_data_stream(kind).await;
+                    if let Some(socket) = events.take_socket()
+                        && let Some(stream) = stream
+                    {
+                        let meter = self.meter.clone();
+                        copies.spawn(async move { proxy::copy(socket, stream, &meter).await });
+                    }
+                }
+                VmEvent::Done(result) => {
+                    write(send, &Frame::Ended(result.clone().err())).await;
+                    return SessionEnd { result, peer: lock(&self.peer_end).clone() };
+                }
+                event => observe(event),
+            }
+        }
+    }
+
+    /// Returns the stream for a data connection. The source opens a new stream, and the target
+    /// takes the oldest stream that it has accepted.
+    async fn next_data_stream(&self, kind: DataChannel) -> Option<(SendStream, RecvStream)> {
+        if !self.is_source {
+            return lock(&self.accepted).pop_front();
+        }
+        let (mut send, recv) = self.bulk.connection.open_bi().await.ok()?;
+        write(&mut send, &kind).await?;
+        Some((send, recv))
+    }
+}
+
+async fn enqueue(inputs: &mpsc::Sender<MigrationInput>, input: MigrationInput) {
+    // This cannot fail: `feed_worker` keeps the receiver until the sender is dropped.
+    let _ = inputs.send(input).await;
+}
+
+/// Writes the queued messages to the worker, and closes the worker's input when the queue ends.
 async fn feed_worker(mut queued: mpsc::Receiver<MigrationInput>, mut input: VmInput) {
     while let Some(message) = queued.recv().await {
         // If the worker has ended, its last event says why.

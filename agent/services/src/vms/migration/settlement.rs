@@ -17,7 +17,7 @@ use peerage_types::id::NodeId;
 use tokio::time::timeout;
 
 use super::protocol::{Control, Report, Request, read};
-use super::tracker::Entry;
+use super::tracker::{Entry, Reporter};
 use crate::vms::identity::guest_key;
 use crate::vms::job::task_subject;
 use crate::vms::{Vms, unexpected_outcome, vm_error};
@@ -27,6 +27,14 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 /// How long a worker or the other node is waited for. A worker that takes longer holds the
 /// migration's lock, so the next attempt does not start a second one.
 const STEP_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The result of a worker that has advanced a migration.
+struct Step {
+    /// This node's phase afterwards, or `None` if it has no record any more.
+    phase: Option<MigrationPhase>,
+    /// The lines that the worker has printed.
+    output: Vec<String>,
+}
 
 impl Vms {
     /// Starts to settle the interrupted migrations soon.
@@ -41,6 +49,7 @@ impl Vms {
             tracker.wake.notified().await;
             let mut attempts = 0_u32;
             while !self.settle_all().await {
+                // A new request ends the wait, and resets the backoff.
                 attempts = match timeout(RETRY.wait(attempts), tracker.wake.notified()).await {
                     Ok(()) => 0,
                     Err(_) => attempts.saturating_add(1),
@@ -60,73 +69,85 @@ impl Vms {
     /// Makes one attempt, and returns whether nothing is left.
     async fn settle_all(&self) -> bool {
         let is_listed = self.load_migrations().await.is_ok();
-        join_all(self.0.migrations.interrupted().iter().map(|it| self.settle(&it.state))).await;
+        let interrupted = self.0.migrations.interrupted();
+        join_all(interrupted.iter().map(|entry| self.settle(&entry.state))).await;
         is_listed && self.0.migrations.interrupted().is_empty()
     }
 
     /// Reads the records, which a worker may have written just before it died.
     pub(super) async fn load_migrations(&self) -> Result<(), ApiError> {
         let context = self.settings().await?.context();
-        let VmOutcome::Migrations(all) = self.query(VmRequest::ListMigrations, context).await?
-        else {
+        let outcome = self.query(VmRequest::ListMigrations, context).await?;
+        let VmOutcome::Migrations(states) = outcome else {
             return Err(unexpected_outcome());
         };
-        all.into_iter().for_each(|state| self.0.migrations.update(state, false));
+        for state in states {
+            self.0.migrations.update(state, Reporter::Settlement);
+        }
         Ok(())
     }
 
     /// Takes this side as far as it can go alone, and then as far as the other's report allows.
-    pub(super) async fn settle(&self, MigrationState { id, peer, phase, .. }: &MigrationState) {
+    pub(super) async fn settle(&self, state: &MigrationState) {
+        let MigrationState { id, peer, .. } = state;
         let tracker = &self.0.migrations;
-        let mut phase = Some(*phase);
+        let mut phase = Some(state.phase);
         let is_waiting = matches!(
             phase,
             Some(MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready)
         );
-        if !is_waiting
-            && let Ok((next, _)) = self.advance(id, peer, HandoverInput::Interrupted).await
-        {
-            phase = next;
+        if !is_waiting && let Ok(step) = self.advance(id, peer, HandoverInput::Interrupted).await {
+            phase = step.phase;
         }
+
         let contact = self.exchange_reports(id, peer, phase).await;
-        if let (Some(_), Ok(report)) = (phase, &contact)
-            && let Ok((next, _)) = self.advance(id, peer, HandoverInput::Peer(*report)).await
-            && next != phase
+        if phase.is_some()
+            && let Ok(report) = &contact
+            && let Ok(step) = self.advance(id, peer, HandoverInput::Peer(*report)).await
+            && step.phase != phase
         {
-            // The other side can go on at once, and then this one.
-            let _ = self.exchange_reports(id, peer, next).await;
+            // Report the new phase, so that the other node can go on at once. Its response is not
+            // needed: if this node still has a record, the next attempt asks again.
+            let _ = self.exchange_reports(id, peer, step.phase).await;
             self.request_settlement();
         }
         tracker.modify(id, |entry| entry.contact = Some(contact));
     }
 
-    /// Sends this side's phase, and returns the other's after it has acted on it.
+    /// Sends this node's phase. The other node acts on it, and responds with its own phase.
     async fn exchange_reports(
         &self,
         id: &MigrationId,
         peer: &str,
         phase: Option<MigrationPhase>,
     ) -> Result<Option<MigrationPhase>, String> {
-        let Some((membership, peer)) = self.0.node.membership().zip(peer.parse::<NodeId>().ok())
-        else {
-            return Err("this node is standalone".to_owned());
-        };
+        let standalone = || "this node is standalone".to_owned();
+        let membership = self.0.node.membership().ok_or_else(standalone)?;
+        let peer = peer.parse::<NodeId>().map_err(|_| standalone())?;
+
         let roster = membership.roster();
         // A removed node never returns, so an owner need not keep its record for it.
         if phase.is_some_and(MigrationPhase::is_owner)
-            && roster.member(&peer).is_some_and(|it| !it.is_current() && !it.can_refute())
+            && roster
+                .member(&peer)
+                .is_some_and(|member| !member.is_current() && !member.can_refute())
         {
             return Ok(None);
         }
+
         let exchange = async {
             let request = Request::Settle { id: id.clone(), phase };
             let mut control = Control::open(&membership, peer, BulkRoute::Any, &request)
                 .await
-                .map_err(|it| it.message)?;
+                .map_err(|check| check.message)?;
             Ok::<_, String>(read::<Report>(&mut control.recv).await)
         };
         let name = roster.name_of(&peer);
-        match timeout(STEP_TIMEOUT, exchange).await.unwrap_or(Ok(None))? {
+        let response = match timeout(STEP_TIMEOUT, exchange).await {
+            Ok(result) => result?,
+            Err(_) => None,
+        };
+        match response {
             Some(report) => report.map_err(|why| format!("{name} cannot report its side: {why}")),
             None => Err(format!("{name} does not answer")),
         }
@@ -139,20 +160,20 @@ impl Vms {
         peer: NodeId,
         phase: Option<MigrationPhase>,
     ) -> Report {
-        let (own, _) = self.advance(id, &peer.to_string(), HandoverInput::Peer(phase)).await?;
-        Ok(own)
+        let step = self.advance(id, &peer.to_string(), HandoverInput::Peer(phase)).await?;
+        Ok(step.phase)
     }
 
-    /// Has a worker take a migration on. Returns the phase after that, and the worker's output.
+    /// Has a worker apply `input` to a migration, and updates the tracker with the result.
     async fn advance(
         &self,
         id: &MigrationId,
         peer: &str,
         input: HandoverInput,
-    ) -> Result<(Option<MigrationPhase>, Vec<String>), ApiError> {
+    ) -> Result<Step, ApiError> {
         let tracker = &self.0.migrations;
         let mut lines = Vec::new();
-        let mut changed = None;
+        let mut last_change = None;
         let work = async {
             let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
             let context = self.settings().await?.context_with(|_| true);
@@ -162,31 +183,45 @@ impl Vms {
                     VmEvent::Output(line) => lines.push(line),
                     VmEvent::Phase(state) => {
                         self.move_history(&state);
-                        tracker.update(changed.insert(state).clone(), false);
+                        last_change = Some(state.clone());
+                        tracker.update(state, Reporter::Settlement);
                     }
-                    VmEvent::Done(Ok(VmOutcome::Migrations(mut all))) => return Ok(all.pop()),
-                    VmEvent::Done(result) => {
-                        return Err(result.err().map_or_else(unexpected_outcome, vm_error));
-                    }
+                    VmEvent::Done(Ok(VmOutcome::Migrations(mut states))) => return Ok(states.pop()),
+                    VmEvent::Done(Ok(_)) => return Err(unexpected_outcome()),
+                    VmEvent::Done(Err(error)) => return Err(vm_error(error)),
                     _ => {}
                 }
             }
         };
-        let slow = || ApiError::new(ErrorCode::Failed, "libvirt or a storage does not answer");
-        let state = timeout(STEP_TIMEOUT, work).await.unwrap_or_else(|_| Err(slow()));
-        if let Some(state) = changed.filter(|_| !matches!(input, HandoverInput::Operator(_))) {
+        let result = match timeout(STEP_TIMEOUT, work).await {
+            Ok(result) => result,
+            Err(_) => Err(ApiError::new(ErrorCode::Failed, "libvirt or a storage does not answer")),
+        };
+
+        // `resolve_migration` records its own task for an operator's decision.
+        let is_by_operator = matches!(input, HandoverInput::Operator(_));
+        if !is_by_operator && let Some(state) = last_change {
             self.record_recovery(&state, &lines);
         }
-        let state = state.inspect_err(|why| {
-            tracker.modify(id, |it| it.state.problem = Some(why.message.clone()))
-        })?;
-        match &state {
-            Some(state) => tracker.update(state.clone(), false),
-            None => tracker.remove(id),
+
+        match result {
+            Ok(Some(state)) => {
+                let phase = state.phase;
+                tracker.update(state, Reporter::Settlement);
+                Ok(Step { phase: Some(phase), output: lines })
+            }
+            Ok(None) => {
+                tracker.remove(id);
+                Ok(Step { phase: None, output: lines })
+            }
+            Err(error) => {
+                tracker.modify(id, |entry| entry.state.problem = Some(error.message.clone()));
+                Err(error)
+            }
         }
-        Ok((state.map(|it| it.phase), lines))
     }
 
+    /// Records a task that says what the settlement has done. `lines` is the worker's output.
     fn record_recovery(&self, state: &MigrationState, lines: &[String]) {
         let Some(membership) = self.0.node.membership() else { return };
         let entry = Entry { state: state.clone(), has_session: false, contact: None };
@@ -196,7 +231,8 @@ impl Vms {
             &self.qualified_name(&guest_key(&state.vm), &state.name),
             task_subject(&state.vm),
         );
-        let output = [&["the migration was interrupted".to_owned(), status], lines].concat();
+        let mut output = vec!["the migration was interrupted".to_owned(), status];
+        output.extend_from_slice(lines);
         self.0.node.tasks().record(task, TaskStatus::Ok, &output.join("\n"));
     }
 
@@ -204,13 +240,8 @@ impl Vms {
     pub fn migrations(&self) -> Vec<Migration> {
         let Some(membership) = self.0.node.membership() else { return Vec::new() };
         let roster = membership.roster();
-        self.0
-            .migrations
-            .entries
-            .borrow()
-            .values()
-            .map(|it| it.to_api(&roster, membership.me))
-            .collect()
+        let entries = self.0.migrations.entries.borrow();
+        entries.values().map(|entry| entry.to_api(&roster, membership.me)).collect()
     }
 
     /// Returns the node to which a VM was just migrated, for its consoles.
@@ -218,8 +249,8 @@ impl Vms {
         self.0.migrations.departure(vm)
     }
 
-    /// Decides a VM's migration for an operator, unless the other node can still do so. Returns what
-    /// was done.
+    /// Decides a VM's migration for an operator, unless the other node can still do so. Returns
+    /// what was done.
     ///
     /// # Errors
     /// The migration is not in doubt, or the worker refuses.
@@ -229,45 +260,52 @@ impl Vms {
         resolution: Resolution,
         by: &str,
     ) -> Result<Vec<String>, ApiError> {
-        let find = || self.0.migrations.interrupted().into_iter().filter(|it| it.state.vm == *vm);
+        // First let the nodes try to settle the migration themselves.
         self.load_migrations().await?;
-        for entry in find() {
+        for entry in self.interrupted_migrations_of(vm) {
             self.settle(&entry.state).await;
         }
-        let Some(Entry { state, .. }) = find().find(Entry::is_resolvable) else {
+        let remaining = self.interrupted_migrations_of(vm);
+        let Some(Entry { state, .. }) = remaining.into_iter().find(Entry::is_resolvable) else {
             return Err(ApiError::new(
                 ErrorCode::Refused,
                 "the VM has no migration that needs an operator's decision",
             )
             .hint("`peerage guest migration list` shows what each node waits for"));
         };
-        let (_, mut lines) =
+
+        let step =
             self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
-        let problem = self
-            .0
-            .migrations
-            .entries
-            .borrow()
-            .get(&state.id)
-            .and_then(|it| it.state.problem.clone());
+        let problem = match self.0.migrations.entries.borrow().get(&state.id) {
+            Some(entry) => entry.state.problem.clone(),
+            None => None,
+        };
+
         let node = self.0.node.name();
         let name = &state.name;
-        lines.push(problem.clone().unwrap_or_else(|| match resolution {
-            Resolution::Keep => format!("{node} now owns {name}"),
-            Resolution::Discard => format!("{node} has given {name} up"),
-        }));
-        let task = TaskRecord::new(
-            "guest.resolve-migration",
-            &self.qualified_name(&guest_key(vm), name),
-            task_subject(vm),
-        )
-        .by(by);
-        self.0.node.tasks().record(
-            task,
-            if problem.is_some() { TaskStatus::Failed } else { TaskStatus::Ok },
-            &lines.join("\n"),
-        );
+        let summary = match &problem {
+            Some(why) => why.clone(),
+            None => match resolution {
+                Resolution::Keep => format!("{node} now owns {name}"),
+                Resolution::Discard => format!("{node} has given {name} up"),
+            },
+        };
+        let mut lines = step.output;
+        lines.push(summary);
+
+        let target = self.qualified_name(&guest_key(vm), name);
+        let task = TaskRecord::new("guest.resolve-migration", &target, task_subject(vm)).by(by);
+        let status = if problem.is_some() { TaskStatus::Failed } else { TaskStatus::Ok };
+        self.0.node.tasks().record(task, status, &lines.join("\n"));
+
         self.request_settlement();
-        problem.map_or(Ok(lines), |why| Err(ApiError::new(ErrorCode::Failed, why)))
+        match problem {
+            Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
+            None => Ok(lines),
+        }
+    }
+
+    fn interrupted_migrations_of(&self, vm: &VmId) -> Vec<Entry> {
+        self.0.migrations.interrupted().into_iter().filter(|entry| entry.state.vm == *vm).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Detects a migration that has stalled.
 //!
-//! It runs in the source's agent, because the worker depends on libvirt and QEMU. Those can block on
-//! a data connection that the target no longer reads, and so can the guest.
+//! It runs in the source's agent, because the worker depends on libvirt and QEMU. Those can block
+//! on a data connection that the target no longer reads, and so can the guest.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,14 +27,18 @@ pub(super) struct Watchdog(Mutex<Activity>);
 /// What the workers have reported. Any change restarts the timeout.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Activity {
+    /// Counts the worker's messages to the target, and the frames from the target.
     steps: u64,
+    /// The bytes done, from the worker's last progress report.
     done: u64,
     timeout_extension: Duration,
+    /// Whether a running VM is being sent.
     is_live: bool,
 }
 
 impl Watchdog {
-    /// Records an event of this node's worker. Its output repeats during a stall, and does not count.
+    /// Records an event of this node's worker. Its output repeats during a stall, and does not
+    /// count.
     pub(super) fn on_event(&self, event: &VmEvent) {
         let mut activity = self.lock();
         match event {
@@ -42,11 +46,15 @@ impl Watchdog {
                 activity.done = *done;
                 // The total of a live migration also grows during a stall.
                 if !activity.is_live {
-                    activity.timeout_extension = Duration::from_secs(total / 100 / READ_RATE_MIN);
+                    let one_percent = total / 100;
+                    activity.timeout_extension = Duration::from_secs(one_percent / READ_RATE_MIN);
                 }
             }
             VmEvent::Stream(kind) => activity.is_live = *kind != DataChannel::Copy,
-            VmEvent::Peer(_) => (activity.steps, activity.is_live) = (activity.steps + 1, false),
+            VmEvent::Peer(_) => {
+                activity.steps += 1;
+                activity.is_live = false;
+            }
             _ => {}
         }
     }
@@ -59,15 +67,16 @@ impl Watchdog {
     /// Returns the timeout once it has passed without any activity or change in `bytes_sent`.
     pub(super) async fn wait_for_stall(&self, bytes_sent: impl Fn() -> u64) -> Duration {
         let mut last = None;
-        let mut since = Instant::now();
+        let mut unchanged_since = Instant::now();
         loop {
             let activity = *self.lock();
             let timeout =
                 if activity.is_live { LIVE_TIMEOUT } else { TIMEOUT + activity.timeout_extension };
             let current = Some((activity, bytes_sent()));
             if current != last {
-                (last, since) = (current, Instant::now());
-            } else if since.elapsed() >= timeout {
+                last = current;
+                unchanged_since = Instant::now();
+            } else if unchanged_since.elapsed() >= timeout {
                 return timeout;
             }
             sleep(CHECK_INTERVAL).await;
