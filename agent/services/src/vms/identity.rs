@@ -1,5 +1,5 @@
-//! What is tied to the UUID of a VM: its permissions, tags and history. They apply on each node that
-//! it has migrated between, and end when it is removed.
+//! What is tied to the UUID of a VM: its permissions, tags and history. They apply on each node
+//! that it has migrated between, and end when it is removed.
 //!
 //! Only a worker's report of a removal ends them. A domain that merely vanishes from the list keeps
 //! them, and a domain with the same UUID on another node does not get them. Deny rules stay, since
@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_crdt::{Actor, Replica};
+use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
 use peerage_model::access::{AuditStamp, Grant, Subject};
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::vm_backups::BackupRecord;
 use peerage_node::membership::Membership;
-use peerage_node::replica::{TransactionError, Views, WriteFailure};
+use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
 use peerage_types::id::NodeId;
 
 use super::Vms;
@@ -39,13 +39,12 @@ impl Vms {
         let vm = vm.clone();
         let me = membership.me;
         let decide = move |_: &Replica, views: &Views| {
-            views
-                .access
-                .pve_hosts()
-                .vms()
-                .edit(vm.as_str(), me, peer)
-                .map(|edit| ((), vec![edit]))
-                .ok_or(())
+            let vm_hosts = views.access.pve_hosts().vms();
+            match vm_hosts.edit(vm.as_str(), me, peer) {
+                Some(edit) => Ok(((), vec![edit])),
+                // Both nodes are recorded already, so nothing is written.
+                None => Err(()),
+            }
         };
         match membership.replica.transact(Actor::agent(), false, decide).await {
             Ok(_) | Err(TransactionError::Decided(())) => Ok(()),
@@ -56,7 +55,8 @@ impl Vms {
         }
     }
 
-    /// Writes nothing if it has been done before.
+    /// Deletes the history, grants, tags and backup records of removed VMs. A repeated call writes
+    /// nothing to the replica.
     pub(super) async fn end_identities(
         &self,
         mut removed: Vec<GuestKey>,
@@ -68,50 +68,21 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Ok(()) };
         let me = membership.me;
         let at_ms = self.0.node.now().wall_ms;
-        // After a conflict, an operator removes one of two copies.
+
+        // After a conflict, an operator removes one of two copies. The other copy keeps the
+        // identity.
         let access = membership.replica.views().borrow().access.clone();
         for guest in removed.clone() {
             let mut others = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
-            others.retain(|it| *it != me);
-            others.iter().for_each(|it| self.0.guests.refresh(*it));
-            if !others.is_empty() {
-                let all = self.0.guests.fetch_guests(&others).await;
-                let is_listed = others.iter().any(|host| {
-                    all.get(host).is_some_and(|it| it.inventory.guest(&guest).is_some())
-                });
-                removed.retain(|it| !is_listed || *it != guest);
+            others.retain(|host| *host != me);
+            if self.is_listed_on_any(&others, &guest).await {
+                removed.retain(|key| *key != guest);
             }
         }
+
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
-        let decide = move |replica: &Replica, Views { access, marks, .. }: &Views| {
-            let hosts = access.pve_hosts();
-            let places = removed.iter().flat_map(|it| {
-                hosts.hosts_of(&me, it.engine, &it.key).into_iter().map(move |host| (host, it))
-            });
-            let paths = BTreeSet::from_iter(
-                places
-                    .clone()
-                    .map(|(host, it)| format!("/nodes/{host}/guests/{}/{}", it.engine, it.key)),
-            );
-            let grants =
-                access.grants().filter(|it| !it.forbid && paths.contains(it.place.as_str()));
-            let grants = grants
-                .filter_map(|it| Some((Subject::Grant(it.id?).path(), Grant::revoke_edit(&stamp))));
-            let tags = places.filter_map(|(host, guest)| {
-                let tags = marks.tags_of_guest(&host, guest.engine, &guest.key);
-                marks.tag_edit(&host, Some(guest), (&[], tags)).ok()?
-            });
-            let drained = marks.stopped(&me).iter().filter(|it| removed.contains(&it.guest));
-            let mut edits = Vec::from_iter(grants.chain(tags));
-            let clear = |record: &mut BackupRecord| *record = BackupRecord::default();
-            edits.extend(
-                removed.iter().filter_map(|it| BackupRecord::update(replica, &it.key, clear)),
-            );
-            // A transaction edits each document once.
-            edits.extend(drained.map(|it| it.end(&me)).reduce(|(path, mut all), (_, edit)| {
-                all.unset.extend(edit.unset);
-                (path, all)
-            }));
+        let decide = move |replica: &Replica, views: &Views| {
+            let edits = removal_edits(replica, views, me, &removed, &stamp);
             if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
         };
         match membership.replica.transact(Actor::agent(), false, decide).await {
@@ -119,4 +90,83 @@ impl Vms {
             Err(TransactionError::Failed(error)) => Err(IdentityError(error)),
         }
     }
+
+    /// Refreshes the inventories of `hosts`, and returns whether one of them has the guest.
+    async fn is_listed_on_any(&self, hosts: &[NodeId], guest: &GuestKey) -> bool {
+        if hosts.is_empty() {
+            return false;
+        }
+        for host in hosts {
+            self.0.guests.refresh(*host);
+        }
+        let listings = self.0.guests.fetch_guests(hosts).await;
+        hosts
+            .iter()
+            .filter_map(|host| listings.get(host))
+            .any(|listing| listing.inventory.guest(guest).is_some())
+    }
+}
+
+/// Returns the edits that delete the grants, tags, backup records and drain entries of removed VMs.
+fn removal_edits(
+    replica: &Replica,
+    views: &Views,
+    me: NodeId,
+    removed: &[GuestKey],
+    stamp: &AuditStamp,
+) -> Edits {
+    let Views { access, marks, .. } = views;
+
+    // A VM can have grants and tags on each node that it has migrated between.
+    let mut places = Vec::new();
+    let mut paths = BTreeSet::new();
+    for guest in removed {
+        for host in access.pve_hosts().hosts_of(&me, guest.engine, &guest.key) {
+            paths.insert(format!("/nodes/{host}/guests/{}/{}", guest.engine, guest.key));
+            places.push((host, guest));
+        }
+    }
+
+    let mut edits = Vec::new();
+    for grant in access.grants() {
+        if !grant.forbid
+            && paths.contains(grant.place.as_str())
+            && let Some(id) = grant.id
+        {
+            edits.push((Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
+        }
+    }
+    for (host, guest) in places {
+        let tags_to_remove = marks.tags_of_guest(&host, guest.engine, &guest.key);
+        if let Ok(Some(edit)) = marks.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
+            edits.push(edit);
+        }
+    }
+    for guest in removed {
+        let clear = |record: &mut BackupRecord| *record = BackupRecord::default();
+        if let Some(edit) = BackupRecord::update(replica, &guest.key, clear) {
+            edits.push(edit);
+        }
+    }
+    if let Some(edit) = drain_edit(views, me, removed) {
+        edits.push(edit);
+    }
+    edits
+}
+
+/// Returns the edit that takes removed VMs off the list of guests that a drain has stopped.
+fn drain_edit(views: &Views, me: NodeId, removed: &[GuestKey]) -> Option<(Path, Edit)> {
+    let mut edits = views
+        .marks
+        .stopped(&me)
+        .iter()
+        .filter(|drained| removed.contains(&drained.guest))
+        .map(|drained| drained.end(&me));
+
+    // A transaction edits each document once, so the edits are merged.
+    let (path, mut merged) = edits.next()?;
+    for (_, edit) in edits {
+        merged.unset.extend(edit.unset);
+    }
+    Some((path, merged))
 }

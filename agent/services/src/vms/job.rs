@@ -1,4 +1,6 @@
 //! The jobs that create, change, clone, remove, adopt and restore VMs.
+//!
+//! A job runs a worker, and then waits for the list of guests to show the result.
 
 use peerage_api::ApiError;
 use peerage_guest::vm::{
@@ -38,6 +40,7 @@ impl Vms {
             }
             _ => ("guest.create", Verb::GUEST_CREATE),
         };
+
         let target = format!("{}/{}:{}", context.node, Engine::Libvirt, plan.name);
         let task = TaskRecord::new(action, &target, task_subject(&plan.id)).by(user);
         let spec = JobSpec::cancellable(task, privilege, CANCEL_EFFECT);
@@ -53,15 +56,18 @@ impl Vms {
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let outcome = self.run(request.clone(), context, &job).await;
-        if let (Err(_), VmRequest::Backup(BackupRequest::Restore(id, _))) = (&outcome, &request) {
-            // A list brings the damage that the restore may have found to the VM's record.
-            let _ = self
-                .query_backups(BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string())))
-                .await;
+        if outcome.is_err()
+            && let VmRequest::Backup(BackupRequest::Restore(id, _)) = &request
+        {
+            // The restore may have found the backup damaged. Listing the backups writes that to the
+            // VM's record. The job reports the restore's error, whatever the listing returns.
+            let list = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
+            let _ = self.query_backups(list).await;
         }
         let vm = into_vm(outcome?)?;
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
+
         let key = guest_key(&vm.id);
         let is_removal =
             matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..));
@@ -76,6 +82,7 @@ impl Vms {
             job.report(&error.to_string());
             self.request_recovery();
         }
+
         let name = &vm.name;
         let summary = match request {
             VmRequest::Change(..) => format!("the VM {name} was changed"),
@@ -94,10 +101,12 @@ pub(super) fn task_subject(id: &VmId) -> String {
     format!("guest/{}/{id}", Engine::Libvirt)
 }
 
+/// Returns whether the listed `guest` shows the state, autostart and MAC addresses of `vm`.
 fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
-    let macs = vm.nets.iter().map(|it| it.mac.clone()).collect();
+    let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
     guest.state != State::Starting
         && guest.state.is_off() != vm.running
         && guest.manager.is_some() == vm.onboot
-        && guest.macs == Guest { macs, ..guest.clone() }.bounded().macs
+        // Apply the limits of a listed guest to the VM's addresses before comparing them.
+&& guest.macs == Guest { macs, ..guest.clone() }.bounded().macs
 }

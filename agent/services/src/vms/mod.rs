@@ -40,15 +40,14 @@ struct Shared {
 impl Vms {
     /// Creates the service. Nothing is recovered without [`run_recovery`](Self::run_recovery).
     pub fn new(node: Arc<Node>, programs: Programs, guests: Guests, resources: Resources) -> Self {
-        let (query_limits, recovery, migrations) = Default::default();
         let shared = Arc::new(Shared {
             node,
             programs,
             guests,
             resources,
-            query_limits,
-            recovery,
-            migrations,
+            query_limits: worker::QueryLimits::default(),
+            recovery: recovery::RecoveryState::default(),
+            migrations: migration::Tracker::default(),
         });
         shared.guests.drains.set_migrator(Box::new(migration::WeakVms(Arc::downgrade(&shared))));
         Self(shared)

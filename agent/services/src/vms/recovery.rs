@@ -26,14 +26,30 @@ const REPORTED_AFTER: u32 = 4;
 /// An attempt that takes this long also raises the notice. No second one starts meanwhile.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
 
-/// The cache file that says that this agent has started a worker. With an allowlist at another path,
-/// the agent does not know the helper's state directory.
+/// The cache file that says that this agent has started a worker. With an allowlist at another
+/// path, the agent does not know the helper's state directory.
 const MARKER: &str = "vms";
 
 #[derive(Default)]
 pub(super) struct RecoveryState {
     requested: Notify,
     marker: OnceCell<()>,
+}
+
+/// Why a recovery runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trigger {
+    /// The agent has started, and there may be nothing to recover.
+    Startup,
+    /// Work is known to be unfinished.
+    Request,
+}
+
+/// What is left after an attempt at a recovery.
+struct AttemptReport {
+    problems: Vec<String>,
+    /// Whether to try again even without problems, such as when another worker is still at work.
+    must_repeat: bool,
 }
 
 impl Vms {
@@ -46,21 +62,22 @@ impl Vms {
     pub async fn run_recovery(self) {
         let marker: Vec<bool> = self.0.guests.cache().read_items(MARKER).await;
         if !marker.is_empty() || state_dir(Path::new(FILE)).exists() {
-            self.recover(false).await;
+            self.recover(Trigger::Startup).await;
         }
         loop {
             self.0.recovery.requested.notified().await;
-            self.recover(true).await;
+            self.recover(Trigger::Request).await;
         }
     }
 
+    /// Writes the [`MARKER`] once, so that the agent runs a recovery whenever it starts.
     pub(super) async fn enable_recovery_at_start(&self) {
         let write = || self.0.guests.cache().write_items(MARKER, vec![true]);
         self.0.recovery.marker.get_or_init(write).await;
     }
 
-    /// `is_needed` says whether work is known to be unfinished.
-    async fn recover(&self, mut is_needed: bool) {
+    /// Repeats the recovery, with a backoff, until nothing is left.
+    async fn recover(&self, mut trigger: Trigger) {
         let mut attempts = 0_u32;
         let mut failures = 0_u32;
         let mut reported = Vec::new();
@@ -69,22 +86,22 @@ impl Vms {
             let result = match timeout(SLOW_ATTEMPT, &mut attempt).await {
                 Ok(result) => result,
                 Err(_) => {
-                    self.report_problems(
-                        &mut reported,
-                        vec!["libvirt or a storage does not answer".to_owned()],
-                    )
-                    .await;
+                    let problems = vec!["libvirt or a storage does not answer".to_owned()];
+                    self.report_problems(&mut reported, problems).await;
                     attempt.await
                 }
             };
-            let (problems, must_repeat) = match result {
-                Ok(state) => state,
+            let AttemptReport { problems, must_repeat } = match result {
+                Ok(report) => report,
                 // Root may have denied VMs for good, or the helper is not listening yet.
-                Err(error) if error.kind == VmErrorKind::NotAllowed && !is_needed => {
-                    (Vec::new(), true)
+                Err(error)
+                    if error.kind == VmErrorKind::NotAllowed && trigger == Trigger::Startup =>
+                {
+                    AttemptReport { problems: Vec::new(), must_repeat: true }
                 }
-                Err(error) => (vec![error.message], true),
+                Err(error) => AttemptReport { problems: vec![error.message], must_repeat: true },
             };
+
             failures = if problems.is_empty() { 0 } else { failures.saturating_add(1) };
             if failures == 0 || failures >= REPORTED_AFTER {
                 self.report_problems(&mut reported, problems).await;
@@ -92,15 +109,20 @@ impl Vms {
             if failures == 0 && !must_repeat {
                 return;
             }
+
+            // A new request ends the wait, and resets the backoff.
             match timeout(RETRY.wait(attempts), self.0.recovery.requested.notified()).await {
-                Ok(()) => (attempts, is_needed) = (0, true),
+                Ok(()) => {
+                    attempts = 0;
+                    trigger = Trigger::Request;
+                }
                 Err(_) => attempts = attempts.saturating_add(1),
             }
         }
     }
 
-    /// Returns the problems, and whether another worker is still at work.
-    async fn attempt_recovery(&self) -> Result<(Vec<String>, bool), VmError> {
+    /// Runs one recovery worker, and ends the identities of the VMs that it reports as removed.
+    async fn attempt_recovery(&self) -> Result<AttemptReport, VmError> {
         let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
         let helper = self.0.guests.helper();
         let context = settings.context_with(|_| true);
@@ -113,31 +135,38 @@ impl Vms {
         if has_migrations {
             self.request_settlement();
         }
-        let mut removed = Vec::from_iter(removed.iter().map(guest_key));
+
+        let mut removed: Vec<_> = removed.iter().map(guest_key).collect();
         if !removed.is_empty() {
             let guests = &self.0.guests;
             guests
-                .wait_for_listing(Engine::Libvirt, |all| {
-                    removed.iter().all(|it| all.guest(it).is_none())
+                .wait_for_listing(Engine::Libvirt, |inventory| {
+                    removed.iter().all(|key| inventory.guest(key).is_none())
                 })
                 .await;
             // Root may have defined a domain with the same UUID since.
-            removed.retain(|it| guests.inventory().guest(it).is_none());
-            problems
-                .extend(self.end_identities(removed).await.err().map(|error| error.to_string()));
+            removed.retain(|key| guests.inventory().guest(key).is_none());
+            if let Err(error) = self.end_identities(removed).await {
+                problems.push(error.to_string());
+            }
         }
-        Ok((problems, is_busy))
+        Ok(AttemptReport { problems, must_repeat: is_busy })
     }
 
+    /// Records a task and updates the notice, unless these problems are already `reported`.
     /// Everyone sees a notice, so only the task names storages and VMs.
     async fn report_problems(&self, reported: &mut Vec<String>, problems: Vec<String>) {
         if *reported == problems {
             return;
         }
-        problems.iter().for_each(|why| warn!("work on a VM or an image is unfinished: {why}"));
-        let (status, output) = match problems.is_empty() {
-            true => (TaskStatus::Ok, "the interrupted work was finished or undone".to_owned()),
-            false => (TaskStatus::Failed, problems.join("\n")),
+        for why in &problems {
+            warn!("work on a VM or an image is unfinished: {why}");
+        }
+
+        let (status, output) = if problems.is_empty() {
+            (TaskStatus::Ok, "the interrupted work was finished or undone".to_owned())
+        } else {
+            (TaskStatus::Failed, problems.join("\n"))
         };
         let task =
             TaskRecord::new("guest.recover", &self.0.node.name(), "settings/storage".to_owned());

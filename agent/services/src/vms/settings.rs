@@ -1,4 +1,6 @@
 //! The storages and networks of the cluster, with their state on this node.
+//!
+//! A worker gets its settings with its request, in a [`VmContext`] that is built here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +21,8 @@ use crate::apply::{NetworkState, Programs};
 
 const STORAGES: &str = "storage/";
 
-/// How long a request waits for a storage or a network that is being set up, and how often it looks.
+/// How long a request waits for a storage or a network that is being set up, and how often it
+/// looks.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(5);
 const PENDING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -61,8 +64,9 @@ impl Vms {
     pub async fn settings(&self) -> Result<VmSettings, ApiError> {
         let mut settings = VmSettings { node: self.0.node.name(), ..VmSettings::default() };
         let Some(membership) = self.0.node.membership() else { return Ok(settings) };
-        (settings.node_id, settings.cluster) =
-            (membership.me.to_string(), membership.datacenter.to_string());
+        settings.node_id = membership.me.to_string();
+        settings.cluster = membership.datacenter.to_string();
+
         let roster = membership.roster();
         let me = membership.me;
         let programs = self.0.programs.clone();
@@ -103,16 +107,16 @@ impl VmSettings {
     /// Returns a context that also has the storages that are not active, but `is_needed`. A VM must
     /// be removable from a storage that has failed because it is full.
     pub fn context_with(&self, is_needed: impl Fn(&str) -> bool) -> VmContext {
-        let storages = self.storages.values().filter(|it| match it.status.state {
+        let storages = self.storages.values().filter(|entry| match entry.status.state {
             StorageState::Active => true,
             StorageState::Disabled => false,
-            _ => is_needed(&it.storage.id),
+            _ => is_needed(&entry.storage.id),
         });
         VmContext {
             node: self.node.clone(),
             node_id: self.node_id.clone(),
             cluster: self.cluster.clone(),
-            storages: storages.map(|it| it.storage.clone()).collect(),
+            storages: storages.map(|entry| entry.storage.clone()).collect(),
             mac_prefix: self.mac_prefix.clone(),
             is_dry_run: false,
         }
@@ -122,8 +126,8 @@ impl VmSettings {
     pub fn active_storages(&self) -> impl Iterator<Item = &VmStorage> {
         self.storages
             .values()
-            .filter(|it| it.status.state == StorageState::Active)
-            .map(|it| &it.storage)
+            .filter(|entry| entry.status.state == StorageState::Active)
+            .map(|entry| &entry.storage)
     }
 
     /// Returns a storage, whatever its state on this node.
@@ -131,13 +135,13 @@ impl VmSettings {
     /// # Errors
     /// It does not exist.
     pub fn defined_storage(&self, id: &str) -> Result<&VmStorage, ApiError> {
-        self.storages.get(id).map(|it| &it.storage).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("there is no storage {:?}", format!("{id:.80}")),
-            )
-            .hint("`peerage storage list` shows the state of each storage")
-        })
+        let Some(entry) = self.storages.get(id) else {
+            let shortened_id = format!("{id:.80}");
+            let message = format!("there is no storage {:?}", shortened_id);
+            return Err(ApiError::new(ErrorCode::NotFound, message)
+                .hint("`peerage storage list` shows the state of each storage"));
+        };
+        Ok(&entry.storage)
     }
 
     /// Returns a storage that is active on this node.
@@ -160,7 +164,7 @@ impl VmSettings {
 
     /// Returns whether a storage is enabled on a node.
     pub fn is_storage_enabled(&self, id: &str, roster: &Roster, node: &NodeId) -> bool {
-        self.storages.get(id).is_some_and(|it| applies_to_node(&it.fields, roster, node))
+        self.storages.get(id).is_some_and(|entry| applies_to_node(&entry.fields, roster, node))
     }
 
     /// Returns the free bytes of a storage at its last probe.
@@ -171,15 +175,18 @@ impl VmSettings {
 
     /// Finds a network by the name of its bridge, or else by its ID.
     pub fn network(&self, name: &str) -> Option<&VmNetwork> {
-        let by_id = || self.networks.iter().find(|it| it.id == name);
-        self.networks.iter().find(|it| it.bridge == name).or_else(by_id)
+        if let Some(network) = self.networks.iter().find(|network| network.bridge == name) {
+            return Some(network);
+        }
+        self.networks.iter().find(|network| network.id == name)
     }
 
     /// Checks that a network is active on this node.
     ///
     /// # Errors
-    /// It is not.
-    pub fn check_network(&self, VmNetwork { id, state, .. }: &VmNetwork) -> Result<(), ApiError> {
+    /// The network is still being set up, or has failed.
+    pub fn check_network(&self, network: &VmNetwork) -> Result<(), ApiError> {
+        let VmNetwork { id, state, .. } = network;
         let node = &self.node;
         let message = match state {
             NetworkState::Active => return Ok(()),
@@ -189,23 +196,28 @@ impl VmSettings {
         Err(ApiError::new(ErrorCode::Refused, message))
     }
 
+    /// Returns whether a storage or a network at `path` is still being set up on this node.
     pub(super) fn is_pending(&self, path: &str) -> bool {
-        let names = |section, id: &str| {
-            path.strip_prefix(section).is_some_and(|it: &str| it.is_empty() || it == id)
-        };
-        let mut storages = self.storages.iter().filter(|(id, _)| names(STORAGES, id));
-        let mut networks = self
-            .networks
-            .iter()
-            .filter(|it| names(network::SECTION, &it.id) || names(network::SECTION, &it.bridge));
-        storages.any(|(_, it)| it.status.state == StorageState::Pending)
-            || networks.any(|it| it.state == NetworkState::Pending)
+        let has_pending_storage = self.storages.iter().any(|(id, entry)| {
+            path_covers(path, STORAGES, id) && entry.status.state == StorageState::Pending
+        });
+        let has_pending_network = self.networks.iter().any(|VmNetwork { id, bridge, state }| {
+            let is_covered = path_covers(path, network::SECTION, id)
+                || path_covers(path, network::SECTION, bridge);
+            is_covered && *state == NetworkState::Pending
+        });
+        has_pending_storage || has_pending_network
     }
+}
+
+/// Returns whether `path` names the whole `section`, or the document `id` in that section.
+fn path_covers(path: &str, section: &str, id: &str) -> bool {
+    path.strip_prefix(section).is_some_and(|rest| rest.is_empty() || rest == id)
 }
 
 fn read_options(replica: &Replica, roster: &Roster) -> Option<Value> {
     let path = Path::setting("options").ok()?;
-    let fields = replica.document(&path).map(|it| effective_fields(&path, it, roster));
+    let fields = replica.document(&path).map(|document| effective_fields(&path, document, roster));
     deserialize_document(path.as_str(), fields.unwrap_or_default()).ok()
 }
 
@@ -215,19 +227,25 @@ fn read_storages(
     me: &NodeId,
     programs: &Programs,
 ) -> BTreeMap<String, StorageEntry> {
-    let entries = replica.documents(STORAGES).filter_map(|(path, document)| {
-        let id = path.as_str().strip_prefix(STORAGES)?;
+    let mut entries = BTreeMap::new();
+    for (path, document) in replica.documents(STORAGES) {
+        let Some(id) = path.as_str().strip_prefix(STORAGES) else { continue };
         let fields = effective_fields(path, document, roster);
-        let status = match applies_to_node(&fields, roster, me) {
-            true => programs.storage_status(path.as_str(), roster.name_of(me)),
-            false => StorageOnNode::new(roster.name_of(me), StorageState::Disabled, None),
+        let status = if applies_to_node(&fields, roster, me) {
+            programs.storage_status(path.as_str(), roster.name_of(me))
+        } else {
+            StorageOnNode::new(roster.name_of(me), StorageState::Disabled, None)
         };
-        let storage = VmStorage::from_fields(id, &Value::from_iter(fields.clone()));
-        (!fields.is_empty()).then(|| (id.to_owned(), StorageEntry { storage, fields, status }))
-    });
-    entries.collect()
+        let object: Value = fields.clone().into_iter().collect();
+        let storage = VmStorage::from_fields(id, &object);
+        if !fields.is_empty() {
+            entries.insert(id.to_owned(), StorageEntry { storage, fields, status });
+        }
+    }
+    entries
 }
 
+/// Reads the vnets and bridges that are enabled on this node.
 fn read_networks(
     replica: &Replica,
     roster: &Roster,
@@ -235,13 +253,19 @@ fn read_networks(
     programs: &Programs,
 ) -> Vec<VmNetwork> {
     let documents = read_documents(replica, roster);
-    let host = roster.member(me).map(Host::from_member);
+    let Some(host) = roster.member(me).map(Host::from_member) else { return Vec::new() };
     let nodes = nodes_by_document(&documents);
-    let networks = bridge_names(&documents).into_iter().filter_map(|(id, bridge)| {
-        host.as_ref()?.is_among(nodes.get(id.as_str())?.as_deref()).then_some(())?;
-        let path = Path::setting(&format!("{}{id}", network::SECTION)).ok()?;
-        let state = programs.network_state(&path, replica.document(&path)?.stamp());
-        Some(VmNetwork { id, bridge, state })
-    });
-    networks.collect()
+
+    let mut networks = Vec::new();
+    for (id, bridge) in bridge_names(&documents) {
+        let Some(enabled_nodes) = nodes.get(id.as_str()) else { continue };
+        if !host.is_among(enabled_nodes.as_deref()) {
+            continue;
+        }
+        let Ok(path) = Path::setting(&format!("{}{id}", network::SECTION)) else { continue };
+        let Some(document) = replica.document(&path) else { continue };
+        let state = programs.network_state(&path, document.stamp());
+        networks.push(VmNetwork { id, bridge, state });
+    }
+    networks
 }

@@ -20,7 +20,7 @@ impl Vms {
     /// Lists the snapshots of a guest.
     ///
     /// # Errors
-    /// Its engine has none, or root does not allow them.
+    /// The guest's engine has no snapshots, or root does not allow them.
     pub async fn list_snapshots(&self, guest: &Guest) -> Result<SnapshotList, ApiError> {
         let Guest { engine, name, .. } = guest;
         if !SNAPSHOT_ENGINES.contains(engine) {
@@ -29,15 +29,15 @@ impl Vms {
                 format!("{engine} guests have no snapshots"),
             ));
         }
+
         if let Some(id) = vm_id(guest) {
-            return match self
-                .query(VmRequest::ListSnapshots(id), self.settings().await?.context())
-                .await?
-            {
+            let context = self.settings().await?.context();
+            return match self.query(VmRequest::ListSnapshots(id), context).await? {
                 VmOutcome::Snapshots(list) => Ok(list),
                 _ => Err(unexpected_outcome()),
             };
         }
+
         let outcome = self.0.guests.perform(&GuestOperation::ListSnapshots(guest.into())).await;
         let GuestOutcome::ListSnapshots(mut list) = outcome.map_err(engine_error)? else {
             return Err(unexpected_outcome());
@@ -72,10 +72,14 @@ impl Vms {
         change: SnapshotChange,
         user: &str,
     ) -> Result<String, ApiError> {
-        match vm_id(&guest) {
-            Some(id) => _ = self.plan_snapshot_change(id, change.clone()).await?,
-            None => self.list_snapshots(&guest).await?.check(&change).map_err(vm_error)?,
+        // Refuse an impossible change before a task is recorded for it.
+        if let Some(id) = vm_id(&guest) {
+            self.plan_snapshot_change(id, change.clone()).await?;
+        } else {
+            let snapshots = self.list_snapshots(&guest).await?;
+            snapshots.check(&change).map_err(vm_error)?;
         }
+
         let Guest { engine, name, .. } = &guest;
         let snapshot = change.name();
         let (action, summary) = match &change {
@@ -97,6 +101,7 @@ impl Vms {
                 ("snapshot.remove", format!("the snapshot {snapshot} of {name} was deleted"))
             }
         };
+
         let target = format!("{}/{engine}:{name}", self.0.node.name());
         let task =
             TaskRecord::new(action, &target, format!("guest/{engine}/{}", guest.key())).by(user);
@@ -120,9 +125,8 @@ impl Vms {
         let is_rollback = matches!(change, SnapshotChange::Rollback(_));
         if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
-            is_running =
-                into_vm(self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?)?
-                    .running;
+            let outcome = self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?;
+            is_running = into_vm(outcome)?.running;
         } else {
             let operation = GuestOperation::ChangeSnapshots(EngineSnapshot {
                 guest: guest.into(),
@@ -131,23 +135,33 @@ impl Vms {
             });
             self.0.guests.perform(&operation).await.map_err(engine_error)?;
         }
-        // The guest was paused or restarted meanwhile, and the next command must not find it so.
-        let is_current = |listed: &Guest| match is_rollback && is_running {
-            true => listed.state == State::Running && listed.pid != guest.pid,
-            false => listed.state == guest.state,
+
+        // The change may have paused or restarted the guest. Wait until the list of guests has
+        // caught up, so that the user's next command does not see that intermediate state.
+        let was_restarted = is_rollback && is_running;
+        let is_current = |listed: &Guest| {
+            if was_restarted {
+                listed.state == State::Running && listed.pid != guest.pid
+            } else {
+                listed.state == guest.state
+            }
         };
         self.0
             .guests
-            .wait_for_listing(guest.engine, |all| {
-                all.guest(&guest.full_key()).is_some_and(is_current)
+            .wait_for_listing(guest.engine, |inventory| {
+                inventory.guest(&guest.full_key()).is_some_and(is_current)
             })
             .await;
         Ok(())
     }
 }
 
+/// Returns the UUID of a libvirt guest, and `None` for a guest of another engine.
 pub(super) fn vm_id(guest: &Guest) -> Option<VmId> {
-    guest.id.parse().ok().filter(|_| guest.engine == Engine::Libvirt)
+    if guest.engine != Engine::Libvirt {
+        return None;
+    }
+    guest.id.parse().ok()
 }
 
 fn engine_error(error: GuestError) -> ApiError {

@@ -29,6 +29,7 @@ const QUERIES_MAX: usize = 4;
 pub(super) struct QueryLimits(Mutex<BTreeMap<String, Arc<Semaphore>>>);
 
 impl QueryLimits {
+    /// Returns the semaphore of the storages or the VM that a request is about.
     fn semaphore_for(&self, request: &VmRequest) -> Arc<Semaphore> {
         let key = match request {
             VmRequest::ListImages(storage) => storage.clone(),
@@ -36,9 +37,10 @@ impl QueryLimits {
                 image.storage().to_owned()
             }
             VmRequest::Create(_, options) => {
-                let disks = options.disks.iter().filter_map(|it| it.storage.as_deref());
-                let images = options.image.iter().chain(&options.iso).map(|it| it.storage());
-                Vec::from_iter(disks.chain(images)).join(",")
+                let disks = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
+                let images = options.image.iter().chain(&options.iso).map(|image| image.storage());
+                let storages: Vec<_> = disks.chain(images).collect();
+                storages.join(",")
             }
             VmRequest::Backup(request) => request.storage().to_owned(),
             VmRequest::Change(id, _)
@@ -50,9 +52,11 @@ impl QueryLimits {
             | VmRequest::Adopt(id) => id.to_string(),
             _ => String::new(),
         };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
-        all.entry(key).or_insert_with(|| Arc::new(Semaphore::new(QUERIES_MAX))).clone()
+
+        let mut semaphores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Drop the semaphores that no query holds or waits for.
+        semaphores.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+        semaphores.entry(key).or_insert_with(|| Arc::new(Semaphore::new(QUERIES_MAX))).clone()
     }
 }
 
@@ -71,18 +75,29 @@ impl Vms {
         let query = async {
             let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
             let (events, _input) = self.start_worker(request, context).await?;
-            let result = spawn(async move {
+            // This task outlives a timeout, so that a hung worker keeps its permit.
+            let task = spawn(async move {
                 let _permit = permit;
                 wait_for_result(events).await
             });
-            self.finish(result.await.map_err(|_| unexpected_outcome())?)
+            let result = task.await.map_err(|_| unexpected_outcome())?;
+            self.finish(result)
         };
-        timeout(limit, query).await.unwrap_or_else(|_| {
-            let node = self.0.node.name();
-            let limit = HumanDuration(limit);
-            let message = format!("libvirt or a storage on {node} has not answered within {limit}, and nothing was changed");
-            Err(ApiError::new(ErrorCode::Failed, message).hint("`peerage storage list` shows the state of each storage"))
-        })
+        match timeout(limit, query).await {
+            Ok(result) => result,
+            Err(_) => Err(self.query_timeout_error(limit)),
+        }
+    }
+
+    fn query_timeout_error(&self, limit: Duration) -> ApiError {
+        let node = self.0.node.name();
+        let limit = HumanDuration(limit);
+        let message = format!(
+            "libvirt or a storage on {node} has not answered within {limit}, and nothing was \
+             changed"
+        );
+        ApiError::new(ErrorCode::Failed, message)
+            .hint("`peerage storage list` shows the state of each storage")
     }
 
     /// Like [`query`](Self::query), for a request that returns a VM.
@@ -122,6 +137,7 @@ impl Vms {
         let mut input = Some(input);
         loop {
             tokio::select! {
+                // Dropping the input cancels the worker.
                 () = job.cancelled(), if input.is_some() => input = None,
                 event = events.next() => match event {
                     VmEvent::Output(line) => job.report(&line),
