@@ -1,4 +1,7 @@
 //! Opens a volume with its backing files, and checks that they are the chain that the spec has.
+//!
+//! A qcow2 header can name any file as its backing file. Without this check, whoever can write to a
+//! storage could make QEMU read other files of this host.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -6,7 +9,7 @@ use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, ImageFormat};
 use peerage_vm::image_header::{HEADER_BYTES, check_qcow2, l1_table};
-use peerage_vm::spec::{Chain, Volume};
+use peerage_vm::spec::{Base, Chain, Volume};
 use peerage_vm::{Result, fail};
 use ring::digest::{SHA256, digest};
 use rustix::fs::OFlags;
@@ -17,6 +20,12 @@ use crate::error::AtPath as _;
 /// The largest L1 table that QEMU opens.
 const L1_BYTES_MAX: u64 = 32 << 20;
 
+/// The size of an entry of the L1 table. Its first byte holds flags, and no part of the offset.
+const L1_ENTRY_BYTES: usize = 8;
+
+/// How much of a digest a fingerprint keeps. Any JSON reader keeps a number of this size exact.
+const FINGERPRINT_BYTES: usize = 6;
+
 /// An open volume or backing file.
 pub(crate) struct Layer {
     pub(crate) file: File,
@@ -26,6 +35,7 @@ pub(crate) struct Layer {
     pub(crate) size: ByteSize,
 }
 
+/// Opens a file, or the device of a logical volume. An inactive logical volume is activated first.
 pub(crate) fn open_volume(volume: &Volume, flags: OFlags) -> Result<File> {
     match volume {
         Volume::File(file) => files::open(file, flags),
@@ -42,40 +52,59 @@ pub(crate) fn open_volume(volume: &Volume, flags: OFlags) -> Result<File> {
 /// Returns the first bytes of a file or device, and its length.
 pub(crate) fn read_header(mut file: &File, path: &str) -> Result<(Vec<u8>, u64)> {
     let mut header = Vec::with_capacity(HEADER_BYTES);
-    file.rewind()
-        .and_then(|()| file.take(HEADER_BYTES as u64).read_to_end(&mut header))
-        .at(path)?;
-    Ok((header, file.seek(SeekFrom::End(0)).at(path)?))
+    file.rewind().at(path)?;
+    file.take(HEADER_BYTES as u64).read_to_end(&mut header).at(path)?;
+    let length = file.seek(SeekFrom::End(0)).at(path)?;
+    Ok((header, length))
 }
 
-/// Returns the layers from the top down, if no header names any other file.
+/// Opens the layers of a chain, from the top down. Fails if a base has changed, or if a header
+/// names any file other than the next layer.
 pub(crate) fn open_verified(chain: &Chain) -> Result<Vec<Layer>> {
-    let bases = chain
-        .bases
-        .iter()
-        .map(|it| (Volume::File(it.file.clone()), it.format, Some(it.fingerprint)));
-    let mut layers = Vec::new();
-    for (volume, format, expected) in
-        [(chain.volume.clone(), chain.format, None)].into_iter().chain(bases)
-    {
-        let file = open_volume(&volume, OFlags::RDONLY)?;
-        let path = volume.path();
-        let (header, mut size) = read_header(&file, &path)?;
-        if expected.is_some() && expected != Some(fingerprint(&file, &path, format)?) {
-            fail!(
-                Refused,
-                "{path} has changed since a disk was linked to it: put the original file back"
-            );
-        }
-        if format == ImageFormat::Qcow2 {
-            let below = volume.as_file().zip(chain.bases.get(layers.len()));
-            let backing = below.map(|(own, base)| own.backing_name(&base.file));
-            size = check_qcow2(&header, backing.as_deref())
-                .or_else(|why| fail!(Refused, "{path} cannot be used: {why}"))?;
-        }
-        layers.push(Layer { file, path, format, size: ByteSize(size) });
+    let top = open_layer(&chain.volume, chain.format, None, chain.bases.first())?;
+    let mut layers = vec![top];
+    for (index, base) in chain.bases.iter().enumerate() {
+        let volume = Volume::File(base.file.clone());
+        let next_base = chain.bases.get(index + 1);
+        layers.push(open_layer(&volume, base.format, Some(base.fingerprint), next_base)?);
     }
     Ok(layers)
+}
+
+/// Opens one layer read-only, and checks its fingerprint and its header.
+fn open_layer(
+    volume: &Volume,
+    format: ImageFormat,
+    expected_fingerprint: Option<u64>,
+    next_base: Option<&Base>,
+) -> Result<Layer> {
+    let file = open_volume(volume, OFlags::RDONLY)?;
+    let path = volume.path();
+    let (header, mut size) = read_header(&file, &path)?;
+
+    if let Some(expected) = expected_fingerprint
+        && expected != fingerprint(&file, &path, format)?
+    {
+        fail!(
+            Refused,
+            "{path} has changed since a disk was linked to it: put the original file back"
+        );
+    }
+
+    if format == ImageFormat::Qcow2 {
+        let backing = if let Some(overlay) = volume.as_file()
+            && let Some(base) = next_base
+        {
+            Some(overlay.backing_name(&base.file))
+        } else {
+            None
+        };
+        size = match check_qcow2(&header, backing.as_deref()) {
+            Ok(virtual_size) => virtual_size,
+            Err(why) => fail!(Refused, "{path} cannot be used: {why}"),
+        };
+    }
+    Ok(Layer { file, path, format, size: ByteSize(size) })
 }
 
 /// Returns the size that a guest sees now.
@@ -83,20 +112,25 @@ pub(crate) fn observed_size(chain: &Chain) -> Result<ByteSize> {
     Ok(open_verified(chain)?[0].size)
 }
 
-/// Returns the length of a raw file, or a digest of the L1 table of a qcow2 image. Taking a snapshot
-/// changes the latter's length and flags, but only a revert or another image changes the offsets.
+/// Returns the length of a raw file, or a digest of the offsets in the L1 table of a qcow2 image.
+///
+/// Taking a snapshot changes the length of a qcow2 file and the flags in its table, so neither
+/// counts. The offsets change only if the image is reverted or replaced.
 pub(crate) fn fingerprint(mut file: &File, path: &str, format: ImageFormat) -> Result<u64> {
     let (header, length) = read_header(file, path)?;
-    let Some((offset, bytes)) = l1_table(&header).filter(|_| format == ImageFormat::Qcow2) else {
+    if format != ImageFormat::Qcow2 {
         return Ok(length);
-    };
+    }
+    let Some((table_offset, table_bytes)) = l1_table(&header) else { return Ok(length) };
+
     let mut table = Vec::new();
-    file.seek(SeekFrom::Start(offset))
-        .and_then(|_| file.take(bytes.min(L1_BYTES_MAX)).read_to_end(&mut table))
-        .at(path)?;
-    table.iter_mut().step_by(8).for_each(|flags| *flags = 0);
-    // Six bytes, so that any JSON reader keeps the number exact.
-    Ok(digest(&SHA256, &table).as_ref()[..6]
-        .iter()
-        .fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+    file.seek(SeekFrom::Start(table_offset)).at(path)?;
+    file.take(table_bytes.min(L1_BYTES_MAX)).read_to_end(&mut table).at(path)?;
+    for flags in table.iter_mut().step_by(L1_ENTRY_BYTES) {
+        *flags = 0;
+    }
+
+    let hash = digest(&SHA256, &table);
+    let big_endian = &hash.as_ref()[..FINGERPRINT_BYTES];
+    Ok(big_endian.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use super::chain::read_header;
 use super::files;
 use crate::error::{AtPath as _, optional};
-use crate::state::Record;
 use crate::worker::Worker;
 
 /// The directory of the claims, which no setting can move.
@@ -37,20 +36,27 @@ pub(crate) struct Claim {
     pub(crate) files: BTreeSet<String>,
 }
 
+/// The bases and CD images that a VM uses in the directory of one storage.
+struct UsedFiles<'s> {
+    dir: &'s StorageDir,
+    files: BTreeSet<String>,
+}
+
 /// Takes the storage's lock, which orders new claims and removals on all hosts.
 pub(crate) fn lock(dir: &StorageDir) -> Result<File> {
     let file = dir.file(format!("{DIR}/lock"));
     let opened = files::open(&file, OFlags::RDWR | OFlags::CREATE)?;
-    opened.lock().at(file.path()).map(|()| opened)
+    opened.lock().at(file.path())?;
+    Ok(opened)
 }
 
-/// Claims what any of these specs of one VM uses.
+/// Claims the bases and CD images that any of `specs` uses. All specs must be of the same VM.
 pub(crate) fn claim(specs: &[&VmSpec], node: &str) -> Result<()> {
-    for (dir, used) in used_files(specs).into_values() {
-        let claim = Claim { node: node.to_owned(), vm: specs[0].name.clone(), files: used };
-        let written =
-            lock(dir).and_then(|_lock| files::write_json(&claim_file(dir, &specs[0].id), &claim));
-        // A CD may be on a read-only share, and a VM starts without it.
+    for UsedFiles { dir, files } in used_files(specs).into_values() {
+        let claim = Claim { node: node.to_owned(), vm: specs[0].name.clone(), files };
+        let written = write_claim(dir, &specs[0].id, &claim);
+        // Only the claim on a base must succeed. A CD may be on a read-only share, and a VM starts
+        // without its CD.
         if has_bases(specs, dir) {
             written?;
         }
@@ -58,13 +64,20 @@ pub(crate) fn claim(specs: &[&VmSpec], node: &str) -> Result<()> {
     Ok(())
 }
 
+fn write_claim(dir: &StorageDir, vm: &VmId, claim: &Claim) -> Result<()> {
+    let _lock = lock(dir)?;
+    files::write_json(&claim_file(dir, vm), claim)
+}
+
 /// Removes the claims of `former` on the storages that `spec` does not use.
 pub(crate) fn release(former: &VmSpec, spec: Option<&VmSpec>) -> Result<()> {
-    let kept = used_files(spec.as_slice());
-    for (_, (dir, _)) in
-        used_files(&[former]).into_iter().filter(|(root, _)| !kept.contains_key(root))
-    {
+    let still_used = used_files(spec.as_slice());
+    for (root, UsedFiles { dir, .. }) in used_files(&[former]) {
+        if still_used.contains_key(root) {
+            continue;
+        }
         let removed = files::remove_json(&claim_file(dir, &former.id));
+        // As in `claim`, a storage that only holds the CD may be read-only.
         if has_bases(&[former], dir) {
             removed?;
         }
@@ -72,12 +85,14 @@ pub(crate) fn release(former: &VmSpec, spec: Option<&VmSpec>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the claims on a storage, each with its file. One that cannot be read is an error.
+/// Returns the claims on a storage, each with its file. An unreadable claim is an error.
 pub(crate) fn claims(dir: &StorageDir) -> Result<Vec<(FileRef, Claim)>> {
     let mut claims = Vec::new();
     for name in files::list(dir, DIR)?.iter().filter(|name| name.ends_with(EXTENSION)) {
         let file = dir.file(format!("{DIR}/{name}"));
-        claims.extend(optional(files::read_json(&file))?.map(|claim| (file, claim)));
+        if let Some(claim) = optional(files::read_json(&file))? {
+            claims.push((file, claim));
+        }
     }
     Ok(claims)
 }
@@ -89,28 +104,36 @@ pub(crate) fn check_unused(
     volumes: &[&Volume],
     owner: Option<&VmId>,
 ) -> Result<()> {
-    for file in volumes.iter().filter_map(|it| it.as_file()) {
-        let mut users = claims(&file.dir)?;
-        users.retain(|(_, claim)| claim.files.contains(&file.file));
-        if let Some((record, Claim { node, .. })) = users.first() {
-            let vm = record.split().1.trim_end_matches(EXTENSION);
-            let user = format!("{node:.64}/{vm:.64}").escape_debug().to_string();
-            let more =
-                if users.len() > 1 { format!(" (+{})", users.len() - 1) } else { String::new() };
-            fail!(
-                Refused,
-                "{} is used by {}: remove each linked clone, or eject the CD; if that VM is gone \
-                 for good, delete {}",
-                file.path(),
-                user + &more,
-                record.path()
-            );
-        }
+    for file in volumes.iter().filter_map(|volume| volume.as_file()) {
+        check_unclaimed(file)?;
     }
     check_other_vms(worker, volumes, owner)
 }
 
-/// Checks the records and the domains of this host.
+/// Checks that no claim on a file's storage lists the file.
+fn check_unclaimed(file: &FileRef) -> Result<()> {
+    let mut users = claims(&file.dir)?;
+    users.retain(|(_, claim)| claim.files.contains(&file.file));
+    let Some((record, Claim { node, .. })) = users.first() else { return Ok(()) };
+
+    let (_, record_name) = record.split();
+    let vm = record_name.trim_end_matches(EXTENSION);
+    // These names come from the storage, so they are truncated and escaped.
+    let mut used_by = format!("{node:.64}/{vm:.64}").escape_debug().to_string();
+    if users.len() > 1 {
+        used_by += &format!(" (+{})", users.len() - 1);
+    }
+    fail!(
+        Refused,
+        "{} is used by {}: remove each linked clone, or eject the CD; if that VM is gone for \
+         good, delete {}",
+        file.path(),
+        used_by,
+        record.path()
+    )
+}
+
+/// Checks that no VM on this host, other than `owner`, uses any of these volumes.
 pub(crate) fn check_other_vms(
     worker: &Worker,
     volumes: &[&Volume],
@@ -120,9 +143,19 @@ pub(crate) fn check_other_vms(
     {
         return Ok(());
     }
-    for id in worker.state.list(RECORD_EXTENSION)?.iter().filter(|id| Some(*id) != owner) {
-        for spec in worker.state.read(id)?.iter().flat_map(Record::specs) {
-            if let Some(disk) = volumes.iter().find_map(|it| spec.disk_at(&it.path())) {
+    check_other_records(worker, volumes, owner)?;
+    check_other_domains(worker, volumes, owner)
+}
+
+/// Checks the specs in this host's records, including those of unfinished transactions.
+fn check_other_records(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
+    for id in worker.state.list(RECORD_EXTENSION)? {
+        if Some(&id) == owner {
+            continue;
+        }
+        let Some(record) = worker.state.read(&id)? else { continue };
+        for spec in record.specs() {
+            if let Some(disk) = volumes.iter().find_map(|volume| spec.disk_at(&volume.path())) {
                 fail!(
                     Refused,
                     "{} is {} of the VM {}: release it there with --remove-disk and --keep-disks",
@@ -133,55 +166,72 @@ pub(crate) fn check_other_vms(
             }
         }
     }
-    for (id, _) in worker.libvirt.call(async |it| it.list().await)? {
-        let Some(state) = worker.libvirt.state(&id)?.filter(|_| Some(&id) != owner) else {
+    Ok(())
+}
+
+/// Checks libvirt's domains, including the foreign ones, which peerage does not manage.
+fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
+    for (id, _) in worker.libvirt.call(async |libvirt| libvirt.list().await)? {
+        let Some(state) = worker.libvirt.state(&id)? else { continue };
+        if Some(&id) == owner {
             continue;
-        };
+        }
+
         let is_managed = matches!(worker.state.read(&id), Ok(Some(_)));
         for xml in state.live_xml.iter().chain([&state.xml]) {
             let domain = Domain::parse(xml)?;
-            let foreign = if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
-            let is_used = |path: &String| {
-                domain.sources.contains(path)
-                    || fs::canonicalize(path).is_ok_and(|it| foreign.contains(&it))
-            };
-            if let Some(path) = volumes.iter().map(|it| it.path()).find(is_used) {
-                fail!(
-                    Refused,
-                    "{path} is also used by the VM {name}: detach it there first",
-                    name = id
-                );
+            let real_sources = if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
+            for volume in volumes {
+                let path = volume.path();
+                let is_used = domain.sources.contains(&path)
+                    || fs::canonicalize(&path).is_ok_and(|real| real_sources.contains(&real));
+                if is_used {
+                    fail!(
+                        Refused,
+                        "{path} is also used by the VM {name}: detach it there first",
+                        name = id
+                    );
+                }
             }
         }
     }
     Ok(())
 }
 
-/// Returns the real paths of a foreign domain's files. Its definition need not list backing files.
+/// Returns the real paths of a foreign domain's files. The definition need not list the backing
+/// files, so their names are read from the headers.
 fn resolved_sources(domain: &Domain) -> BTreeSet<PathBuf> {
-    let backing = |path: &Path| {
-        let file = rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, 0.into()).ok()?;
-        let (header, _) = read_header(&file.into(), "").ok()?;
-        Some(path.with_file_name(str::from_utf8(backing_name(&header).ok()??).ok()?))
-    };
-    let overlays = domain.disks.iter().filter(|disk| disk.format == ImageFormat::Qcow2);
-    let chains = overlays.flat_map(|it| {
-        std::iter::successors(Some(PathBuf::from(&it.path)), |it| backing(it)).take(DEPTH_MAX)
-    });
-    chains
-        .chain(domain.sources.iter().map(PathBuf::from))
-        .filter_map(|it| fs::canonicalize(it).ok())
-        .collect()
+    let mut real_paths = BTreeSet::new();
+    for disk in domain.disks.iter().filter(|disk| disk.format == ImageFormat::Qcow2) {
+        let top = PathBuf::from(&disk.path);
+        let layers = std::iter::successors(Some(top), |layer| backing_path(layer)).take(DEPTH_MAX);
+        real_paths.extend(layers.filter_map(|layer| fs::canonicalize(layer).ok()));
+    }
+    real_paths.extend(domain.sources.iter().filter_map(|source| fs::canonicalize(source).ok()));
+    real_paths
 }
 
-/// Returns the files by the directory of their storage, which two storages can share.
-fn used_files<'s>(specs: &[&'s VmSpec]) -> BTreeMap<&'s str, (&'s StorageDir, BTreeSet<String>)> {
-    let mut used = BTreeMap::new();
-    let all = specs.iter().flat_map(|spec| spec.bases().chain(&spec.cd));
-    for FileRef { dir, file } in all.filter(|it| it.dir.storage.is_some()) {
-        used.entry(dir.root.as_str()).or_insert((dir, BTreeSet::new())).1.insert(file.clone());
+/// Returns the backing file that a qcow2 image names, or `None` if it has none or is unreadable.
+fn backing_path(image: &Path) -> Option<PathBuf> {
+    let file = rustix::fs::open(image, OFlags::NONBLOCK | OFlags::CLOEXEC, 0.into()).ok()?;
+    let (header, _) = read_header(&file.into(), "").ok()?;
+    let Ok(Some(name)) = backing_name(&header) else { return None };
+    Some(image.with_file_name(str::from_utf8(name).ok()?))
+}
+
+/// Returns the bases and CD images of the specs, by the root directory of their storage. The key is
+/// not the storage's ID, because two storages can have the same directory.
+fn used_files<'s>(specs: &[&'s VmSpec]) -> BTreeMap<&'s str, UsedFiles<'s>> {
+    let mut by_root = BTreeMap::new();
+    for FileRef { dir, file } in specs.iter().flat_map(|spec| spec.bases().chain(&spec.cd)) {
+        if dir.storage.is_none() {
+            continue;
+        }
+        let root = dir.root.as_str();
+        let used = by_root.entry(root).or_insert(UsedFiles { dir, files: BTreeSet::new() });
+        used.files.insert(file.clone());
     }
-    used
+    by_root
 }
 
 fn has_bases(specs: &[&VmSpec], dir: &StorageDir) -> bool {

@@ -1,4 +1,6 @@
 //! Opens the files on a storage without following symbolic links.
+//!
+//! The worker runs as root, and another host could plant a link to any file of this host.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -22,6 +24,14 @@ use crate::error::{AtPath as _, optional};
 /// Maximum size of peerage's own records on a storage, in bytes.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
+/// The permission bits of one class of users: the owner, the group, or the others.
+const READ: u32 = 0o4;
+const WRITE: u32 = 0o2;
+
+/// The positions of the owner's and the group's permission bits in a mode.
+const OWNER_SHIFT: u32 = 6;
+const GROUP_SHIFT: u32 = 3;
+
 pub(crate) fn mount_table() -> Result<String> {
     let path = "/proc/self/mountinfo";
     Ok(String::from_utf8_lossy(&fs::read(path).at(path)?).into_owned())
@@ -37,10 +47,14 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<O
     {
         fail!(Refused, "nothing is mounted at {at}: see `peerage storage list`");
     }
-    let root = root.or_else(|error| fail!(Refused, "{} is unavailable: {error}", dir.root))?;
-    open_descendant_dir(root, below.as_ref(), creates)
-        .and_then(reopen_readable)
-        .at(dir.file(below).path())
+    let root = match root {
+        Ok(root) => root,
+        Err(error) => fail!(Refused, "{} is unavailable: {error}", dir.root),
+    };
+
+    let path = dir.file(below).path();
+    let descendant = open_descendant_dir(root, below.as_ref(), creates).at(&path)?;
+    reopen_readable(descendant).at(&path)
 }
 
 /// Opens a regular file. With `O_CREAT`, its directory is created too.
@@ -48,7 +62,8 @@ pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
     let (below, name) = file.split();
     let path = file.path();
     let dir = open_dir(&file.dir, below, flags.contains(OFlags::CREATE))?;
-    // Opening a FIFO would block.
+
+    // Opening a FIFO would block, so `O_NONBLOCK` is set until the file is known to be regular.
     let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let opened = match openat(dir, name, flags, 0o600.into()) {
         Err(Errno::LOOP) => fail!(Refused, "{path} is a symbolic link, which is not followed"),
@@ -86,23 +101,33 @@ pub(crate) fn remove(file: &FileRef) -> Result<()> {
 
 /// Removes the directory that contained a file, if it is empty.
 pub(crate) fn remove_parent(file: &FileRef) {
-    let parent = file.dir.file(file.split().0);
-    if let Ok(above) = open_dir(&parent.dir, parent.split().0, false) {
-        let _ = unlinkat(above, parent.split().1, AtFlags::REMOVEDIR);
+    let (parent_path, _) = file.split();
+    let parent = file.dir.file(parent_path);
+    let (grandparent_path, parent_name) = parent.split();
+    if let Ok(grandparent) = open_dir(&parent.dir, grandparent_path, false) {
+        // This is meant to fail if the directory has other files. An empty leftover is harmless.
+        let _ = unlinkat(grandparent, parent_name, AtFlags::REMOVEDIR);
     }
 }
 
-/// Makes the name of a new file and of its directory durable. Not every share can sync a directory.
+/// Syncs the directories between a new file and the root of its storage, to make their entries
+/// durable. Errors are ignored, because not every share can sync a directory.
 pub(crate) fn sync_parents(file: &FileRef) {
     for (end, _) in file.file.rmatch_indices('/') {
-        let _ = open_dir(&file.dir, &file.file[..end], false).map(fsync);
+        if let Ok(ancestor) = open_dir(&file.dir, &file.file[..end], false) {
+            let _ = fsync(ancestor);
+        }
     }
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
     let mut bytes = Vec::new();
-    open(file, OFlags::RDONLY)?.take(RECORD_BYTES_MAX).read_to_end(&mut bytes).at(file.path())?;
-    serde_json::from_slice(&bytes).or_else(|_| fail!(Failed, "{} is damaged", file.path()))
+    let opened = open(file, OFlags::RDONLY)?;
+    opened.take(RECORD_BYTES_MAX).read_to_end(&mut bytes).at(file.path())?;
+    match serde_json::from_slice(&bytes) {
+        Ok(record) => Ok(record),
+        Err(_) => fail!(Failed, "{} is damaged", file.path()),
+    }
 }
 
 /// Replaces a record, unless it is unchanged.
@@ -112,6 +137,7 @@ pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
     if read_json(file).as_ref() == Ok(&value) {
         return Ok(());
     }
+
     let dir = open_dir(&file.dir, below, true)?;
     let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
     replacement
@@ -122,7 +148,9 @@ pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
 
 /// Removes a record, and what an interrupted write has left of it.
 pub(crate) fn remove_json(file: &FileRef) -> Result<()> {
-    remove(&file.dir.file(format!("{}.new", file.file))).and_then(|()| remove(file))
+    let temporary = file.dir.file(format!("{}.new", file.file));
+    remove(&temporary)?;
+    remove(file)
 }
 
 /// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.
@@ -132,8 +160,8 @@ pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
     if mount.has_mandatory_locks() {
         fail!(
             Refused,
-            "the locks of SMB keep QEMU from writing to {}: use NFS, or add the mount option nobrl, \
-             with which no lock stops another host from writing to a disk",
+            "the locks of SMB keep QEMU from writing to {}: use NFS, or add the mount option \
+             nobrl, with which no lock stops another host from writing to a disk",
             mount.path
         );
     }
@@ -158,10 +186,12 @@ pub(crate) fn give_to_qemu(
         return Ok(());
     }
     let opened = open(file, OFlags::RDONLY)?;
-    // A share may ignore or refuse these, so only the result counts.
+    let permissions = if is_writable { READ | WRITE } else { READ };
+
+    // A share may ignore or refuse these calls, so only the check after them counts.
     let _ = fchown(&opened, Some(user), Some(group));
-    let _ = fchmod(&opened, if is_writable { 0o600 } else { 0o400 }.into());
-    if !is_accessible(file, (user, group), if is_writable { 0o6 } else { 0o4 })? {
+    let _ = fchmod(&opened, (permissions << OWNER_SHIFT).into());
+    if !is_accessible(file, (user, group), permissions)? {
         fail!(
             Refused,
             "QEMU runs as the user {user}, who cannot write to {}: export an NFS share with \
@@ -175,14 +205,19 @@ pub(crate) fn give_to_qemu(
 /// Returns whether the mode of a file gives a user these permission bits.
 pub(crate) fn is_accessible(file: &FileRef, (user, group): (u32, u32), bits: u32) -> Result<bool> {
     let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
-    let shift = if metadata.uid() == user {
-        6
+    let granted_bits = if metadata.uid() == user {
+        metadata.mode() >> OWNER_SHIFT
     } else if metadata.gid() == group {
-        3
+        metadata.mode() >> GROUP_SHIFT
     } else {
-        0
+        metadata.mode()
     };
-    Ok(user == 0
-        || (metadata.mode() >> shift) & bits == bits
-        || Mount::containing(&mount_table()?, &file.path()).is_some_and(|it| it.has("noperm")))
+    let is_root = user == 0;
+    if is_root || granted_bits & bits == bits {
+        return Ok(true);
+    }
+
+    // On an SMB share with `noperm`, this host does not check the mode.
+    let table = mount_table()?;
+    Ok(Mount::containing(&table, &file.path()).is_some_and(|mount| mount.has("noperm")))
 }

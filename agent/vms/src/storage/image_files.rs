@@ -14,6 +14,8 @@ use super::{files, locations};
 use crate::error::{AtPath as _, optional};
 use crate::worker::Worker;
 
+const SHA256_HEX_DIGITS: usize = 64;
+
 /// The checksum of an image, which holds while its size and time are unchanged.
 #[derive(Serialize, Deserialize)]
 struct Checksum {
@@ -26,7 +28,7 @@ struct Checksum {
 pub(crate) fn find(worker: &Worker, image: &ImageRef) -> Result<(FileRef, Image)> {
     let file = locations::image_file(worker, image)?;
     match describe(&file, &image.name())? {
-        Some(found) => Ok((file, found)),
+        Some(description) => Ok((file, description)),
         None => fail!(
             NotFound,
             "there is no image {image}: see `peerage image list {}`",
@@ -35,17 +37,27 @@ pub(crate) fn find(worker: &Worker, image: &ImageRef) -> Result<(FileRef, Image)
     }
 }
 
-/// Describes an image, if it exists. Any member can point `content-dirs` at another program's
-/// disks, so outside the usual directories only what peerage has added counts.
+/// Describes an image, if it exists.
+///
+/// Any member can point `content-dirs` at another program's disks. So outside the default
+/// directories, a file counts as an image only if peerage has stored a checksum for it.
 pub(crate) fn describe(file: &FileRef, name: &ImageName) -> Result<Option<Image>> {
     let checksum = files::read_json::<Checksum>(&checksum_file(file)).ok();
-    if checksum.is_none() && file.split().0 != StorageUse::of(name).content().1 {
+    let (dir, _) = file.split();
+    let (_, default_dir) = StorageUse::of(name).content();
+    if checksum.is_none() && dir != default_dir {
         return Ok(None);
     }
-    let Some(image) = optional(read(file, name))? else { return Ok(None) };
-    let checksum =
-        checksum.filter(|it| (it.size, it.modified_ms) == (image.size, image.modified_ms));
-    Ok(Some(Image { sha256: checksum.map(|it| it.sha256).filter(|it| is_sha256(it)), ..image }))
+
+    let Some(mut image) = optional(read(file, name))? else { return Ok(None) };
+    if let Some(checksum) = checksum
+        && checksum.size == image.size
+        && checksum.modified_ms == image.modified_ms
+        && is_sha256(&checksum.sha256)
+    {
+        image.sha256 = Some(checksum.sha256);
+    }
+    Ok(Some(image))
 }
 
 /// Inspects a file as the image `name`.
@@ -53,17 +65,26 @@ pub(crate) fn read(file: &FileRef, name: &ImageName) -> Result<Image> {
     let opened = files::open(file, OFlags::RDONLY)?;
     let (header, length) = read_header(&opened, &file.path())?;
     let metadata = opened.metadata().at(file.path())?;
-    let inspected = inspect(name, &header, length);
-    Ok(Image {
+    let modified_s = u32::try_from(metadata.mtime()).unwrap_or_default();
+
+    let mut image = Image {
         name: name.clone(),
-        format: inspected.as_ref().ok().map(|it| it.0),
-        virtual_size: ByteSize(inspected.as_ref().map_or(length, |it| it.1)),
-        problem: inspected.err().map(|why| why.to_string()),
+        format: None,
+        virtual_size: ByteSize(length),
+        problem: None,
         size: ByteSize(length),
-        modified_ms: u64::from(u32::try_from(metadata.mtime()).unwrap_or_default()) * 1000,
+        modified_ms: u64::from(modified_s) * 1000,
         sha256: None,
         used_by: 0,
-    })
+    };
+    match inspect(name, &header, length) {
+        Ok((format, virtual_size)) => {
+            image.format = Some(format);
+            image.virtual_size = ByteSize(virtual_size);
+        }
+        Err(why) => image.problem = Some(why.to_string()),
+    }
+    Ok(image)
 }
 
 pub(crate) fn write_checksum(file: &FileRef, image: &Image, sha256: &str) -> Result<()> {
@@ -72,10 +93,12 @@ pub(crate) fn write_checksum(file: &FileRef, image: &Image, sha256: &str) -> Res
     files::write_json(&checksum_file(file), &checksum)
 }
 
+/// Returns the hidden file beside an image that holds its checksum.
 pub(crate) fn checksum_file(image: &FileRef) -> FileRef {
-    image.sibling(&format!(".{}.json", image.split().1))
+    let (_, name) = image.split();
+    image.sibling(&format!(".{}.json", name))
 }
 
 pub(crate) fn is_sha256(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|it| it.is_ascii_hexdigit())
+    text.len() == SHA256_HEX_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -1,4 +1,7 @@
-//! Finds the directories and volume groups of the agent's storages, within the allowlist.
+//! Finds the directories and volume groups of storages.
+//!
+//! The list of storages comes from the agent, which is not trusted. So each storage is checked
+//! against the helper's allowlist.
 
 use std::path::Path;
 
@@ -10,42 +13,25 @@ use peerage_vm::{Result, fail};
 use crate::error::AtPath as _;
 use crate::worker::{Worker, is_listed, is_plain_name};
 
-/// Returns a storage that may be put to a use. It does not touch the storage.
+/// Returns the storage `id`, if this node allows it for `purpose`. It does not touch the storage.
 pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Result<&'w VmStorage> {
-    let Some(storage) = worker.context.storages.iter().find(|it| it.id == id) else {
+    let Some(storage) = worker.context.storages.iter().find(|storage| storage.id == id) else {
         fail!(NotFound, "the storage {id} is not active on this node: see `peerage storage list`");
     };
     storage.check_use(purpose)?;
-    let allows_type = |name: &str| worker.policy.types.iter().any(|it| it == name);
-    let (location, is_allowed) = match &storage.backend {
-        StorageBackend::Directory { path, .. } => {
-            let path = path.trim_end_matches('/');
-            let is_in_folder =
-                worker.policy.folders.iter().any(|it| Path::new(path).parent() == Some(it));
-            let is_plain =
-                path.strip_prefix('/').is_some_and(|it| it.split('/').all(is_plain_name));
-            (path, is_in_folder && is_plain && allows_type(&storage.type_name))
-        }
-        StorageBackend::Lvm { group, pool } => {
-            let is_plain = pool.iter().chain([group]).all(|it| is_plain_name(it));
-            (
-                group.as_str(),
-                is_plain && allows_type(if pool.is_some() { "lvmthin" } else { "lvm" }),
-            )
-        }
-        StorageBackend::Unsupported => ("", false),
-    };
-    if !is_allowed {
+
+    let Some(location) = allowed_location(worker, storage) else {
         fail!(
             NotAllowed,
             "this node does not allow the storage {id}: as root, run `peerage helper allow storage`"
         );
-    }
+    };
     if purpose == StorageUse::Backups {
         if !is_listed(&worker.policy.backups.storages, location) {
             fail!(
                 NotAllowed,
-                "this node does not allow backups on the storage {id}: as root, add {location:?} to `storages` of [backups] in helper.toml"
+                "this node does not allow backups on the storage {id}: as root, add {location:?} \
+                 to `storages` of [backups] in helper.toml"
             );
         }
     } else if !is_listed(&worker.policy.vms.storages, location) {
@@ -58,21 +44,51 @@ pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Res
     Ok(storage)
 }
 
+/// Returns the directory or the volume group of a storage, if the helper's policy allows a storage
+/// of that type there.
+fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s str> {
+    let policy = &worker.policy;
+    let allows_type = |name: &str| policy.types.iter().any(|allowed| allowed == name);
+    match &storage.backend {
+        StorageBackend::Directory { path, .. } => {
+            let path = path.trim_end_matches('/');
+            let parent = Path::new(path).parent();
+            let is_in_folder = policy.folders.iter().any(|folder| parent == Some(folder.as_path()));
+            let is_plain = path.strip_prefix('/')?.split('/').all(is_plain_name);
+            let is_allowed = is_in_folder && is_plain && allows_type(&storage.type_name);
+            if is_allowed { Some(path) } else { None }
+        }
+        StorageBackend::Lvm { group, pool } => {
+            let is_plain = is_plain_name(group) && pool.as_deref().is_none_or(is_plain_name);
+            let type_name = if pool.is_some() { "lvmthin" } else { "lvm" };
+            if is_plain && allows_type(type_name) { Some(group.as_str()) } else { None }
+        }
+        StorageBackend::Unsupported => None,
+    }
+}
+
 /// Returns the subdirectory of a storage for a use.
 pub(crate) fn content_dir(worker: &Worker, id: &str, purpose: StorageUse) -> Result<FileRef> {
-    let StorageBackend::Directory { path, mount_point, content_dirs } =
-        &find(worker, id, purpose)?.backend
-    else {
+    let storage = find(worker, id, purpose)?;
+    let StorageBackend::Directory { path, mount_point, content_dirs } = &storage.backend else {
         fail!(Refused, "the storage {id} cannot hold files: choose a directory or a share");
     };
-    let (content, usual) = purpose.content();
-    let below = content_dirs.get(content).map_or(usual, |it| it.trim_matches('/'));
+
+    let (content, default_dir) = purpose.content();
+    let below = match content_dirs.get(content) {
+        Some(configured_dir) => configured_dir.trim_matches('/'),
+        None => default_dir,
+    };
     if !below.split('/').all(is_plain_name) {
         fail!(Invalid, "the storage {id} has the invalid directory {below:?} in content-dirs");
     }
-    let mount_point = mount_point.as_deref().map(resolve_parent).transpose()?;
-    Ok(StorageDir { storage: Some(id.to_owned()), root: resolve_parent(path)?, mount_point }
-        .file(below))
+
+    let mount_point = match mount_point {
+        Some(mount_point) => Some(resolve_parent(mount_point)?),
+        None => None,
+    };
+    let dir = StorageDir { storage: Some(id.to_owned()), root: resolve_parent(path)?, mount_point };
+    Ok(dir.file(below))
 }
 
 /// Returns the file of an image, which need not exist.
@@ -84,17 +100,13 @@ pub(crate) fn image_file(worker: &Worker, image: &ImageRef) -> Result<FileRef> {
 
 /// Returns the volume of a VM's disk, which is named after the VM's UUID.
 pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Result<Volume> {
-    if let StorageBackend::Lvm { group, pool } =
-        find(worker, id, StorageUse::Disks)?.backend.clone()
-    {
+    let storage = find(worker, id, StorageUse::Disks)?;
+    if let StorageBackend::Lvm { group, pool } = storage.backend.clone() {
         let name = format!("vm-{vm}-disk{index}");
-        return Ok(Volume::Logical(LogicalVolume {
-            storage: Some(id.to_owned()),
-            group,
-            pool,
-            name,
-        }));
+        let volume = LogicalVolume { storage: Some(id.to_owned()), group, pool, name };
+        return Ok(Volume::Logical(volume));
     }
+
     let FileRef { dir, file } = content_dir(worker, id, StorageUse::Disks)?;
     Ok(Volume::File(dir.file(format!("{file}/{vm}/disk{index}.qcow2"))))
 }
@@ -102,9 +114,6 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
 /// Resolves root's symbolic links in the directories above a path.
 pub(crate) fn resolve_parent(path: &str) -> Result<String> {
     let (parent, name) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
-    Ok(resolve_configured_path(parent.as_ref())
-        .at(parent)?
-        .join(name)
-        .to_string_lossy()
-        .into_owned())
+    let real_parent = resolve_configured_path(parent.as_ref()).at(parent)?;
+    Ok(real_parent.join(name).to_string_lossy().into_owned())
 }

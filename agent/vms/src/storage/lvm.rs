@@ -1,10 +1,18 @@
-//! Logical volumes (lvm(8), lvmthin(7)).
+//! Manages the logical volumes of disks through LVM's commands (lvm(8), lvmthin(7)).
+
+use std::ops::Range;
 
 use peerage_guest::vm::ByteSize;
 use peerage_vm::spec::LogicalVolume;
 use peerage_vm::{Result, fail};
 
 use crate::error::run;
+
+/// The character of `lv_attr` that is `z` if a thin pool zeroes new blocks.
+const LV_ATTR_ZEROING: Range<usize> = 7..8;
+
+/// The character of `vg_attr` that is `c` for a clustered group, and `s` for a shared group.
+const VG_ATTR_SHARING: Range<usize> = 5..6;
 
 /// What `lvs` reports of a volume or a thin pool.
 pub(crate) struct Report {
@@ -16,26 +24,33 @@ pub(crate) struct Report {
 
 /// Returns the report on a volume, if the group has it. A missing group is an error.
 pub(crate) fn find(group: &str, name: &str) -> Result<Option<Report>> {
-    let rows = report("lvs", "lv_name,lv_size,data_percent,lv_attr", group)?;
-    Ok(rows.into_iter().find(|row| row[0] == name).map(|[_, size, percent, attributes]| {
-        let size: u64 = size.parse().unwrap_or_default();
-        let used = (size as f64 * percent.parse().unwrap_or(100.0) / 100.0) as u64;
-        Report { size, used, is_zeroing: attributes.get(7..8) == Some("z") }
-    }))
+    let rows: Vec<[String; 4]> = report("lvs", "lv_name,lv_size,data_percent,lv_attr", group)?;
+    let row = rows.into_iter().find(|[row_name, ..]| row_name == name);
+    let Some([_, size, percent, attributes]) = row else { return Ok(None) };
+
+    let size: u64 = size.parse().unwrap_or_default();
+    // A volume without a percentage counts as fully allocated.
+    let percent: f64 = percent.parse().unwrap_or(100.0);
+    let used = (size as f64 * percent / 100.0) as u64;
+    let is_zeroing = attributes.get(LV_ATTR_ZEROING) == Some("z");
+    Ok(Some(Report { size, used, is_zeroing }))
 }
 
-/// Returns the volume that a device is.
+/// Returns the logical volume behind the path of a device, if LVM knows the device.
 pub(crate) fn identify(device: &str) -> Option<LogicalVolume> {
     let [group, name, pool] = report("lvs", "vg_name,lv_name,pool_lv", device).ok()?.pop()?;
-    Some(LogicalVolume { storage: None, group, name, pool: Some(pool).filter(|it| !it.is_empty()) })
+    let pool = if pool.is_empty() { None } else { Some(pool) };
+    Some(LogicalVolume { storage: None, group, name, pool })
 }
 
-/// Returns the free bytes where a volume goes, if VMs can be there safely.
+/// Returns the free bytes in a volume's thin pool, or in its group if it has no pool. Refuses a
+/// group or a pool that is not safe for VMs.
 pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> Result<u64> {
     let [free, attributes] = report("vgs", "vg_free,vg_attr", group)?.pop().unwrap_or_default();
-    if matches!(attributes.get(5..6), Some("c" | "s")) {
+    if matches!(attributes.get(VG_ATTR_SHARING), Some("c" | "s")) {
         fail!(Refused, "the volume group {group} is shared between hosts: choose another storage");
     }
+
     let Some(pool) = pool else { return Ok(free.parse().unwrap_or_default()) };
     match find(group, pool)? {
         Some(report) if report.is_zeroing => Ok(report.size.saturating_sub(report.used)),
@@ -54,16 +69,17 @@ pub(crate) fn extent_bytes(group: &str) -> Result<u64> {
     Ok(size.parse().unwrap_or(1))
 }
 
-pub(crate) fn create(
-    LogicalVolume { group, pool, name, .. }: &LogicalVolume,
-    size: ByteSize,
-) -> Result<()> {
+/// Creates a volume, which is thin if it has a pool.
+pub(crate) fn create(volume: &LogicalVolume, size: ByteSize) -> Result<()> {
+    let LogicalVolume { group, pool, name, .. } = volume;
     let size = format!("{}b", size.0);
-    let place = match pool {
-        Some(pool) => vec!["--virtualsize", &size, "--thinpool", pool, group],
-        None => vec!["--size", &size, group],
-    };
-    run(&[&["lvcreate", "--yes", "--name", name], &place[..]].concat()).map(drop)
+    let mut command = vec!["lvcreate", "--yes", "--name", name];
+    match pool {
+        Some(pool) => command.extend_from_slice(&["--virtualsize", &size, "--thinpool", pool]),
+        None => command.extend_from_slice(&["--size", &size]),
+    }
+    command.push(group);
+    run(&command).map(drop)
 }
 
 /// Creates a thin snapshot, which does not depend on its origin.
@@ -99,7 +115,9 @@ fn full_name(volume: &LogicalVolume) -> String {
     format!("{}/{}", volume.group, volume.name)
 }
 
-fn report<const N: usize>(program: &str, fields: &str, of: &str) -> Result<Vec<[String; N]>> {
+/// Runs `lvs` or `vgs` on a group or a device, and returns its rows. `fields` names the `N`
+/// columns, separated by commas. Sizes are in bytes.
+fn report<const N: usize>(program: &str, fields: &str, subject: &str) -> Result<Vec<[String; N]>> {
     let output = run(&[
         program,
         "--noheadings",
@@ -108,9 +126,13 @@ fn report<const N: usize>(program: &str, fields: &str, of: &str) -> Result<Vec<[
         "--separator=|",
         "-o",
         fields,
-        of,
+        subject,
     ])?;
-    let row =
-        |line: &str| Vec::from_iter(line.trim().split('|').map(str::to_owned)).try_into().ok();
-    Ok(output.lines().filter_map(row).collect())
+    Ok(output.lines().filter_map(parse_row::<N>).collect())
+}
+
+/// Splits a line of a report into its columns. Returns `None` unless there are exactly `N`.
+fn parse_row<const N: usize>(line: &str) -> Option<[String; N]> {
+    let columns: Vec<String> = line.trim().split('|').map(str::to_owned).collect();
+    columns.try_into().ok()
 }

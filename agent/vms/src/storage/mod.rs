@@ -1,4 +1,7 @@
-//! Files and logical volumes on storages, which other hosts may be able to write.
+//! Access to the files and logical volumes on storages.
+//!
+//! Other hosts may be able to write to a storage, so its contents are not trusted: `files` follows
+//! no symbolic links, `chain` checks the headers of images, and `qemu_img` confines qemu-img.
 
 pub(crate) mod chain;
 pub(crate) mod cleanup_marks;

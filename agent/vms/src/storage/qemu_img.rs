@@ -1,7 +1,8 @@
 //! Runs qemu-img and qemu-nbd on files that are already open.
 //!
-//! It is given each format and backing file, so it probes nothing. Another host could still change a
-//! header after its inspection, so Landlock, where the kernel has it, denies all other files.
+//! The program gets each format and backing file, so it probes nothing. Another host could still
+//! change a header after its inspection. So Landlock, where the kernel has it, denies the program
+//! all other files.
 
 use std::fs::File;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -29,15 +30,20 @@ use crate::channel::{Channel, cancelled};
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// qemu-img reports only each percent of a copy. That may take as long as it does at this rate, in
-/// addition to the stall timeout.
+/// The slowest rate that is expected of a copy. qemu-img reports progress only once per percent, so
+/// the time for one percent at this rate is added to the stall timeout.
 const COPY_BYTES_PER_S_MIN: u64 = 2 << 20;
 
-/// Progress lines such as `    (42.00/100%)` end with a carriage return, and have about this length.
+/// The approximate length of a progress line: `    (42.00/100%)` and a carriage return.
 const PROGRESS_BYTES: u64 = 16;
+
+/// The most output that an error message quotes.
 const OUTPUT_BYTES_MAX: usize = 400;
 
-/// The most output that is read. The information on an image lists its snapshots.
+/// The most output that is kept of a copy, apart from its progress lines.
+const COPY_OUTPUT_BYTES_MAX: usize = OUTPUT_BYTES_MAX * 8;
+
+/// The most output that is kept of other commands. `qemu-img info` lists all snapshots.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// What any program needs to start.
@@ -47,20 +53,34 @@ const SYSTEM_PATHS: [&str; 6] =
 /// The exit code of `qemu-img check` for leaked clusters, which only waste space.
 const ONLY_LEAKS: i32 = 3;
 
-/// One run of qemu-img.
+/// What the program may do with a file that it inherits.
+#[derive(Clone, Copy)]
+enum FileAccess {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// How the program has ended.
+struct Exit {
+    /// The exit code, or `None` if a signal has killed the program.
+    code: Option<i32>,
+    output: String,
+}
+
+/// One run of qemu-img or qemu-nbd.
 pub(crate) struct QemuImg {
     channel: Arc<Channel>,
-    /// The descriptors that it inherits, and whether it may write to each.
-    files: Vec<(OwnedFd, bool)>,
+    /// The descriptors that the program inherits.
+    files: Vec<(OwnedFd, FileAccess)>,
     /// The file that an error is about.
     subject: String,
-    /// The bytes that 100 % stand for.
-    total: u64,
-    /// How long it may print nothing.
+    /// The size of the disk that is copied, or 0 if the command is not part of a copy.
+    copy_bytes: u64,
+    /// How long the program may print nothing.
     stall_timeout: Duration,
-    /// The directory of its socket, if the program is qemu-nbd instead.
+    /// The directory of qemu-nbd's socket. Without one, the program is qemu-img.
     socket_dir: Option<PathBuf>,
-    /// A connection that it inherits.
+    /// An NBD connection, which is kept open for the program to inherit.
     connection: Option<OwnedFd>,
 }
 
@@ -71,7 +91,7 @@ impl QemuImg {
             channel: channel.clone(),
             files: Vec::new(),
             subject: subject.to_owned(),
-            total: 0,
+            copy_bytes: 0,
             stall_timeout: TIMEOUT,
             socket_dir: None,
             connection: None,
@@ -85,15 +105,14 @@ impl QemuImg {
         size: ByteSize,
         backing: Option<(&str, ImageFormat)>,
     ) -> Result<()> {
-        let path = self.pass(file, true)?;
+        let path = self.pass(file, FileAccess::ReadWrite)?;
         let size = size.0.to_string();
         let mut arguments = vec!["create", "-q", "-f", "qcow2"];
-        arguments.extend(
-            backing
-                .into_iter()
-                .flat_map(|(name, format)| ["-u", "-b", name, "-F", format.as_str()]),
-        );
-        self.run(&[&arguments[..], &[&path, &size]].concat()).map(drop)
+        if let Some((name, format)) = backing {
+            arguments.extend(["-u", "-b", name, "-F", format.as_str()]);
+        }
+        arguments.extend([path.as_str(), size.as_str()]);
+        self.run(&arguments).map(drop)
     }
 
     /// Copies to a volume that reads as zeros.
@@ -104,13 +123,14 @@ impl QemuImg {
         is_direct: bool,
         stall_timeout: Duration,
     ) -> Result<()> {
-        let from = self.describe(source, false)?;
-        let to = self.describe(target, true)?;
+        let from = self.pass_chain(source, FileAccess::ReadOnly)?;
+        let to = self.pass_chain(target, FileAccess::ReadWrite)?;
         let format = target[0].format.as_str();
-        let cache = if is_direct { "none" } else { "writeback" };
-        self.total = source[0].size.0;
-        self.stall_timeout =
-            stall_timeout + Duration::from_secs(self.total / 100 / COPY_BYTES_PER_S_MIN);
+        let cache = cache_mode(is_direct);
+        self.copy_bytes = source[0].size.0;
+        let time_per_percent = Duration::from_secs(self.copy_bytes / 100 / COPY_BYTES_PER_S_MIN);
+        self.stall_timeout = stall_timeout + time_per_percent;
+
         self.run(&[
             "convert",
             "-p",
@@ -133,12 +153,14 @@ impl QemuImg {
         connection: OwnedFd,
         export: &str,
     ) -> Result<()> {
-        let from = self.describe(source, false)?;
+        let from = self.pass_chain(source, FileAccess::ReadOnly)?;
         let inherited = rustix::io::dup(connection).map_err(|error| self.failed(error))?;
         let server = json!({"type": "fd", "str": inherited.as_raw_fd().to_string()});
         let to =
             json!({"driver": "raw", "file": {"driver": "nbd", "server": server, "export": export}});
-        (self.total, self.connection) = (source[0].size.0, Some(inherited));
+        self.copy_bytes = source[0].size.0;
+        self.connection = Some(inherited);
+
         self.run(&[
             "convert",
             "-p",
@@ -163,10 +185,10 @@ impl QemuImg {
         export: &str,
         is_direct: bool,
     ) -> Result<()> {
-        let image = self.describe(target, true)?;
-        let cache = if is_direct { "none" } else { "writeback" };
-        (self.total, self.socket_dir) =
-            (target[0].size.0, Path::new(socket).parent().map(Into::into));
+        let image = self.pass_chain(target, FileAccess::ReadWrite)?;
+        let cache = cache_mode(is_direct);
+        self.copy_bytes = target[0].size.0;
+        self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
         self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
     }
 
@@ -179,10 +201,11 @@ impl QemuImg {
         bitmap: Option<&str>,
         is_direct: bool,
     ) -> Result<()> {
-        let image = self.describe(layers, false)?;
-        let cache = if is_direct { "none" } else { "writeback" };
-        (self.total, self.socket_dir) =
-            (layers[0].size.0, Path::new(socket).parent().map(Into::into));
+        let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
+        let cache = cache_mode(is_direct);
+        self.copy_bytes = layers[0].size.0;
+        self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
+
         let mut arguments = vec![
             "--read-only",
             "--socket",
@@ -193,71 +216,73 @@ impl QemuImg {
             cache,
             &image,
         ];
-        arguments.extend(bitmap.into_iter().flat_map(|it| ["--bitmap", it]));
+        if let Some(bitmap) = bitmap {
+            arguments.extend(["--bitmap", bitmap]);
+        }
         self.run(&arguments).map(drop)
     }
 
     /// Returns the information on the top layer.
     pub(crate) fn info(mut self, layers: &[Layer]) -> Result<Value> {
-        let image = self.describe(&layers[..1], false)?;
+        let image = self.pass_chain(&layers[..1], FileAccess::ReadOnly)?;
         let output = self.run(&["info", "--output=json", &image])?;
-        // Warnings can precede it.
-        serde_json::from_str(&output[output.find("{\n").unwrap_or(0)..])
-            .map_err(|error| self.failed(error))
+        // Warnings can precede the JSON.
+        let json_start = output.find("{\n").unwrap_or(0);
+        serde_json::from_str(&output[json_start..]).map_err(|error| self.failed(error))
     }
 
     /// Changes the snapshots or bitmaps of the top layer, whose name goes between the arguments.
     pub(crate) fn edit(mut self, layers: &[Layer], before: &[&str], after: &[&str]) -> Result<()> {
-        let image = self.describe(&layers[..1], true)?;
+        let image = self.pass_chain(&layers[..1], FileAccess::ReadWrite)?;
         self.run(&[before, &[&image], after].concat())?;
         layers[0].file.sync_all().map_err(|error| self.failed(error))
     }
 
     /// Grows a volume. qemu-img refuses to shrink it, or to touch one that QEMU has open.
     pub(crate) fn grow(mut self, layers: &[Layer], size: ByteSize) -> Result<()> {
-        let image = self.describe(layers, true)?;
+        let image = self.pass_chain(layers, FileAccess::ReadWrite)?;
         self.run(&["resize", "-q", &image, &size.0.to_string()]).map(drop)
     }
 
     /// Returns how many bytes a copy needs.
     pub(crate) fn measure(mut self, layers: &[Layer]) -> Result<u64> {
-        let image = self.describe(layers, false)?;
+        let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
         let output = self.run(&["measure", "--output=json", "-O", "qcow2", &image])?;
-        Ok(serde_json::from_str::<Value>(&output).unwrap_or_default()["required"]
-            .as_u64()
-            .unwrap_or(layers[0].size.0))
+        let measurement: Value = serde_json::from_str(&output).unwrap_or_default();
+        Ok(measurement["required"].as_u64().unwrap_or(layers[0].size.0))
     }
 
     /// Checks the tables of a qcow2 image, which also finds a truncated one.
     pub(crate) fn check(mut self, layers: &[Layer]) -> Result<()> {
-        let image = self.describe(layers, false)?;
-        match self.run_confined(&["check", "-q", &image])? {
-            (Some(0 | ONLY_LEAKS), _) => Ok(()),
-            (_, output) => fail!(
-                Invalid,
-                "{} is damaged or incomplete: {}",
-                self.subject,
-                output.lines().next().unwrap_or_default()
-            ),
+        let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
+        let exit = self.run_confined(&["check", "-q", &image])?;
+        if !matches!(exit.code, Some(0 | ONLY_LEAKS)) {
+            let first_line = exit.output.lines().next().unwrap_or_default();
+            fail!(Invalid, "{} is damaged or incomplete: {}", self.subject, first_line);
         }
+        Ok(())
     }
 
-    /// Returns the path under which qemu-img finds a file.
-    fn pass(&mut self, file: &File, is_writable: bool) -> Result<String> {
+    /// Lets the program inherit a file, and returns the path under which the program finds it.
+    fn pass(&mut self, file: &File, access: FileAccess) -> Result<String> {
         // Unlike the original, the duplicate stays open across exec.
         let duplicate = rustix::io::dup(file).map_err(|error| self.failed(error))?;
         let path = format!("/proc/self/fd/{}", duplicate.as_raw_fd());
-        self.files.push((duplicate, is_writable));
+        self.files.push((duplicate, access));
         Ok(path)
     }
 
-    /// Returns the `json:` name of a chain.
-    fn describe(&mut self, layers: &[Layer], is_writable: bool) -> Result<String> {
+    /// Passes the layers of a chain to the program, and returns the chain's `json:` file name.
+    /// The backing files are always read-only.
+    fn pass_chain(&mut self, layers: &[Layer], top_access: FileAccess) -> Result<String> {
+        // The description of a layer contains that of its backing file, so start at the bottom.
         let mut below = Value::Null;
         for (depth, layer) in layers.iter().enumerate().rev() {
-            let is_file = layer.file.metadata().map_err(|error| self.failed(error))?.is_file();
-            let filename = self.pass(&layer.file, is_writable && depth == 0)?;
-            let file = json!({"driver": if is_file { "file" } else { "host_device" }, "filename": filename});
+            let metadata = layer.file.metadata().map_err(|error| self.failed(error))?;
+            let driver = if metadata.is_file() { "file" } else { "host_device" };
+            let access = if depth == 0 { top_access } else { FileAccess::ReadOnly };
+            let filename = self.pass(&layer.file, access)?;
+            let file = json!({"driver": driver, "filename": filename});
             below = match layer.format {
                 ImageFormat::Qcow2 => json!({"driver": "qcow2", "file": file, "backing": below}),
                 ImageFormat::Raw | ImageFormat::Iso => json!({"driver": "raw", "file": file}),
@@ -266,39 +291,49 @@ impl QemuImg {
         Ok(format!("json:{below}"))
     }
 
+    /// Runs the program, and returns its output if it succeeds.
     fn run(&self, arguments: &[&str]) -> Result<String> {
-        match self.run_confined(arguments)? {
-            (Some(0), output) => Ok(output),
-            (_, output) if output.contains("No space left") => {
-                fail!(
-                    Failed,
-                    "{path} cannot be written, because its storage is full",
-                    path = self.subject
-                )
-            }
-            (None, _) => fail!(Failed, "qemu-img was killed while it worked on {}", self.subject),
-            (_, output) => Err(self.failed(
-                output.rsplit("}': ").next().unwrap_or_default().trim().replace('\n', " "),
-            )),
+        let Exit { code, output } = self.run_confined(arguments)?;
+        if code == Some(0) {
+            return Ok(output);
         }
+        if output.contains("No space left") {
+            fail!(
+                Failed,
+                "{path} cannot be written, because its storage is full",
+                path = self.subject
+            );
+        }
+        if code.is_none() {
+            fail!(Failed, "qemu-img was killed while it worked on {}", self.subject);
+        }
+
+        // Skip the quoted `json:` file name that can precede the reason.
+        let reason = output.rsplit("}': ").next().unwrap_or_default();
+        Err(self.failed(reason.trim().replace('\n', " ")))
     }
 
-    /// Returns the exit code and the output. Landlock binds a thread and the processes it starts.
-    fn run_confined(&self, arguments: &[&str]) -> Result<(Option<i32>, String)> {
+    /// Runs the program under Landlock. Landlock binds a thread and the processes that it starts,
+    /// so the program is started from a thread of its own.
+    fn run_confined(&self, arguments: &[&str]) -> Result<Exit> {
         let run = || {
             self.restrict_thread().map_err(|error| self.failed(error))?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.map_err(|error| self.failed(error))?.block_on(self.supervise(arguments))
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .map_err(|error| self.failed(error))?;
+            runtime.block_on(self.supervise(arguments))
         };
         thread::scope(|scope| scope.spawn(run).join())
-            .unwrap_or_else(|it| std::panic::resume_unwind(it))
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
+    /// Limits this thread to the system's files, the socket directory and the passed files.
     fn restrict_thread(&self) -> std::result::Result<(), RulesetError> {
         let rules = Ruleset::default().handle_access(AccessFs::from_all(ABI::V3))?.create()?;
         let mut rules =
             rules.add_rules(path_beneath_rules(SYSTEM_PATHS, AccessFs::from_read(ABI::V3)))?;
-        // QEMU probes for OFD locks on it.
+        // QEMU probes for OFD locks on /dev/null.
         rules = rules.add_rules(path_beneath_rules(
             ["/dev/null"],
             AccessFs::ReadFile | AccessFs::WriteFile,
@@ -307,65 +342,87 @@ impl QemuImg {
             &self.socket_dir,
             AccessFs::MakeSock | AccessFs::RemoveFile,
         ))?;
-        for (file, is_writable) in &self.files {
-            let access = match is_writable {
-                true => AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate,
-                false => AccessFs::ReadFile.into(),
+
+        for (file, access) in &self.files {
+            let rights = match access {
+                FileAccess::ReadWrite => {
+                    AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate
+                }
+                FileAccess::ReadOnly => AccessFs::ReadFile.into(),
             };
-            rules = rules.add_rule(PathBeneath::new(file, access))?;
+            rules = rules.add_rule(PathBeneath::new(file, rights))?;
         }
         rules.restrict_self().map(drop)
     }
 
-    async fn supervise(&self, arguments: &[&str]) -> Result<(Option<i32>, String)> {
-        let mut command =
-            clean_command(if self.socket_dir.is_some() { "qemu-nbd" } else { "qemu-img" });
+    /// Runs the program until it exits, stalls or is cancelled, and reports a copy's progress.
+    async fn supervise(&self, arguments: &[&str]) -> Result<Exit> {
+        let program = if self.socket_dir.is_some() { "qemu-nbd" } else { "qemu-img" };
+        let mut command = clean_command(program);
         command.args(arguments);
+
+        let copy_bytes = self.copy_bytes;
+        let is_copy = copy_bytes > 0;
+        let output_limit = if is_copy { COPY_OUTPUT_BYTES_MAX } else { READ_BYTES_MAX };
         let output = Arc::new(Mutex::new(String::new()));
-        let text = output.clone();
-        let channel = self.channel.clone();
-        let total = self.total;
-        let (has_printed, mut prints) = watch::channel(());
-        let printed = has_printed.clone();
-        let running = Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {
-            printed.send_replace(());
-            let mut text = text.lock().unwrap_or_else(PoisonError::into_inner);
-            if text.len() < if total > 0 { OUTPUT_BYTES_MAX * 8 } else { READ_BYTES_MAX } {
-                *text += &String::from_utf8_lossy(part);
-            }
-            if total > 0
-                && let Some((before, after)) = text.split_once("/100%)\r")
-                && let Some((before, percent)) = before.rsplit_once('(')
-            {
-                channel.progress(
-                    (percent.parse().unwrap_or(0.0) / 100.0 * total as f64) as u64,
-                    total,
-                );
-                *text = format!("{}{after}", before.trim_end());
-            }
-        });
+        // This sender outlives the callback. On a closed channel, `stall` would spin.
+        let (activity_sender, mut activity) = watch::channel(());
+        let running = {
+            let output = output.clone();
+            let channel = self.channel.clone();
+            let activity_sender = activity_sender.clone();
+            Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {
+                activity_sender.send_replace(());
+                let mut text = output.lock().unwrap_or_else(PoisonError::into_inner);
+                if text.len() < output_limit {
+                    *text += &String::from_utf8_lossy(part);
+                }
+                if is_copy && let Some(percent) = take_progress_line(&mut text) {
+                    channel.progress((percent / 100.0 * copy_bytes as f64) as u64, copy_bytes);
+                }
+            })
+        };
+
         let cancellation = async {
             while self.channel.check_cancelled().is_ok() {
                 tokio::time::sleep(CANCEL_INTERVAL).await;
             }
         };
-        let stall = async { while timeout(self.stall_timeout, prints.changed()).await.is_ok() {} };
+        let stall =
+            async { while timeout(self.stall_timeout, activity.changed()).await.is_ok() {} };
         let status = tokio::select! {
             status = running => status.map_err(|error| self.failed(error))?,
             // Only a copy is interrupted: its target is deleted anyway.
-            () = cancellation, if total > 0 => return Err(cancelled()),
+            () = cancellation, if is_copy => return Err(cancelled()),
             () = stall => fail!(
                 Failed,
-                "the copy to {} made no progress for {} s: check its storage, and that of the source",
+                "the copy to {} made no progress for {} s: check its storage, and that of the \
+                 source",
                 self.subject,
                 self.stall_timeout.as_secs()
             ),
         };
-        Ok((status.code(), output.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+
+        let output = output.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(Exit { code: status.code(), output })
     }
 
     fn failed(&self, why: impl ToString) -> VmError {
         let why = format!("{:.OUTPUT_BYTES_MAX$}", why.to_string());
         VmErrorKind::Failed.error(format_args!("qemu-img failed on {}: {why}", self.subject))
     }
+}
+
+/// Returns QEMU's cache mode for a disk with or without direct I/O.
+fn cache_mode(is_direct: bool) -> &'static str {
+    if is_direct { "none" } else { "writeback" }
+}
+
+/// Removes the first complete progress line from `output`, and returns its percentage.
+fn take_progress_line(output: &mut String) -> Option<f64> {
+    let (head, after) = output.split_once("/100%)\r")?;
+    let (before, percent) = head.rsplit_once('(')?;
+    let percent: f64 = percent.parse().unwrap_or(0.0);
+    *output = format!("{}{after}", before.trim_end());
+    Some(percent)
 }

@@ -18,12 +18,16 @@ const RESERVE_MAX: ByteSize = ByteSize::mib(256);
 /// What an empty disk needs, with the copy of its spec.
 const OVERHEAD: ByteSize = ByteSize::mib(1);
 
+/// Returns the free bytes on a storage, less the reserve for running VMs.
 pub(crate) fn free_bytes(dir: &StorageDir) -> Result<u64> {
     let usage = rustix::fs::fstatvfs(files::open_dir(dir, "", false)?).at(&dir.root)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(usage.f_frsize);
-    Ok(bytes(usage.f_bavail).saturating_sub(RESERVE_MAX.0.min(bytes(usage.f_blocks) / 100)))
+    let available = usage.f_bavail.saturating_mul(usage.f_frsize);
+    let capacity = usage.f_blocks.saturating_mul(usage.f_frsize);
+    let reserve = RESERVE_MAX.0.min(capacity / 100);
+    Ok(available.saturating_sub(reserve))
 }
 
+/// Fails if more bytes are needed than are free.
 pub(crate) fn require(storage: &str, free: u64, needed: u64) -> Result<()> {
     let free = ByteSize(free);
     let needed = ByteSize(needed);
@@ -38,25 +42,40 @@ pub(crate) fn require(storage: &str, free: u64, needed: u64) -> Result<()> {
 
 /// Checks that the new and grown disks fit, and warns of those that would not once they are full.
 pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>) -> Result<()> {
-    let mut totals = BTreeMap::<String, u64>::new();
+    let mut needed_by_storage = BTreeMap::<String, u64>::new();
     for disk in &plan.spec.disks {
         let Chain { volume, size, .. } = &disk.chain;
-        let growth =
-            size.0 - old.and_then(|it| it.disk_at(&disk.path())).map_or(0, |it| it.chain.size.0);
-        let needed = match (volume, plan.fills.iter().find(|(index, _)| *index == disk.index)) {
-            _ if growth == 0 => continue,
-            (Volume::Logical(logical), _) if logical.pool.is_none() => growth,
-            (_, Some((_, Fill::Copy(source)))) => allocated_bytes(worker, source)?,
-            _ => OVERHEAD.0,
+        let growth = if let Some(old) = old
+            && let Some(old_disk) = old.disk_at(&disk.path())
+        {
+            size.0 - old_disk.chain.size.0
+        } else {
+            size.0
         };
+        if growth == 0 {
+            continue;
+        }
+
+        // Only a thick volume takes all of its space at once.
+        let is_thick = matches!(volume, Volume::Logical(logical) if logical.pool.is_none());
+        let fill = plan.fills.iter().find(|(index, _)| *index == disk.index);
+        let needed = if is_thick {
+            growth
+        } else if let Some((_, Fill::Copy(source))) = fill {
+            allocated_bytes(worker, source)?
+        } else {
+            OVERHEAD.0
+        };
+
         let (free, location) = match volume {
             Volume::File(file) => (free_bytes(&file.dir)?, &file.dir.root),
             Volume::Logical(logical) => (lvm::free_bytes(logical)?, &logical.group),
         };
         let storage = volume.storage().unwrap_or(location);
-        let total = totals.entry(storage.to_owned()).or_default();
+        let total = needed_by_storage.entry(storage.to_owned()).or_default();
         *total = total.saturating_add(needed);
         require(storage, free, *total)?;
+
         if growth > free {
             let disk = disk.name();
             let free = ByteSize(free);
@@ -69,13 +88,16 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
     Ok(())
 }
 
+/// Returns how many bytes a sparse copy of `source` takes.
 fn allocated_bytes(worker: &Worker, source: &Chain) -> Result<u64> {
     match &source.volume {
-        Volume::Logical(it) => {
-            Ok(lvm::find(&it.group, &it.name)?.map_or(source.size.0, |it| it.used))
-        }
+        Volume::Logical(logical) => match lvm::find(&logical.group, &logical.name)? {
+            Some(report) => Ok(report.used),
+            None => Ok(source.size.0),
+        },
         Volume::File(file) => {
-            QemuImg::new(&worker.channel, &file.path())?.measure(&chain::open_verified(source)?)
+            let qemu_img = QemuImg::new(&worker.channel, &file.path())?;
+            qemu_img.measure(&chain::open_verified(source)?)
         }
     }
 }

@@ -22,7 +22,8 @@ const BTRFS_MAGIC: u32 = 0x9123_683e;
 /// How much is zeroed between two checks for a cancellation.
 const ZERO_BYTES: u64 = 128 << 20;
 
-/// Creates and fills the volume of a disk, and records what the storage has made of it.
+/// Creates and fills the volume of a disk. Updates `disk` with the actual size, which LVM rounds
+/// up, and with whether the storage allows direct I/O.
 pub(crate) fn create(
     worker: &Worker,
     disk: &mut Disk,
@@ -32,36 +33,42 @@ pub(crate) fn create(
     let path = disk.path();
     let chain = &disk.chain;
     worker.channel.report(format_args!("creating {} ({}) at {path}", disk.name(), chain.size));
+
     disk.is_direct = true;
-    match (&chain.volume, fill) {
-        (Volume::File(file), _) => {
-            let created = files::open(file, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-            disable_copy_on_write(&created);
+    match &chain.volume {
+        Volume::File(file) => {
+            let image = files::open(file, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+            disable_copy_on_write(&image);
             files::give_to_qemu(file, qemu_user, true)?;
-            let backing =
-                chain.bases.first().map(|base| (file.backing_name(&base.file), base.format));
-            let backing = backing.as_ref().map(|(name, format)| (name.as_str(), *format));
-            QemuImg::new(&worker.channel, &path)?.create(&created, chain.size, backing)?;
+
+            let qemu_img = QemuImg::new(&worker.channel, &path)?;
+            if let Some(base) = chain.bases.first() {
+                let backing_name = file.backing_name(&base.file);
+                qemu_img.create(&image, chain.size, Some((backing_name.as_str(), base.format)))?;
+            } else {
+                qemu_img.create(&image, chain.size, None)?;
+            }
             disk.is_direct = allows_direct_io(file);
             files::sync_parents(file);
         }
-        (Volume::Logical(volume), Fill::Snapshot(origin)) => lvm::snapshot(volume, origin)?,
-        (Volume::Logical(volume), _) => {
-            lvm::create(volume, chain.size)?;
-            zero_from(worker, &chain.volume, 0, true)?;
+        Volume::Logical(volume) => {
+            if let Fill::Snapshot(origin) = fill {
+                lvm::snapshot(volume, origin)?;
+            } else {
+                lvm::create(volume, chain.size)?;
+                zero_from(worker, &chain.volume, 0, true)?;
+            }
         }
     }
+
     let target = open_verified(chain)?;
     if let Fill::Copy(source) = fill {
         let source = open_verified(source)?;
         worker.channel.report(format_args!("copying {} to {}", source[0].path, disk.name()));
-        QemuImg::new(&worker.channel, &path)?.convert(
-            &source,
-            &target,
-            disk.is_direct,
-            worker.policy.stall_timeout(),
-        )?;
+        let qemu_img = QemuImg::new(&worker.channel, &path)?;
+        qemu_img.convert(&source, &target, disk.is_direct, worker.policy.stall_timeout())?;
     }
+
     disk.chain.size = target[0].size;
     target[0].file.sync_all().at(&path)
 }
@@ -73,9 +80,9 @@ pub(crate) fn grow(worker: &Worker, chain: &Chain) -> Result<()> {
             QemuImg::new(&worker.channel, &file.path())?.grow(&open_verified(chain)?, chain.size)
         }
         Volume::Logical(volume) => {
-            let before = observed_size(chain)?;
+            let old_size = observed_size(chain)?;
             lvm::extend(volume, chain.size)?;
-            zero_from(worker, &chain.volume, before.0, false)
+            zero_from(worker, &chain.volume, old_size.0, false)
         }
     }
 }
@@ -87,12 +94,18 @@ pub(crate) fn remove(volume: &Volume) -> Result<()> {
     }
 }
 
-/// Returns the disks whose thick volume may have an end that is not zeroed yet.
+/// Returns the disks on thick volumes that `uncommitted` grows. Their new space may not be zeroed.
 pub(crate) fn unzeroed<'s>(spec: &'s VmSpec, uncommitted: &VmSpec) -> Vec<&'s Disk> {
-    let grows = |disk: &&Disk| {
-        uncommitted.disk_at(&disk.path()).is_some_and(|it| it.chain.size > disk.chain.size)
-    };
-    spec.disks.iter().filter(|disk| is_thick(&disk.chain.volume)).filter(grows).collect()
+    let mut disks = Vec::new();
+    for disk in &spec.disks {
+        if is_thick(&disk.chain.volume)
+            && let Some(planned) = uncommitted.disk_at(&disk.path())
+            && planned.chain.size > disk.chain.size
+        {
+            disks.push(disk);
+        }
+    }
+    disks
 }
 
 /// Zeroes a thick volume from an offset. Its extents still hold the data of deleted volumes.
@@ -109,6 +122,7 @@ pub(crate) fn zero_from(
     let path = volume.path();
     let end = device.seek(SeekFrom::End(0)).at(&path)?;
     worker.channel.report(format_args!("zeroing the new space of {path}"));
+
     for offset in (start..end).step_by(ZERO_BYTES as usize) {
         if is_cancellable {
             worker.channel.check_cancelled()?;
@@ -123,22 +137,27 @@ pub(crate) fn zero_from(
 /// Returns whether a file can be used with direct I/O. On Btrfs with checksums it cannot: a guest
 /// that changes a buffer in flight makes the block unreadable.
 pub(crate) fn allows_direct_io(file: &FileRef) -> bool {
-    files::open(file, OFlags::RDONLY | OFlags::DIRECT).is_ok_and(|it| {
-        !is_on_btrfs(&it) || ioctl_getflags(&it).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
-    })
+    let Ok(opened) = files::open(file, OFlags::RDONLY | OFlags::DIRECT) else { return false };
+    if !is_on_btrfs(&opened) {
+        return true;
+    }
+    // Btrfs keeps no checksums for a file without copy on write.
+    ioctl_getflags(&opened).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
 }
 
-/// qcow2 has its own copy on write, and the two together fragment a disk.
+/// Turns off Btrfs's copy on write for an empty file. qcow2 has its own copy on write, and the two
+/// together fragment a disk.
 fn disable_copy_on_write(empty: &File) {
     if is_on_btrfs(empty) {
+        // The disk also works without the flag, and `allows_direct_io` checks whether it is set.
         let _ = ioctl_setflags(empty, IFlags::NOCOW);
     }
 }
 
 fn is_on_btrfs(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|it| it.f_type as u32 == BTRFS_MAGIC)
+    fstatfs(file).is_ok_and(|file_system| file_system.f_type as u32 == BTRFS_MAGIC)
 }
 
 fn is_thick(volume: &Volume) -> bool {
-    matches!(volume, Volume::Logical(it) if it.pool.is_none())
+    matches!(volume, Volume::Logical(logical) if logical.pool.is_none())
 }
