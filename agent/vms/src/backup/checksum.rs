@@ -1,7 +1,7 @@
 //! The BLAKE3 checksum of a file whose first cluster is written last.
 //!
-//! BLAKE3 is a binary tree. After the first cluster, each range from one power of two to the next is
-//! a subtree of its own (section 2.1 of its specification), so the file need not be read again.
+//! BLAKE3 is a binary tree. After the first cluster, each range from one power of two to the next
+//! is a subtree of its own (section 2.1 of its specification), so the file need not be read again.
 
 use blake3::Hasher;
 use blake3::hazmat::{
@@ -9,7 +9,9 @@ use blake3::hazmat::{
 };
 use peerage_vm::backup::CLUSTER_BYTES;
 
+/// Hashes a file from its second cluster on, and takes the first cluster at the end.
 pub(super) struct TailHasher {
+    /// The hashes of the finished subtrees, from left to right.
     subtrees: Vec<ChainingValue>,
     current: Hasher,
     /// The offset of the current subtree, which is also its full length.
@@ -30,8 +32,10 @@ impl TailHasher {
                 self.start *= 2;
                 self.current = Hasher::new().set_input_offset(self.start).clone();
             }
-            let (part, rest) = bytes
-                .split_at((self.start - self.current.count()).min(bytes.len() as u64) as usize);
+
+            let room = self.start - self.current.count();
+            let part_length = room.min(bytes.len() as u64) as usize;
+            let (part, rest) = bytes.split_at(part_length);
             self.current.update(part);
             bytes = rest;
         }
@@ -39,11 +43,10 @@ impl TailHasher {
 
     /// Returns the checksum in hex. At least one byte must have been added.
     pub(super) fn finish(&self, first_cluster: &[u8]) -> String {
-        let head = Hasher::new().update(first_cluster).finalize_non_root();
-        let left = self
-            .subtrees
-            .iter()
-            .fold(head, |left, right| merge_subtrees_non_root(&left, right, Mode::Hash));
+        let mut left = Hasher::new().update(first_cluster).finalize_non_root();
+        for right in &self.subtrees {
+            left = merge_subtrees_non_root(&left, right, Mode::Hash);
+        }
         merge_subtrees_root(&left, &self.current.finalize_non_root(), Mode::Hash).to_string()
     }
 }

@@ -26,16 +26,32 @@ const BUFFER_CLUSTERS: usize = 64;
 const READ_CLUSTERS: usize = 8;
 const STATUS_CLUSTERS: usize = 8192;
 
-/// How much is written between two looks at the free space, and between two syncs. The latter bounds
-/// the time in which a slow storage shows no progress.
+/// How much is written between two checks of the free space.
 const SPACE_BYTES: u64 = 32 << 20;
+
+/// How much is written between two syncs. This bounds how long a slow storage shows no progress.
 const SYNC_BYTES: u64 = 128 << 20;
+
+static ZERO_CLUSTER: [u8; CLUSTER_BYTES] = [0; CLUSTER_BYTES];
 
 /// A part of the disk: the states of its clusters, and the contents of those with data.
 struct Batch {
     offset: u64,
     states: Vec<ClusterState>,
     buffer: Vec<u8>,
+}
+
+/// What a cluster of a batch turns out to contain.
+#[derive(Clone, Copy, PartialEq)]
+enum ClusterContent {
+    /// The same as in the base backup. The cluster is not in the buffer.
+    Unchanged,
+    /// Zeros, according to the server. The cluster is not in the buffer.
+    ReportedZeros,
+    /// Zeros that were read into the buffer.
+    ReadZeros,
+    /// Other data that was read into the buffer.
+    Data,
 }
 
 /// Writes `target`, and calls `on_progress` with the offset that is reached.
@@ -47,70 +63,119 @@ pub(super) fn copy_disk(
 ) -> Result<BackupFile> {
     let mut image = Qcow2Builder::new(client.size, backing);
     let mut output = Output::create(target)?;
-    let (filled, batches) = sync_channel(BUFFERS);
-    let (emptied, buffers) = sync_channel(BUFFERS);
-    (0..BUFFERS).for_each(|_| _ = emptied.send(vec![0; BUFFER_CLUSTERS * CLUSTER_BYTES]));
-    let reader = thread::spawn(move || read_batches(client, &buffers, &filled));
-    let append = &mut |bytes: &[u8]| output.append(bytes);
-    let zeros = vec![0; CLUSTER_BYTES];
-    for Batch { mut offset, states, buffer } in batches {
-        let mut contents = buffer.chunks(CLUSTER_BYTES);
-        let kinds = Vec::from_iter(
-            states
-                .into_iter()
-                .map(|it| (it, it == ClusterState::Data && contents.next() != Some(&zeros))),
-        );
-        let mut rest = &buffer[..];
-        for run in kinds.chunk_by(PartialEq::eq) {
-            let length = run.len() * CLUSTER_BYTES;
-            match run[0] {
-                (ClusterState::Unchanged, _) => {}
-                (_, true) => image.add_data(offset, &rest[..length], append)?,
-                (_, false) => image.add_zeros(offset, length as u64, append)?,
-            }
-            rest = &rest[if run[0].0 == ClusterState::Data { length } else { 0 }..];
-            offset += length as u64;
-        }
-        on_progress(offset)?;
-        let _ = emptied.send(buffer);
+
+    // The buffers circulate: the reader sends them here in batches, and gets them back to refill.
+    let (batch_sender, batches) = sync_channel(BUFFERS);
+    let (buffer_sender, buffers) = sync_channel(BUFFERS);
+    for _ in 0..BUFFERS {
+        // This cannot fail, since the receiver is still here.
+        let _ = buffer_sender.send(vec![0; BUFFER_CLUSTERS * CLUSTER_BYTES]);
     }
-    reader.join().unwrap_or_else(|it| std::panic::resume_unwind(it)).map_err(read_error)?;
-    let header = image.finish(append)?;
+    let reader = thread::spawn(move || read_batches(client, &buffers, &batch_sender));
+
+    let mut append = |bytes: &[u8]| output.append(bytes);
+    for batch in batches {
+        let end = write_batch(&batch, &mut image, &mut append)?;
+        on_progress(end)?;
+        // This fails only if the reader has ended, and its result is checked below.
+        let _ = buffer_sender.send(batch.buffer);
+    }
+    let read_result = reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    read_result.map_err(read_error)?;
+
+    let header = image.finish(&mut append)?;
     output.finish(&header)
 }
 
+/// Adds a batch to the image, and returns the offset on the disk at which the batch ends.
+fn write_batch(
+    batch: &Batch,
+    image: &mut Qcow2Builder,
+    append: &mut impl FnMut(&[u8]) -> Result<()>,
+) -> Result<u64> {
+    let clusters = classify_clusters(batch);
+    let mut offset = batch.offset;
+    let mut unwritten = batch.buffer.as_slice();
+    for run in clusters.chunk_by(PartialEq::eq) {
+        let length = run.len() * CLUSTER_BYTES;
+        match run[0] {
+            ClusterContent::Unchanged => {}
+            ClusterContent::ReportedZeros => image.add_zeros(offset, length as u64, append)?,
+            ClusterContent::ReadZeros => {
+                image.add_zeros(offset, length as u64, append)?;
+                unwritten = &unwritten[length..];
+            }
+            ClusterContent::Data => {
+                image.add_data(offset, &unwritten[..length], append)?;
+                unwritten = &unwritten[length..];
+            }
+        }
+        offset += length as u64;
+    }
+    Ok(offset)
+}
+
+/// Returns what each cluster of a batch contains.
+fn classify_clusters(batch: &Batch) -> Vec<ClusterContent> {
+    let mut read_clusters = batch.buffer.chunks(CLUSTER_BYTES);
+    let mut contents = Vec::with_capacity(batch.states.len());
+    for state in &batch.states {
+        let content = match state {
+            ClusterState::Unchanged => ClusterContent::Unchanged,
+            ClusterState::Zero => ClusterContent::ReportedZeros,
+            ClusterState::Data => {
+                let is_zero = read_clusters.next() == Some(ZERO_CLUSTER.as_slice());
+                if is_zero { ClusterContent::ReadZeros } else { ClusterContent::Data }
+            }
+        };
+        contents.push(content);
+    }
+    contents
+}
+
+/// Converts an error of the NBD connection to a message for the user.
 pub(super) fn read_error(error: io::Error) -> VmError {
     VmErrorKind::Failed.error(match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-            "QEMU has ended the backup early, as it does when the VM is stopped: make the backup again".to_owned()
+            "QEMU has ended the backup early, as it does when the VM is stopped: make the backup \
+             again"
+                .to_owned()
         }
         _ => format!("a disk of the VM cannot be read: {error}"),
     })
 }
 
+/// Reads the whole export, and sends it in batches. Each batch waits for a free buffer.
 fn read_batches(
     mut client: NbdClient,
     buffers: &Receiver<Vec<u8>>,
-    filled: &SyncSender<Batch>,
+    batch_sender: &SyncSender<Batch>,
 ) -> io::Result<()> {
     let mut offset = 0;
     while offset < client.size {
-        let all = client.states(offset, STATUS_CLUSTERS)?;
-        let mut count = 0;
+        let queried_states = client.states(offset, STATUS_CLUSTERS)?;
+
+        // A batch ends with the data cluster that fills its buffer. Other clusters are not read.
+        let mut data_clusters: usize = 0;
         let fills_buffer = |state: &ClusterState| {
-            count += usize::from(*state == ClusterState::Data);
-            *state == ClusterState::Data && count.is_multiple_of(BUFFER_CLUSTERS)
+            if *state != ClusterState::Data {
+                return false;
+            }
+            data_clusters += 1;
+            data_clusters.is_multiple_of(BUFFER_CLUSTERS)
         };
-        for states in all.split_inclusive(fills_buffer) {
+        for states in queried_states.split_inclusive(fills_buffer) {
             let mut buffer = buffers.recv().map_err(io::Error::other)?;
             let ranges = data_ranges(offset, states, client.size);
             client.read(&ranges, &mut buffer)?;
-            // The disk can end within its last cluster.
-            let length = ranges.iter().map(|it| (it.end - it.start) as usize).sum::<usize>();
+
+            // The disk can end within its last cluster, which is then padded with zeros.
+            let length =
+                ranges.iter().map(|range| (range.end - range.start) as usize).sum::<usize>();
             buffer[length..length.next_multiple_of(CLUSTER_BYTES)].fill(0);
-            filled
-                .send(Batch { offset, states: states.to_vec(), buffer })
-                .map_err(io::Error::other)?;
+
+            let batch = Batch { offset, states: states.to_vec(), buffer };
+            batch_sender.send(batch).map_err(io::Error::other)?;
             offset += (states.len() * CLUSTER_BYTES) as u64;
         }
     }
@@ -118,25 +183,31 @@ fn read_batches(
     Ok(())
 }
 
-fn data_ranges(mut offset: u64, states: &[ClusterState], size: u64) -> Vec<Range<u64>> {
-    let runs = states.chunk_by(PartialEq::eq).flat_map(|run| run.chunks(READ_CLUSTERS));
-    let ranges = runs.filter_map(|run| {
-        let start = offset;
-        offset += (run.len() * CLUSTER_BYTES) as u64;
-        (run[0] == ClusterState::Data).then_some(start..offset.min(size))
-    });
-    ranges.collect()
+/// Returns the byte ranges to read for the clusters from `offset`, each of at most `READ_CLUSTERS`.
+fn data_ranges(mut offset: u64, states: &[ClusterState], disk_size: u64) -> Vec<Range<u64>> {
+    let mut ranges = Vec::new();
+    for run in states.chunk_by(PartialEq::eq) {
+        for part in run.chunks(READ_CLUSTERS) {
+            let end = offset + (part.len() * CLUSTER_BYTES) as u64;
+            if part[0] == ClusterState::Data {
+                ranges.push(offset..end.min(disk_size));
+            }
+            offset = end;
+        }
+    }
+    ranges
 }
 
-/// The file that is written. It leaves the storage's reserve free, since VMs may have disks there.
+/// The file being written. It leaves the storage's reserve free, since VMs may have disks there.
 struct Output<'a> {
     target: &'a FileRef,
     path: String,
     file: File,
     hasher: TailHasher,
     length: u64,
-    /// The length up to which there is space, and that which is synced.
+    /// The length up to which the file may grow before the free space is checked again.
     reserved: u64,
+    /// The length at the last sync.
     synced: u64,
 }
 
@@ -148,6 +219,7 @@ impl<'a> Output<'a> {
             path: target.path(),
             file,
             hasher: TailHasher::new(),
+            // The first cluster is left for the header, which `finish` writes.
             length: CLUSTER_BYTES as u64,
             reserved: 0,
             synced: 0,
@@ -159,11 +231,13 @@ impl<'a> Output<'a> {
         if end > self.reserved {
             self.reserved = self.length + space::free_bytes(&self.target.dir)?.min(SPACE_BYTES);
             // This starts the writeback, and keeps the backup from filling the page cache.
+            // It is only a hint: the syncs make the data durable.
             let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
         }
         if end > self.reserved {
             return Err(ErrorKind::StorageFull).at(&self.path);
         }
+
         self.hasher.update(bytes);
         self.file.write_all_at(bytes, self.length).at(&self.path)?;
         self.length = end;
@@ -175,7 +249,8 @@ impl<'a> Output<'a> {
     }
 
     fn finish(self, header: &[u8]) -> Result<BackupFile> {
-        self.file.write_all_at(header, 0).and_then(|()| self.file.sync_all()).at(&self.path)?;
+        self.file.write_all_at(header, 0).at(&self.path)?;
+        self.file.sync_all().at(&self.path)?;
         Ok(BackupFile { bytes: self.length, blake3: self.hasher.finish(header) })
     }
 }

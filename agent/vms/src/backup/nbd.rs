@@ -22,6 +22,9 @@ const SET_META_CONTEXT: u32 = 10;
 const ACK: u64 = 1;
 const FIRST_OPTION_ERROR: u64 = 1 << 31;
 
+/// The type of the reply to `GO` that has the size of the export (`NBD_INFO_EXPORT`).
+const INFO_EXPORT: [u8; 2] = [0, 0];
+
 /// Commands, with their flags in the upper half. A read asks for one chunk (`DF`), which saves QEMU
 /// a search for holes.
 const READ: u32 = 4 << 16;
@@ -39,6 +42,19 @@ const DONE: u64 = 1;
 /// The status flags of `base:allocation`, and of `qemu:dirty-bitmap`.
 const ZERO: u64 = 2;
 const DIRTY: u64 = 1;
+
+/// The positions of these two metadata contexts in `NbdClient::contexts`.
+const ALLOCATION_CONTEXT: usize = 0;
+const BITMAP_CONTEXT: usize = 1;
+
+/// The lengths of the fixed parts of the server's messages.
+const GREETING_BYTES: u64 = 18;
+const OPTION_HEADER_BYTES: u64 = 20;
+const CHUNK_HEADER_BYTES: u64 = 20;
+const CONTEXT_ID_BYTES: usize = 4;
+const OFFSET_BYTES: u64 = 8;
+const HOLE_SIZE_BYTES: u64 = 4;
+const ERROR_NUMBER_BYTES: u64 = 4;
 
 /// The most that QEMU sends in one status chunk, and more than in any other message but data.
 const PAYLOAD_BYTES_MAX: u64 = 2 << 20;
@@ -59,9 +75,12 @@ pub(super) enum ClusterState {
     Data,
 }
 
+/// The header of one chunk of a structured reply.
 struct Chunk {
     kind: u64,
+    /// Identifies the request that this chunk answers.
     cookie: u64,
+    /// The length of the payload that follows.
     length: u64,
     is_last: bool,
 }
@@ -70,109 +89,169 @@ impl NbdClient {
     /// Opens an export. Without a bitmap, every cluster counts as changed.
     pub(super) fn open(stream: UnixStream, export: &str, bitmap: Option<&str>) -> io::Result<Self> {
         let mut client = Self { stream, size: 0, contexts: Vec::new() };
-        require(client.receive(18)?[8..16] == *OPTION_MAGIC)?;
+        let greeting = client.receive(GREETING_BYTES)?;
+        require(greeting[8..16] == *OPTION_MAGIC)?;
         client.stream.write_all(&FIXED_NEWSTYLE.to_be_bytes())?;
-        client.negotiate(STRUCTURED_REPLY, &[])?;
 
-        let names = Vec::from_iter(
-            ["base:allocation".to_owned()]
-                .into_iter()
-                .chain(bitmap.map(|it| format!("qemu:dirty-bitmap:{it}"))),
-        );
-        let mut query = prefixed(export.as_bytes());
-        query.extend((names.len() as u32).to_be_bytes());
-        query.extend(names.iter().flat_map(|it| prefixed(it.as_bytes())));
-        let granted = client.negotiate(SET_META_CONTEXT, &query)?;
-        for name in names {
-            let reply = granted.iter().find(|it| it.get(4..) == Some(name.as_bytes()));
-            client.contexts.push(number(&reply.ok_or_else(invalid)?[..4]));
+        client.negotiate(STRUCTURED_REPLY, &[])?;
+        client.select_contexts(export, bitmap)?;
+        client.size = client.select_export(export)?;
+        Ok(client)
+    }
+
+    /// Asks for the metadata contexts of the allocation and of the bitmap, and records their IDs.
+    fn select_contexts(&mut self, export: &str, bitmap: Option<&str>) -> io::Result<()> {
+        let mut names = vec!["base:allocation".to_owned()];
+        if let Some(bitmap) = bitmap {
+            names.push(format!("qemu:dirty-bitmap:{it}", it = bitmap));
         }
 
-        let infos = client.negotiate(GO, &[prefixed(export.as_bytes()), vec![0, 0]].concat())?;
-        let size = infos.iter().find_map(|it| it.strip_prefix(&[0, 0])?.get(..8));
-        client.size = number(size.ok_or_else(invalid)?);
-        Ok(client)
+        let mut query = length_prefixed(export.as_bytes());
+        query.extend((names.len() as u32).to_be_bytes());
+        for name in &names {
+            query.extend(length_prefixed(name.as_bytes()));
+        }
+
+        // Each reply is the ID of a context, followed by its name.
+        let replies = self.negotiate(SET_META_CONTEXT, &query)?;
+        for name in names {
+            let reply = replies
+                .iter()
+                .find(|reply| reply.get(CONTEXT_ID_BYTES..) == Some(name.as_bytes()))
+                .ok_or_else(invalid)?;
+            self.contexts.push(decode_number(&reply[..CONTEXT_ID_BYTES]));
+        }
+        Ok(())
+    }
+
+    /// Ends the handshake, and returns the size of the export.
+    fn select_export(&mut self, export: &str) -> io::Result<u64> {
+        let info_requests: u16 = 0;
+        let mut query = length_prefixed(export.as_bytes());
+        query.extend(info_requests.to_be_bytes());
+
+        for reply in self.negotiate(GO, &query)? {
+            if let Some(info) = reply.strip_prefix(&INFO_EXPORT)
+                && let Some(size) = info.get(..size_of::<u64>())
+            {
+                return Ok(decode_number(size));
+            }
+        }
+        Err(invalid())
     }
 
     /// Returns the states of at least one and at most `count` clusters from `offset`.
     pub(super) fn states(&mut self, offset: u64, count: usize) -> io::Result<Vec<ClusterState>> {
         let length = ((count * CLUSTER_BYTES) as u64).min(self.size - offset);
-        self.stream.write_all(&request(BLOCK_STATUS, 0, offset..offset + length))?;
+        self.stream.write_all(&encode_request(BLOCK_STATUS, 0, offset..offset + length))?;
+        let maps = self.receive_status_maps(length as usize)?;
+
+        // The server may describe less than was asked for, and not the same for each context.
+        let known_clusters = maps.iter().map(Vec::len).min().unwrap_or_default();
+        if known_clusters == 0 {
+            // Copying a cluster is right in any state.
+            return Ok(vec![ClusterState::Data]);
+        }
+        Ok((0..known_clusters).map(|cluster| cluster_state(&maps, cluster)).collect())
+    }
+
+    /// Reads the reply to a status request for `length` bytes, and returns a map for each context.
+    /// The allocation's map says which clusters have data, and the bitmap's which are dirty.
+    fn receive_status_maps(&mut self, length: usize) -> io::Result<Vec<Vec<bool>>> {
         let mut maps = vec![Vec::new(); self.contexts.len()];
         for replies in 0.. {
             let chunk = self.next_chunk()?;
             let payload = self.receive(chunk.length)?;
-            require(replies < REPLIES_MAX && [NONE, STATUS].contains(&chunk.kind))?;
-            if let Some((id, extents)) = payload.split_at_checked(4) {
+            require(replies < REPLIES_MAX && matches!(chunk.kind, NONE | STATUS))?;
+
+            if let Some((id_bytes, extents)) = payload.split_at_checked(CONTEXT_ID_BYTES) {
+                let context_id = decode_number(id_bytes);
                 let context =
-                    self.contexts.iter().position(|it| *it == number(id)).ok_or_else(invalid)?;
-                maps[context] = mark_clusters(extents, length as usize, |flags| {
-                    if context == 0 { flags & ZERO == 0 } else { flags & DIRTY != 0 }
-                });
+                    self.contexts.iter().position(|id| *id == context_id).ok_or_else(invalid)?;
+                maps[context] = if context == ALLOCATION_CONTEXT {
+                    mark_clusters(extents, length, |flags| flags & ZERO == 0)
+                } else {
+                    mark_clusters(extents, length, |flags| flags & DIRTY != 0)
+                };
             }
             if chunk.is_last {
                 break;
             }
         }
-        let known = maps.iter().map(Vec::len).min().unwrap_or_default();
-        let state = |at: usize| match (maps.get(1).is_none_or(|changes| changes[at]), maps[0][at]) {
-            (false, _) => ClusterState::Unchanged,
-            (true, false) => ClusterState::Zero,
-            (true, true) => ClusterState::Data,
-        };
-        // Copying a cluster is right in any state.
-        Ok(if known == 0 { vec![ClusterState::Data] } else { (0..known).map(state).collect() })
+        Ok(maps)
     }
 
-    /// Reads the ranges concurrently, one after the other into `buffer`.
+    /// Requests all ranges at once, and stores their contents back to back in `buffer`.
     pub(super) fn read(&mut self, ranges: &[Range<u64>], mut buffer: &mut [u8]) -> io::Result<()> {
+        // Replies can come in any order. The cookie of a request is its index in `ranges`, and in
+        // `unfilled`, which holds its part of the buffer until the reply takes it.
         let mut requests = Vec::new();
         let mut unfilled = Vec::new();
-        for (range, cookie) in ranges.iter().zip(0..) {
-            requests.extend(request(READ, cookie, range.clone()));
-            unfilled.push(buffer.split_off_mut(..(range.end - range.start) as usize));
+        for (index, range) in ranges.iter().enumerate() {
+            requests.extend(encode_request(READ, index as u64, range.clone()));
+            let length = (range.end - range.start) as usize;
+            unfilled.push(buffer.split_off_mut(..length));
         }
         self.stream.write_all(&requests)?;
+
         let mut pending = ranges.len();
         while pending > 0 {
-            let Chunk { kind, cookie, length, is_last } = self.next_chunk()?;
-            pending -= usize::from(is_last);
-            if (kind, length, is_last) == (NONE, 0, true) {
+            let chunk = self.next_chunk()?;
+            if chunk.is_last {
+                pending -= 1;
+            }
+            if chunk.is_last && chunk.kind == NONE && chunk.length == 0 {
                 continue;
             }
-            let part =
-                unfilled.get_mut(cookie as usize).and_then(Option::take).ok_or_else(invalid)?;
-            require(number(&self.receive(8)?) == ranges[cookie as usize].start)?;
-            match kind {
-                DATA if length == part.len() as u64 + 8 => self.stream.read_exact(part)?,
-                HOLE if length == 12 && number(&self.receive(4)?) == part.len() as u64 => {
-                    part.fill(0)
-                }
-                _ => return Err(invalid()),
-            }
+            let index = chunk.cookie as usize;
+            let slot = unfilled.get_mut(index).ok_or_else(invalid)?;
+            let part = slot.take().ok_or_else(invalid)?;
+            self.receive_content(&chunk, ranges[index].start, part)?;
         }
         require(unfilled.iter().all(Option::is_none))
     }
 
+    /// Fills `part` from a chunk of data or a hole, which must start at `offset` and fit exactly.
+    fn receive_content(&mut self, chunk: &Chunk, offset: u64, part: &mut [u8]) -> io::Result<()> {
+        let chunk_offset = decode_number(&self.receive(OFFSET_BYTES)?);
+        require(chunk_offset == offset)?;
+        match chunk.kind {
+            DATA => {
+                require(chunk.length == OFFSET_BYTES + part.len() as u64)?;
+                self.stream.read_exact(part)
+            }
+            HOLE => {
+                require(chunk.length == OFFSET_BYTES + HOLE_SIZE_BYTES)?;
+                let hole_size = decode_number(&self.receive(HOLE_SIZE_BYTES)?);
+                require(hole_size == part.len() as u64)?;
+                part.fill(0);
+                Ok(())
+            }
+            _ => Err(invalid()),
+        }
+    }
+
     /// Ends the session, as QEMU logs an error otherwise.
     pub(super) fn close(mut self) {
-        let _ = self.stream.write_all(&request(DISCONNECT, 0, 0..0));
+        // All data has been read, so a failure does not affect the backup.
+        let _ = self.stream.write_all(&encode_request(DISCONNECT, 0, 0..0));
     }
 
     /// Sends an option, and returns the replies before its acknowledgement.
     fn negotiate(&mut self, option: u32, data: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-        self.stream.write_all(&[OPTION_MAGIC, &option.to_be_bytes(), &prefixed(data)].concat())?;
+        self.stream
+            .write_all(&[OPTION_MAGIC, &option.to_be_bytes(), &length_prefixed(data)].concat())?;
         let mut replies = Vec::new();
         while replies.len() < REPLIES_MAX {
-            let header = self.receive(20)?;
-            let payload = self.receive(number(&header[16..]))?;
-            match number(&header[12..16]) {
+            let header = self.receive(OPTION_HEADER_BYTES)?;
+            let kind = decode_number(&header[12..16]);
+            let length = decode_number(&header[16..20]);
+            let payload = self.receive(length)?;
+            match kind {
                 ACK => return Ok(replies),
                 FIRST_OPTION_ERROR.. => {
-                    return Err(io::Error::other(format!(
-                        "{:.200}",
-                        String::from_utf8_lossy(&payload)
-                    )));
+                    let message = String::from_utf8_lossy(&payload);
+                    return Err(io::Error::other(format!("{:.200}", message)));
                 }
                 _ => replies.push(payload),
             }
@@ -180,14 +259,20 @@ impl NbdClient {
         Err(invalid())
     }
 
+    /// Reads the header of the next chunk. A chunk that reports an error is returned as that error.
     fn next_chunk(&mut self) -> io::Result<Chunk> {
-        let header = self.receive(20)?;
-        let [magic, flags, kind, cookie, length] =
-            [0..4, 4..6, 6..8, 8..16, 16..20].map(|it| number(&header[it]));
+        let header = self.receive(CHUNK_HEADER_BYTES)?;
+        let magic = decode_number(&header[0..4]);
+        let flags = decode_number(&header[4..6]);
+        let kind = decode_number(&header[6..8]);
+        let cookie = decode_number(&header[8..16]);
+        let length = decode_number(&header[16..20]);
+
         require(magic == CHUNK_MAGIC)?;
         if kind >= FIRST_ERROR {
             // NBD's error numbers are those of Linux.
-            return Err(io::Error::from_raw_os_error(number(&self.receive(4)?) as i32));
+            let errno = decode_number(&self.receive(ERROR_NUMBER_BYTES)?);
+            return Err(io::Error::from_raw_os_error(errno as i32));
         }
         Ok(Chunk { kind, cookie, length, is_last: flags & DONE != 0 })
     }
@@ -195,7 +280,21 @@ impl NbdClient {
     fn receive(&mut self, length: u64) -> io::Result<Vec<u8>> {
         require(length <= PAYLOAD_BYTES_MAX)?;
         let mut bytes = vec![0; length as usize];
-        self.stream.read_exact(&mut bytes).map(|()| bytes)
+        self.stream.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// Combines what the status maps say about one cluster.
+fn cluster_state(maps: &[Vec<bool>], cluster: usize) -> ClusterState {
+    let has_changed = maps.get(BITMAP_CONTEXT).is_none_or(|dirty| dirty[cluster]);
+    let has_data = maps[ALLOCATION_CONTEXT][cluster];
+    if !has_changed {
+        ClusterState::Unchanged
+    } else if has_data {
+        ClusterState::Data
+    } else {
+        ClusterState::Zero
     }
 }
 
@@ -204,8 +303,10 @@ fn mark_clusters(extents: &[u8], length: usize, is_marked: impl Fn(u64) -> bool)
     let mut marks = vec![false; length.div_ceil(CLUSTER_BYTES)];
     let mut start = 0_usize;
     for extent in extents.as_chunks::<8>().0 {
-        let end = length.min(start.saturating_add(number(&extent[..4]) as usize));
-        if is_marked(number(&extent[4..])) {
+        let extent_length = decode_number(&extent[..4]) as usize;
+        let flags = decode_number(&extent[4..]);
+        let end = length.min(start.saturating_add(extent_length));
+        if is_marked(flags) {
             marks[start / CLUSTER_BYTES..end.div_ceil(CLUSTER_BYTES)].fill(true);
         }
         start = end;
@@ -216,7 +317,7 @@ fn mark_clusters(extents: &[u8], length: usize, is_marked: impl Fn(u64) -> bool)
     marks
 }
 
-fn request(command: u32, cookie: u64, Range { start, end }: Range<u64>) -> Vec<u8> {
+fn encode_request(command: u32, cookie: u64, Range { start, end }: Range<u64>) -> Vec<u8> {
     [
         &REQUEST_MAGIC.to_be_bytes()[..],
         &command.to_be_bytes(),
@@ -227,16 +328,16 @@ fn request(command: u32, cookie: u64, Range { start, end }: Range<u64>) -> Vec<u
     .concat()
 }
 
-fn prefixed(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
-fn number(big_endian: &[u8]) -> u64 {
+fn decode_number(big_endian: &[u8]) -> u64 {
     big_endian.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
 fn require(condition: bool) -> io::Result<()> {
-    condition.then_some(()).ok_or_else(invalid)
+    if condition { Ok(()) } else { Err(invalid()) }
 }
 
 fn invalid() -> io::Error {

@@ -1,8 +1,8 @@
 //! The directory with the backups of one VM on one storage: `dump/peerage-vms/UUID/NAME/`.
 //!
-//! A backup counts from when its manifest exists. Before that, and again while it is deleted, it has
-//! a mark instead. Only a marked directory of this cluster is ever emptied, and only of the files that
-//! a backup can have.
+//! A backup is committed once its manifest exists. Before that, and again while it is deleted, the
+//! backup has a mark instead. Only a marked directory is ever emptied, and only of the files that a
+//! backup can have.
 
 use std::fs::{File, TryLockError};
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use peerage_guest::vm::{BackupName, StorageUse, VmError, VmErrorKind, VmId};
 use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, MANIFEST_FORMAT, Manifest, disk_file};
 use peerage_vm::plan::DISKS_MAX;
-use peerage_vm::spec::{FileRef, StorageDir};
+use peerage_vm::spec::{Disk, FileRef, StorageDir};
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, fsync, renameat};
 use serde::{Deserialize, Serialize};
@@ -37,15 +37,17 @@ pub(super) struct Verdict {
     pub(super) damage: Option<String>,
 }
 
+/// The backups of one VM on one storage.
 pub(super) struct Repository {
     dir: FileRef,
     vm: VmId,
     lock: Option<File>,
     pub(super) channel: Arc<Channel>,
+    /// Set when the storage answers. The main thread clears it, to detect a stall.
     pub(super) has_progressed: Arc<AtomicBool>,
 }
 
-/// Returns the directory that has one for each VM. It does not touch the storage.
+/// Returns the directory that has a subdirectory for each VM. It does not touch the storage.
 pub(super) fn root_dir(worker: &Worker, storage: &str) -> Result<FileRef> {
     let FileRef { dir, file } = locations::content_dir(worker, storage, StorageUse::Backups)?;
     Ok(dir.file(format!("{file}/peerage-vms")))
@@ -76,29 +78,54 @@ impl Repository {
     /// Returns a file relative to the VM's directory, as the headers of images name it. That
     /// directory can therefore be copied anywhere.
     pub(super) fn layer(&self, backup: &BackupName, name: &str) -> FileRef {
-        StorageDir { root: self.dir.path(), ..self.dir.dir.clone() }
-            .file(format!("{backup}/{name}"))
+        let vm_dir = StorageDir { root: self.dir.path(), ..self.dir.dir.clone() };
+        vm_dir.file(format!("{backup}/{name}"))
     }
 
-    /// Keeps all nodes from deleting backups, until the worker ends. Reading works without the lock,
-    /// since the storage may be read-only.
-    pub(super) fn lock_shared(&mut self, writes: bool) -> Result<()> {
-        let locked =
-            self.open_lock(if writes { OFlags::RDWR | OFlags::CREATE } else { OFlags::RDONLY });
-        let locked = locked.and_then(|file| file.lock_shared().at(self.dir.path()).map(|()| file));
-        self.lock = if writes { Some(locked?) } else { locked.ok() };
+    /// Returns the name by which a disk's image in `backup` refers to its image in `base`.
+    pub(super) fn backing_name(
+        &self,
+        backup: &BackupName,
+        base: &BackupName,
+        disk: &Disk,
+    ) -> String {
+        let file_name = disk_file(disk);
+        self.layer(backup, &file_name).backing_name(&self.layer(base, &file_name))
+    }
+
+    /// Takes the shared lock, which keeps all nodes from deleting backups.
+    pub(super) fn lock_for_writing(&mut self) -> Result<()> {
+        self.lock = Some(self.lock_shared(OFlags::RDWR | OFlags::CREATE)?);
         Ok(())
     }
 
+    /// Takes the shared lock if possible. Reading must also work without the lock, since the
+    /// storage may be read-only.
+    pub(super) fn lock_for_reading(&mut self) {
+        self.lock = self.lock_shared(OFlags::RDONLY).ok();
+    }
+
+    fn lock_shared(&self, flags: OFlags) -> Result<File> {
+        let file = self.open_lock(flags)?;
+        file.lock_shared().at(self.dir.path())?;
+        Ok(file)
+    }
+
+    /// Releases the shared lock and takes the exclusive lock. Fails with `Busy` instead of waiting.
     pub(super) fn lock_for_deletion(&mut self) -> Result<()> {
-        self.lock.take().map(|it| it.unlock()).transpose().at(self.dir.path())?;
+        if let Some(shared_lock) = self.lock.take() {
+            shared_lock.unlock().at(self.dir.path())?;
+        }
+
         let file = self.open_lock(OFlags::RDWR | OFlags::CREATE)?;
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => {
                 fail!(Busy, "another task is using the backups of this VM, so none was deleted")
             }
-            locked => locked.at(self.dir.path()).map(|()| self.lock = Some(file)),
+            locked => locked.at(self.dir.path())?,
         }
+        self.lock = Some(file);
+        Ok(())
     }
 
     fn open_lock(&self, flags: OFlags) -> Result<File> {
@@ -107,10 +134,8 @@ impl Repository {
 
     /// Returns the names of all directories of backups, whole or not, the oldest first.
     pub(super) fn names(&self) -> Result<Vec<BackupName>> {
-        Ok(files::list(&self.dir.dir, &self.dir.file)?
-            .iter()
-            .filter_map(|it| it.parse().ok())
-            .collect())
+        let entries = files::list(&self.dir.dir, &self.dir.file)?;
+        Ok(entries.iter().filter_map(|entry| entry.parse().ok()).collect())
     }
 
     /// Reads the manifests, and checks that their files exist with the right lengths.
@@ -120,17 +145,7 @@ impl Repository {
             self.note_progress()?;
             let entry = match self.read_manifest(&name) {
                 Ok(None) => continue,
-                Ok(Some(manifest)) => {
-                    let verdict = files::read_json::<Verdict>(&self.file(&name, VERDICT)).ok();
-                    let damage = self.check_presence(&name, &manifest).err().map(|it| it.message);
-                    let verdict = verdict.filter(|it| damage.is_none() || it.damage.is_some());
-                    CatalogEntry {
-                        manifest: Some(manifest),
-                        verified_ms: verdict.as_ref().map(|it| it.time_ms),
-                        damage: damage
-                            .or(verdict.and_then(|it| Some(format!("{:.400}", it.damage?)))),
-                    }
-                }
+                Ok(Some(manifest)) => self.catalog_entry(&name, manifest),
                 Err(why) => CatalogEntry { damage: Some(why.message), ..CatalogEntry::default() },
             };
             catalog.0.insert(name, entry);
@@ -138,24 +153,49 @@ impl Repository {
         Ok(catalog)
     }
 
+    /// Combines a backup's last verdict with a check that its files are still there.
+    fn catalog_entry(&self, name: &BackupName, manifest: Manifest) -> CatalogEntry {
+        let mut verified_ms = None;
+        let mut damage = None;
+        if let Ok(verdict) = files::read_json::<Verdict>(&self.file(name, VERDICT)) {
+            verified_ms = Some(verdict.time_ms);
+            damage = verdict.damage.map(|message| format!("{:.400}", message));
+        }
+
+        if let Err(why) = self.check_presence(name, &manifest) {
+            // A verdict that found no damage is out of date.
+            if damage.is_none() {
+                verified_ms = None;
+            }
+            damage = Some(why.message);
+        }
+        CatalogEntry { manifest: Some(manifest), verified_ms, damage }
+    }
+
+    /// Reads and validates a manifest. Returns `None` if the backup is not committed.
     pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
         let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
         let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
         let path = self.file(name, MANIFEST).path();
-        if value["format"].as_u64() > Some(MANIFEST_FORMAT.into()) {
+        if value["format"].as_u64().is_some_and(|format| format > u64::from(MANIFEST_FORMAT)) {
             fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
         }
-        let is_intact =
-            self.read(name, CHECKSUMS)?.starts_with(blake3::hash(&bytes).to_hex().as_bytes());
-        let is_valid = |it: &Manifest| {
-            it.spec.id == self.vm
-                && it.files.keys().all(|file| data_files().any(|it| it == *file))
-                && it.spec.disks.iter().all(|disk| it.files.contains_key(&disk_file(disk)))
-        };
+
+        // The manifest's checksum is on the first line.
+        let checksums = self.read(name, CHECKSUMS)?;
+        let is_intact = checksums.starts_with(blake3::hash(&bytes).to_hex().as_bytes());
         match Manifest::deserialize(value) {
-            Ok(manifest) if is_intact && is_valid(&manifest) => Ok(Some(manifest)),
+            Ok(manifest) if is_intact && self.is_valid(&manifest) => Ok(Some(manifest)),
             _ => fail!(Failed, "{} is damaged", path),
         }
+    }
+
+    /// Returns whether a manifest is of this VM, lists only known files, and lists every disk.
+    fn is_valid(&self, manifest: &Manifest) -> bool {
+        let Manifest { spec, files, .. } = manifest;
+        spec.id == self.vm
+            && files.keys().all(|file| data_files().any(|known| known == *file))
+            && spec.disks.iter().all(|disk| files.contains_key(&disk_file(disk)))
     }
 
     /// Checks that a backup's base exists, and that its own files have the right lengths.
@@ -165,8 +205,9 @@ impl Repository {
         {
             fail!(Failed, "the backup is based on {link}, which is missing");
         }
-        for (file, BackupFile { bytes, .. }) in &manifest.files {
-            let file = self.file(name, file);
+
+        for (file_name, BackupFile { bytes, .. }) in &manifest.files {
+            let file = self.file(name, file_name);
             let length = files::open(&file, OFlags::RDONLY)?.metadata().at(file.path())?.len();
             if length != *bytes {
                 fail!(
@@ -190,6 +231,7 @@ impl Repository {
         Ok(bytes)
     }
 
+    /// Writes and syncs a file that is not a disk. Returns its length and its checksum.
     pub(super) fn write(
         &self,
         backup: &BackupName,
@@ -198,27 +240,34 @@ impl Repository {
     ) -> Result<BackupFile> {
         let file = self.file(backup, name);
         let mut opened = files::open(&file, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
-        opened.write_all(bytes).and_then(|()| opened.sync_all()).at(file.path())?;
+        opened.write_all(bytes).at(file.path())?;
+        opened.sync_all().at(file.path())?;
         Ok(BackupFile { bytes: bytes.len() as u64, blake3: blake3::hash(bytes).to_string() })
     }
 
+    /// Creates the directory of a backup, marked as incomplete.
     pub(super) fn begin(&self, name: &BackupName) -> Result<()> {
         self.write(name, MARK, &[]).map(drop)
     }
 
-    /// Makes a backup count, by turning its mark into its manifest.
+    /// Commits a backup: writes the manifest into the mark, and then renames the mark.
     pub(super) fn commit(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
-        let own = self.write(name, MARK, &serde_json::to_vec_pretty(manifest).at(name)?)?;
-        let all = [(MANIFEST, &own)]
-            .into_iter()
-            .chain(manifest.files.iter().map(|(name, it)| (name.as_str(), it)));
-        let lines = Vec::from_iter(all.map(|(name, it)| format!("{}  {name}\n", it.blake3)));
-        self.write(name, CHECKSUMS, lines.concat().as_bytes())?;
+        let json = serde_json::to_vec_pretty(manifest).at(name)?;
+        let manifest_file = self.write(name, MARK, &json)?;
+
+        let mut checksums = checksum_line(MANIFEST, &manifest_file);
+        for (file_name, file) in &manifest.files {
+            checksums += &checksum_line(file_name, file);
+        }
+        self.write(name, CHECKSUMS, checksums.as_bytes())?;
+
         files::sync_parents(&self.file(name, MARK));
         self.note_progress()?;
         self.rename(name, MARK, MANIFEST)
     }
 
+    /// Deletes a committed backup. Its manifest first becomes the mark again, so that a crash
+    /// leaves an incomplete backup and not a damaged one.
     pub(super) fn delete(&self, name: &BackupName) -> Result<()> {
         self.rename(name, MANIFEST, MARK)?;
         self.discard(name)
@@ -228,6 +277,7 @@ impl Repository {
     pub(super) fn discard(&self, name: &BackupName) -> Result<()> {
         if files::exists(&self.file(name, MARK))? && !files::exists(&self.file(name, MANIFEST))? {
             files::remove_json(&self.file(name, VERDICT))?;
+            // The mark goes last, so that an interrupted deletion can be repeated.
             for file in data_files().chain([CHECKSUMS, MARK].map(str::to_owned)) {
                 files::remove(&self.file(name, &file))?;
                 self.has_progressed.store(true, Ordering::Relaxed);
@@ -239,7 +289,8 @@ impl Repository {
 
     fn rename(&self, name: &BackupName, from: &str, to: &str) -> Result<()> {
         let file = self.file(name, from);
-        let dir = files::open_dir(&file.dir, file.split().0, false)?;
+        let (backup_dir, _) = file.split();
+        let dir = files::open_dir(&file.dir, backup_dir, false)?;
         renameat(&dir, from, &dir, to).at(file.path())?;
         let _ = fsync(dir);
         Ok(())
@@ -248,13 +299,19 @@ impl Repository {
 
 pub(super) fn unreadable_manifest(name: &BackupName) -> VmError {
     VmErrorKind::Refused.error(format_args!(
-        "the manifest of the backup {name} cannot be read, so no older backup is deleted: repair or remove it"
+        "the manifest of the backup {name} cannot be read, so no older backup is deleted: repair \
+         or remove it"
     ))
 }
 
 /// Returns the names that a manifest can list.
 fn data_files() -> impl Iterator<Item = String> {
-    (0..DISKS_MAX)
-        .map(|it| format!("disk{it}.qcow2"))
-        .chain(FIRMWARE_FILES.map(|it| it.1.to_owned()))
+    let disks = (0..DISKS_MAX).map(|index| format!("disk{it}.qcow2", it = index));
+    let firmware = FIRMWARE_FILES.map(|(_, name)| name.to_owned());
+    disks.chain(firmware)
+}
+
+/// Returns a line in the format of `b3sum`.
+fn checksum_line(name: &str, file: &BackupFile) -> String {
+    format!("{}  {name}\n", file.blake3)
 }

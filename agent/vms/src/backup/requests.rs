@@ -25,45 +25,46 @@ pub(crate) fn serve(worker: &Worker, request: BackupRequest) -> Result<VmOutcome
         }
         BackupRequest::List(storage, vm) => list(worker, &storage, vm.as_deref()),
         BackupRequest::Create(order) => create(worker, &order),
-        BackupRequest::Verify(id) => StorageThread::start(worker, &id.storage, &id.uuid)?
-            .run(move |it| verify(it, &id, is_dry_run)),
-        BackupRequest::Remove(id) => StorageThread::start(worker, &id.storage, &id.uuid)?
-            .run(move |it| remove(it, &id, is_dry_run)),
+        BackupRequest::Verify(id) => {
+            let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+            storage.run(move |repository| verify(repository, &id, is_dry_run))
+        }
+        BackupRequest::Remove(id) => {
+            let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+            storage.run(move |repository| remove(repository, &id, is_dry_run))
+        }
     };
     report.map(VmOutcome::Backups)
 }
 
-/// The agent's timeout ends this worker if the storage hangs.
+/// Lists the backups on a storage. `vm` limits the list by a UUID or by a name.
+///
+/// This needs no storage thread: the agent's timeout ends this worker if the storage hangs.
 fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport> {
     let root = root_dir(worker, storage)?;
-    let begun = Instant::now();
-    let mut report = BackupReport::default();
-    let (ids, name) = match vm.and_then(|it| it.to_ascii_lowercase().parse::<VmId>().ok()) {
-        Some(id) => (vec![id], None),
-        None => (
-            files::list(&root.dir, &root.file)?.iter().filter_map(|it| it.parse().ok()).collect(),
-            vm,
-        ),
+    let started_at = Instant::now();
+
+    // A UUID gives the directory. A name has to be looked for in the directories of all VMs.
+    let mut name_filter = None;
+    let ids: Vec<VmId> = if let Some(vm) = vm
+        && let Ok(id) = vm.to_ascii_lowercase().parse::<VmId>()
+    {
+        vec![id]
+    } else {
+        name_filter = vm;
+        let entries = files::list(&root.dir, &root.file)?;
+        entries.iter().filter_map(|entry| entry.parse().ok()).collect()
     };
+
+    let mut report = BackupReport::default();
     for (position, id) in ids.iter().enumerate() {
-        if position > 0 && (report.backups.len() >= LISTED_MAX || begun.elapsed() > LIST_TIME_MAX) {
+        let is_at_limit =
+            report.backups.len() >= LISTED_MAX || started_at.elapsed() > LIST_TIME_MAX;
+        if position > 0 && is_at_limit {
             return Ok(BackupReport { is_partial: true, ..report });
         }
         let repository = Repository::new(worker, storage, id)?;
-        let read = || {
-            let newest = repository
-                .names()?
-                .iter()
-                .rev()
-                .find_map(|it| repository.read_manifest(it).ok()?);
-            match name
-                .is_none_or(|name| newest.is_some_and(|it| it.spec.name.eq_ignore_ascii_case(name)))
-            {
-                true => repository.catalog(),
-                false => Ok(Catalog::default()),
-            }
-        };
-        match read() {
+        match filtered_catalog(&repository, name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             Err(why) if ids.len() == 1 => return Err(why),
             Err(_) => report.is_partial = true,
@@ -72,13 +73,27 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     Ok(report)
 }
 
+/// Returns a VM's catalog, or an empty catalog if the VM's name does not match `name_filter`. The
+/// name is taken from the newest manifest that can be read.
+fn filtered_catalog(repository: &Repository, name_filter: Option<&str>) -> Result<Catalog> {
+    let backups = repository.names()?;
+    let newest =
+        backups.iter().rev().find_map(|backup| repository.read_manifest(backup).ok().flatten());
+    let is_match = match name_filter {
+        Some(name) => newest.is_some_and(|manifest| manifest.spec.name.eq_ignore_ascii_case(name)),
+        None => true,
+    };
+    if is_match { repository.catalog() } else { Ok(Catalog::default()) }
+}
+
+/// Verifies a backup and its bases. Damage is a problem in the report, and not an error.
 fn verify(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Result<BackupReport> {
-    repository.lock_shared(false)?;
+    repository.lock_for_reading();
     let mut catalog = repository.catalog()?;
     if !is_dry_run {
         repository.verify_chain(&mut catalog, &id.backup)?;
     }
-    let problem = catalog.check(&id.backup).err().map(|it| it.message);
+    let problem = catalog.check(&id.backup).err().map(|error| error.message);
     Ok(BackupReport {
         backups: catalog.to_api(&id.storage, &id.uuid),
         problem,
@@ -86,19 +101,23 @@ fn verify(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Resu
     })
 }
 
+/// Deletes a backup, unless another backup is or may be based on it.
 fn remove(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Result<BackupReport> {
     repository.lock_for_deletion()?;
     let mut catalog = repository.catalog()?;
-    if let Some(child) = catalog
-        .0
-        .keys()
-        .rfind(|it| **it != id.backup && catalog.lineage(it).any(|base| *base == id.backup))
-    {
-        fail!(Refused, "the backup {child} is based on this one: remove that first");
+
+    for child in catalog.0.keys().rev() {
+        if *child != id.backup && catalog.lineage(child).any(|base| *base == id.backup) {
+            fail!(Refused, "the backup {child} is based on this one: remove that first");
+        }
     }
-    if let Some(name) = catalog.newest_unreadable().filter(|it| **it > id.backup) {
+    // A newer backup whose manifest is unreadable could be based on this backup too.
+    if let Some(name) = catalog.newest_unreadable()
+        && *name > id.backup
+    {
         return Err(unreadable_manifest(name));
     }
+
     if !is_dry_run {
         repository.delete(&id.backup)?;
         catalog.0.remove(&id.backup);

@@ -1,7 +1,7 @@
 //! Restores a backup, as a new VM or in place.
 //!
-//! Either is an ordinary transaction that copies to new volumes. In place, the old ones are deleted
-//! only after its commit.
+//! Either is an ordinary transaction that copies to new volumes. A restore in place deletes the old
+//! volumes only after the commit.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,9 +9,9 @@ use std::path::Path;
 use peerage_guest::vm::{
     BackupName, BackupRef, ImageFormat, RestoreOptions, VmDetails, VmErrorKind,
 };
-use peerage_vm::backup::disk_file;
+use peerage_vm::backup::{Catalog, disk_file};
 use peerage_vm::plan::{Plan, RestoreSource, plan_restore};
-use peerage_vm::spec::{Base, Chain, VmSpec, Volume};
+use peerage_vm::spec::{Base, Chain, Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
@@ -29,9 +29,10 @@ use crate::vm::{Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
-/// What a backup has.
+/// What a restore needs from a backup.
 struct Contents {
     spec: VmSpec,
+    /// The images of each disk, by the disk's index.
     chains: BTreeMap<u8, Chain>,
     firmware: StateFiles,
 }
@@ -42,19 +43,22 @@ pub(super) fn restore(
     options: &RestoreOptions,
 ) -> Result<VmDetails> {
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
-    let locked = options.in_place.then(|| lock_original(worker, id)).transpose()?;
+    let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
+
     let name = id.backup.clone();
     let verifies = !worker.context.is_dry_run;
     worker.libvirt.disconnect();
     let Contents { spec, chains, mut firmware } =
-        storage.run(move |it| read_contents(it, &name, verifies))?;
+        storage.run(move |repository| read_contents(repository, &name, verifies))?;
 
-    let current = locked.as_ref().map(|it| &it.0.spec);
+    let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     let host = Host::new(worker)?.replacing(current);
     let source =
-        RestoreSource { spec: &spec, chains: &chains, has_file: &|it| Path::new(it).is_file() };
+        RestoreSource { spec: &spec, chains: &chains, has_file: &|path| Path::new(path).is_file() };
     let plan = plan_restore(&host, &source, current, options)?;
     firmware.fit_to(&plan.spec)?;
+
+    // Without a VM to replace, this is the creation of a new VM.
     let Some(current) = current else {
         return build(
             worker,
@@ -65,21 +69,28 @@ pub(super) fn restore(
         );
     };
     let details = replace(worker, &host, current, plan, firmware)?;
-    drop(locked);
+
+    // libvirt's hook takes the VM's lock at the start.
+    drop(locked_vm);
     if options.start && !worker.context.is_dry_run {
-        let started = worker.libvirt.call(async |it| it.start(&id.uuid).await);
-        started.or_else(|why| {
-            fail!(Failed, "{} was restored, but it did not start: {why}", details.name)
-        })?;
+        let started = worker.libvirt.call(async |libvirt| libvirt.start(&id.uuid).await);
+        if let Err(why) = started {
+            fail!(Failed, "{} was restored, but it did not start: {why}", details.name);
+        }
     }
     Ok(VmDetails { running: options.start, ..details })
 }
 
+/// Locks the VM that a backup was made of, and checks that it may be replaced.
 fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)> {
-    let (vm, lock) = lock_vm(worker, &id.uuid, LockMode::Exclusive).or_else(|why| match why.kind {
-        VmErrorKind::NotFound => fail!(Refused, "only the node that has the VM can restore it in place: restore it as a new VM instead"),
-        _ => Err(why),
-    })?;
+    let (vm, lock) = match lock_vm(worker, &id.uuid, LockMode::Exclusive) {
+        Err(why) if why.kind == VmErrorKind::NotFound => fail!(
+            Refused,
+            "only the node that has the VM can restore it in place: restore it as a new VM instead"
+        ),
+        result => result?,
+    };
+
     let name = &vm.spec.name;
     if vm.live.is_some() {
         fail!(Refused, "{name} is running: stop it before you restore it in place");
@@ -97,6 +108,7 @@ fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)>
     Ok((vm, lock))
 }
 
+/// Replaces the disks and the hardware of a VM. The caller holds the VM's lock.
 fn replace(
     worker: &Worker,
     host: &Host<'_>,
@@ -104,59 +116,87 @@ fn replace(
     mut plan: Plan,
     firmware: StateFiles,
 ) -> Result<VmDetails> {
-    let mut replaced =
-        Vec::from_iter(current.disks.iter().filter(|it| plan.spec.disk_at(&it.path()).is_none()));
-    // A lost disk is a reason to restore.
-    replaced
-        .retain(|it| it.chain.volume.as_file().is_none_or(|file| files::exists(file) != Ok(false)));
-    // So is a lost storage. It may only be unmounted, so its volumes are left to the user.
-    let mut kept = Vec::new();
-    replaced.retain(|disk| {
-        let Err(why) = open_volume(&disk.chain.volume, OFlags::RDONLY) else { return true };
-        plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
-        kept.push(disk.path());
-        false
-    });
-    check_deletable(worker, &current.id, &replaced)?;
+    // A lost disk is a reason to restore, so it must not fail the checks for a deletion.
+    let old_disks: Vec<&Disk> = current
+        .disks
+        .iter()
+        .filter(|disk| plan.spec.disk_at(&disk.path()).is_none() && !is_lost(disk))
+        .collect();
+
+    // The same goes for a lost storage. It may only be unmounted, so its volumes are left to the
+    // user.
+    let mut disks_to_delete = Vec::new();
+    let mut kept_volumes = Vec::new();
+    for disk in old_disks {
+        match open_volume(&disk.chain.volume, OFlags::RDONLY) {
+            Ok(_) => disks_to_delete.push(disk),
+            Err(why) => {
+                plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+                kept_volumes.push(disk.path());
+            }
+        }
+    }
+
+    check_deletable(worker, &current.id, &disks_to_delete)?;
     space::check_plan(worker, &mut plan, Some(current))?;
     if worker.context.is_dry_run {
         return plan_details(&plan, None);
     }
-    plan.warnings.iter().for_each(|warning| worker.channel.warn(warning));
+
+    for warning in &plan.warnings {
+        worker.channel.warn(warning);
+    }
     let mut transaction =
         Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
-    transaction.kept_volumes = kept;
-    Ok(transaction.run(|spec| firmware.stage(&worker.state, spec))?.to_details())
+    transaction.kept_volumes = kept_volumes;
+    let restored_spec = transaction.run(|spec| firmware.stage(&worker.state, spec))?;
+    Ok(restored_spec.to_details())
 }
 
+/// Returns whether a disk's file is known to be missing, on a storage that is available.
+fn is_lost(disk: &Disk) -> bool {
+    disk.chain.volume.as_file().is_some_and(|file| files::exists(file) == Ok(false))
+}
+
+/// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.
 fn read_contents(
     repository: &mut Repository,
     name: &BackupName,
     verifies: bool,
 ) -> Result<Contents> {
-    repository.lock_shared(false)?;
+    repository.lock_for_reading();
     let mut catalog = repository.catalog()?;
     if verifies {
         repository.verify_chain(&mut catalog, name)?;
     }
     let manifest = catalog.check(name)?;
-    let format = ImageFormat::Qcow2;
+
     let mut chains = BTreeMap::new();
     for disk in &manifest.spec.disks {
-        let bases = catalog.lineage(name).skip(1).map(|it| {
-            let file = repository.layer(it, &disk_file(disk));
-            let fingerprint =
-                fingerprint(&files::open(&file, OFlags::RDONLY)?, &file.path(), format)?;
-            Ok(Base { file, format, fingerprint })
-        });
-        let volume = Volume::File(repository.layer(name, &disk_file(disk)));
-        chains.insert(
-            disk.index,
-            Chain { volume, format, size: disk.chain.size, bases: bases.collect::<Result<_>>()? },
-        );
+        chains.insert(disk.index, disk_chain(repository, &catalog, name, disk)?);
     }
     let firmware = StateFiles::from_named(|file| {
-        manifest.files.get(file).map(|_| repository.read(name, file))
+        if manifest.files.contains_key(file) { Some(repository.read(name, file)) } else { None }
     })?;
     Ok(Contents { spec: manifest.spec.clone(), chains, firmware })
+}
+
+/// Returns the chain of a disk's images in the backup `name` and in its bases.
+fn disk_chain(
+    repository: &Repository,
+    catalog: &Catalog,
+    name: &BackupName,
+    disk: &Disk,
+) -> Result<Chain> {
+    let format = ImageFormat::Qcow2;
+    let file_name = disk_file(disk);
+    let mut bases = Vec::new();
+    for base_name in catalog.lineage(name).skip(1) {
+        let file = repository.layer(base_name, &file_name);
+        let opened = files::open(&file, OFlags::RDONLY)?;
+        let fingerprint = fingerprint(&opened, &file.path(), format)?;
+        bases.push(Base { file, format, fingerprint });
+    }
+    let volume = Volume::File(repository.layer(name, &file_name));
+    Ok(Chain { volume, format, size: disk.chain.size, bases })
 }

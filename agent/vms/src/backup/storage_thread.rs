@@ -16,7 +16,7 @@ use super::repository::Repository;
 use crate::channel::Channel;
 use crate::worker::Worker;
 
-/// How long the cleanup after a failure may stall. The next backup does what it has not.
+/// How long the cleanup after a failure may stall. The next backup removes what is left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -36,7 +36,11 @@ impl StorageThread {
         let mut repository = Repository::new(worker, storage, vm)?;
         let (tasks, queue) = channel::<Task>();
         let has_progressed = repository.has_progressed.clone();
-        thread::spawn(move || queue.into_iter().for_each(|task| task(&mut repository)));
+        thread::spawn(move || {
+            for task in queue {
+                task(&mut repository);
+            }
+        });
         Ok(Self {
             tasks,
             channel: worker.channel.clone(),
@@ -46,6 +50,7 @@ impl StorageThread {
         })
     }
 
+    /// Runs a task on the thread, and waits until it ends, stalls or is cancelled.
     pub(super) fn run<T: Send + 'static>(
         &self,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
@@ -59,45 +64,59 @@ impl StorageThread {
         check: impl Fn() -> Result<()>,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.wait(
-            self.stall_timeout,
-            &|| self.channel.check_cancelled().and_then(|()| check()),
-            task,
-        )
+        let may_continue = || -> Result<()> {
+            self.channel.check_cancelled()?;
+            check()
+        };
+        self.wait(self.stall_timeout, &may_continue, task)
     }
 
-    /// Runs a task even after a cancellation, once the one before it has stopped.
+    /// Runs a task even after a cancellation, once the previous task has stopped.
     pub(super) fn clean_up(
         &self,
         task: impl FnOnce(&mut Repository) -> Result<()> + Send + 'static,
     ) {
+        // The caller reports the original failure, and the next backup repeats the cleanup.
         let _ = self.wait(CLEANUP_TIMEOUT, &|| Ok(()), task);
     }
 
+    /// Queues a task, and waits for its result. If `check` fails, or the task makes no progress for
+    /// `limit`, this cancels the worker and returns while the task may still be running.
     fn wait<T: Send + 'static>(
         &self,
         limit: Duration,
         check: &dyn Fn() -> Result<()>,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (sender, result) = channel();
-        let mut since = Instant::now();
-        let _ = self.tasks.send(Box::new(move |repository| _ = sender.send(task(repository))));
+        let (sender, receiver) = channel();
+        let mut last_progress = Instant::now();
+        // If the thread has died, the task is dropped with `sender`, which the loop below notices.
+        let _ = self.tasks.send(Box::new(move |repository| {
+            // This fails only if the main thread has given up on the result.
+            let _ = sender.send(task(repository));
+        }));
+
         loop {
-            match result.recv_timeout(POLL_INTERVAL) {
+            match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Disconnected) => {
                     fail!(Failed, "the worker's thread for the storage has failed")
                 }
-                Err(RecvTimeoutError::Timeout) => check().inspect_err(|_| self.channel.cancel())?,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+
+            if let Err(why) = check() {
+                self.channel.cancel();
+                return Err(why);
             }
             if self.has_progressed.swap(false, Ordering::Relaxed) {
-                since = Instant::now();
-            } else if since.elapsed() > limit {
+                last_progress = Instant::now();
+            } else if last_progress.elapsed() > limit {
                 self.channel.cancel();
                 fail!(
                     Failed,
-                    "nothing could be read or written for {} s: check the storage {}, and those of the VM's disks",
+                    "nothing could be read or written for {} s: check the storage {}, and those \
+                     of the VM's disks",
                     limit.as_secs(),
                     self.storage
                 );

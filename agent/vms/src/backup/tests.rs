@@ -1,14 +1,18 @@
+//! Tests of the checksum of a backup's files.
+
 use peerage_vm::backup::CLUSTER_BYTES;
 
 use super::checksum::TailHasher;
 
 #[test]
 fn checksum_with_a_late_header_is_that_of_the_whole_file() {
-    let bytes = Vec::from_iter((0..17 * CLUSTER_BYTES).map(|it| (it % 251) as u8));
+    let bytes: Vec<u8> = (0..17 * CLUSTER_BYTES).map(|offset| (offset % 251) as u8).collect();
     for clusters in 2..=17 {
         let file = &bytes[..clusters * CLUSTER_BYTES];
         let mut hasher = TailHasher::new();
-        file[CLUSTER_BYTES..].chunks(3 * CLUSTER_BYTES).for_each(|it| hasher.update(it));
+        for chunk in file[CLUSTER_BYTES..].chunks(3 * CLUSTER_BYTES) {
+            hasher.update(chunk);
+        }
         assert_eq!(hasher.finish(&file[..CLUSTER_BYTES]), blake3::hash(file).to_string());
     }
 }
