@@ -28,7 +28,7 @@ const MESSAGES_MAX: usize = 8;
 pub(super) enum Message {
     /// The source describes the VM.
     Offer(Box<Offer>),
-    /// The target has checked it.
+    /// The target has checked the VM. It names the disks to copy, and the shared storages.
     Answer { checks: MigrationChecks, copied: BTreeSet<u8>, shared: BTreeSet<String> },
     /// The source has stored its record.
     Start(StateFiles),
@@ -36,7 +36,8 @@ pub(super) enum Message {
     Listening,
     /// The cookie of libvirt's Begin from the source, or of Prepare from the target.
     Cookie(String),
-    /// The source has sent everything, and its VM does not run. The files are those that have changed.
+    /// The source has sent everything, and its VM does not run. `files` has the state files that
+    /// have changed since `Start`.
     Complete { cookie: Option<String>, files: StateFiles },
     /// The target's VM runs. The time is that at which this message was read.
     Resumed(#[serde(skip, default = "Instant::now")] Instant),
@@ -44,13 +45,14 @@ pub(super) enum Message {
     Report(Option<MigrationPhase>),
     /// Why the target gives up.
     Failed(VmError),
-    /// The source has failed its own checks, or has only wanted the target's.
+    /// The source has failed its own checks, or has made a dry run.
     Decline,
     /// From this side's own agent: a user has cancelled the job.
     #[serde(skip)]
     Cancel,
 }
 
+/// The connection to the other side's worker, through both agents.
 pub(super) struct Link {
     channel: Arc<Channel>,
     messages: Receiver<Result<Message>>,
@@ -64,7 +66,7 @@ impl Link {
         connect: impl Fn(DataChannel) + Send + 'static,
     ) -> Self {
         let (sender, messages) = sync_channel(MESSAGES_MAX);
-        let reader = channel.clone();
+        let reader_channel = channel.clone();
         thread::spawn(move || {
             while let Some(input) = read_input(&frames) {
                 let message = match input {
@@ -78,14 +80,8 @@ impl Link {
                     }
                 };
                 // The main thread may be in a copy that the other side will never finish.
-                if matches!(
-                    message,
-                    Err(_)
-                        | Ok(Message::Cancel
-                            | Message::Failed(_)
-                            | Message::Report(Some(MigrationPhase::Aborting)))
-                ) {
-                    reader.cancel();
+                if ends_transfer(&message) {
+                    reader_channel.cancel();
                 }
                 if sender.send(message).is_err() {
                     return;
@@ -132,17 +128,34 @@ impl Message {
     }
 }
 
+/// Returns whether a message, or the failure to parse it, means that the transfer cannot finish.
+fn ends_transfer(message: &Result<Message>) -> bool {
+    let Ok(message) = message else { return true };
+    matches!(
+        message,
+        Message::Cancel | Message::Failed(_) | Message::Report(Some(MigrationPhase::Aborting))
+    )
+}
+
 fn unexpected() -> VmError {
     VmErrorKind::Failed.error(
         "the other node has sent an unexpected message: upgrade both nodes to the same version",
     )
 }
 
+/// Joins the frames up to the next empty frame, and parses them. Returns `None` if the agent's
+/// input has ended, or is too long or invalid.
 fn read_input(frames: &Receiver<Vec<u8>>) -> Option<MigrationInput> {
     let mut bytes = Vec::new();
-    while let Some(frame) = Some(frames.recv().ok()?).filter(|it| !it.is_empty()) {
+    loop {
+        let frame = frames.recv().ok()?;
+        if frame.is_empty() {
+            break;
+        }
         bytes.extend(frame);
-        (bytes.len() <= MESSAGE_BYTES_MAX).then_some(())?;
+        if bytes.len() > MESSAGE_BYTES_MAX {
+            return None;
+        }
     }
     serde_json::from_slice(&bytes).ok()
 }

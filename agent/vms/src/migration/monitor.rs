@@ -25,76 +25,102 @@ pub(super) fn watch<T>(
     is_running: bool,
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let (running, ended) = sync_channel(0);
+    // Nothing is sent on this channel. Dropping the sender stops the monitor.
+    let (performing, ended) = sync_channel(0);
     thread::scope(|scope| {
         let monitor = scope.spawn(move || run(channel, id, is_running, &ended));
         let result = perform();
-        drop(running);
-        let reason = monitor.join().unwrap_or_else(|it| std::panic::resume_unwind(it));
-        result.map_err(|error| reason.unwrap_or(error))
+        drop(performing);
+        let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        result.map_err(|error| abort_reason.unwrap_or(error))
     })
 }
 
+/// Samples libvirt's job until `ended` is closed. Returns why the job was aborted, if it was.
 fn run(channel: &Channel, id: &VmId, is_running: bool, ended: &Receiver<()>) -> Option<VmError> {
     let libvirt = Libvirt::new().ok()?;
     let start = Instant::now();
     let mut convergence = Convergence::default();
-    let mut reason = None;
-    let mut reported = (start, 0);
+    let mut abort_reason: Option<VmError> = None;
+    let mut progress = ProgressReporter { channel, last_line_at: start, sent_at_last_line: 0 };
+
     while ended.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        reason = reason.or_else(|| channel.check_cancelled().err());
-        if reason.is_some() {
-            let _ = libvirt.call(async |it| it.abort_job(id).await);
+        if abort_reason.is_none() {
+            abort_reason = channel.check_cancelled().err();
+        }
+        if abort_reason.is_some() {
+            // A failed abort is repeated at each interval, until the job ends.
+            let _ = libvirt.call(async |connection| connection.abort_job(id).await);
             continue;
         }
-        if is_running
-            && libvirt.call(async |it| it.run_state(id).await) == Ok(RunState::PausedByMigration)
-        {
-            channel.send(&VmEvent::Paused);
-        }
-        let Ok(Some(numbers)) = libvirt.call(async |it| it.job_statistics(id).await) else {
-            continue;
-        };
-        let number = |name: &str| numbers.get(name).copied().unwrap_or_default();
-        let sent = number("data_processed");
-        let remaining = number("data_remaining");
-        let sample = Sample {
-            disk_backlog: number("disk_remaining"),
-            passes: number("memory_iteration"),
-            throttle: number("auto_converge_throttle"),
-        };
-        channel.progress(sent, sent.saturating_add(remaining));
-        if reported.0.elapsed() >= REPORT_INTERVAL {
-            let rate = ByteSize(
-                (sent.saturating_sub(reported.1) as f64 / reported.0.elapsed().as_secs_f64())
-                    as u64,
-            );
-            let line = format!(
-                "copied {} of memory and disks at {rate}/s, and {} remain",
-                ByteSize(sent),
-                ByteSize(remaining)
-            );
-            match sample.throttle {
-                0 => channel.report(line),
-                throttle => {
-                    channel.report(format_args!("{line}; the guest is throttled by {throttle} %"))
-                }
+
+        if is_running {
+            let run_state = libvirt.call(async |connection| connection.run_state(id).await);
+            if run_state == Ok(RunState::PausedByMigration) {
+                channel.send(&VmEvent::Paused);
             }
-            reported = (Instant::now(), sent);
         }
-        let before = convergence.downtime();
-        reason = convergence
-            .on_sample(sample, start.elapsed())
-            .err()
-            .map(|why| VmErrorKind::Failed.error(why));
-        let downtime = convergence.downtime().as_millis() as u64;
-        if convergence.downtime() != before
-            && libvirt.call(async |it| it.set_max_downtime(id, downtime).await).is_ok()
-        {
-            channel.report(format_args!(
-                "the guest is busy, so it may now be paused for up to {downtime} ms"
-            ));
+
+        let statistics = libvirt.call(async |connection| connection.job_statistics(id).await);
+        let Ok(Some(statistics)) = statistics else { continue };
+        let statistic = |name: &str| statistics.get(name).copied().unwrap_or_default();
+        let sample = Sample {
+            disk_backlog: statistic("disk_remaining"),
+            passes: statistic("memory_iteration"),
+            throttle: statistic("auto_converge_throttle"),
+        };
+        progress.report(statistic("data_processed"), statistic("data_remaining"), sample.throttle);
+
+        let old_downtime = convergence.downtime();
+        if let Err(why) = convergence.on_sample(sample, start.elapsed()) {
+            abort_reason = Some(VmErrorKind::Failed.error(why));
+        }
+        if convergence.downtime() != old_downtime {
+            set_max_downtime(&libvirt, channel, id, convergence.downtime());
         }
     }
-    reason
+    abort_reason
+}
+
+/// Lets QEMU pause the guest for up to `limit`, and reports the limit if libvirt accepts it.
+fn set_max_downtime(libvirt: &Libvirt, channel: &Channel, id: &VmId, limit: Duration) {
+    let downtime = limit.as_millis() as u64;
+    if libvirt.call(async |connection| connection.set_max_downtime(id, downtime).await).is_ok() {
+        channel.report(format_args!(
+            "the guest is busy, so it may now be paused for up to {downtime} ms"
+        ));
+    }
+}
+
+/// Updates the task's progress, and adds a line to its output once per `REPORT_INTERVAL`.
+struct ProgressReporter<'a> {
+    channel: &'a Channel,
+    last_line_at: Instant,
+    sent_at_last_line: u64,
+}
+
+impl ProgressReporter<'_> {
+    /// Reports one sample. `sent` and `remaining` are in bytes, and `throttle` is in percent.
+    fn report(&mut self, sent: u64, remaining: u64, throttle: u64) {
+        self.channel.progress(sent, sent.saturating_add(remaining));
+        let elapsed = self.last_line_at.elapsed();
+        if elapsed < REPORT_INTERVAL {
+            return;
+        }
+
+        let newly_sent = sent.saturating_sub(self.sent_at_last_line);
+        let rate = ByteSize((newly_sent as f64 / elapsed.as_secs_f64()) as u64);
+        let line = format!(
+            "copied {} of memory and disks at {rate}/s, and {} remain",
+            ByteSize(sent),
+            ByteSize(remaining)
+        );
+        if throttle == 0 {
+            self.channel.report(line);
+        } else {
+            self.channel.report(format_args!("{line}; the guest is throttled by {throttle} %"));
+        }
+        self.last_line_at = Instant::now();
+        self.sent_at_last_line = sent;
+    }
 }

@@ -1,4 +1,7 @@
 //! Carries out the handover on this host: stores its phases, and performs its actions.
+//!
+//! The state machine in `peerage_vm::migration` does no I/O. `Side` does that for it, on the source
+//! and on the target alike.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -36,6 +39,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Side<'a> {
     worker: &'a Worker,
     pub(super) journal: Journal,
+    /// Whether the journal is still on disk. It is removed when this side has finished.
     is_stored: bool,
     /// The other worker, while there is one.
     link: Option<&'a Link>,
@@ -56,16 +60,19 @@ pub(crate) fn settle(
     if state.peer != peer || input == HandoverInput::Transferred {
         fail!(Refused, "that node has no part in the migration {id}");
     }
+
     let _lock = match journal::lock(&worker.state, id, BUSY_TIMEOUT) {
         Err(error) if error.kind == VmErrorKind::Busy => {
             return Ok(Some(MigrationState { is_active: true, ..state }));
         }
         lock => lock?,
     };
+    // The last holder of the lock may have changed the journal, so read it again.
     let Some(journal) = Journal::read(&worker.state, id)? else { return Ok(None) };
     Sockets::new(id, &state.name).remove_dir();
     let mut side =
         Side { worker, journal, is_stored: true, link: None, performed: None, is_forced: false };
+
     // A source that has lost its worker must decide before it hears of the target's vote.
     let interrupted = advance(&mut side, HandoverInput::Interrupted);
     let result = match input {
@@ -76,8 +83,12 @@ pub(crate) fn settle(
         }
         _ => interrupted,
     };
-    let problem = result.err().map(|it| it.message);
-    Ok(side.is_stored.then_some(MigrationState { problem, ..side.journal.state }))
+
+    if !side.is_stored {
+        return Ok(None);
+    }
+    let problem = result.err().map(|error| error.message);
+    Ok(Some(MigrationState { problem, ..side.journal.state }))
 }
 
 impl<'a> Side<'a> {
@@ -95,8 +106,8 @@ impl<'a> Side<'a> {
         })
     }
 
-    /// Advances by the other side's reports, until this side's record is gone. `on_message` gets the
-    /// other messages.
+    /// Advances by the other side's reports, until this side's journal is gone. `on_message` gets
+    /// the other messages.
     pub(super) fn follow_reports(
         &mut self,
         link: &Link,
@@ -107,7 +118,10 @@ impl<'a> Side<'a> {
                 Message::Report(phase) => {
                     let result = advance(self, HandoverInput::Peer(phase));
                     // The target's QEMU can hold the lock on a shared disk until it is discarded.
-                    if phase.is_none() || self.phase() != Some(MigrationPhase::Aborting) {
+                    // So a source that fails to restore its VM tries again at the next report.
+                    let can_retry =
+                        phase.is_some() && self.phase() == Some(MigrationPhase::Aborting);
+                    if !can_retry {
                         result?;
                     }
                 }
@@ -119,19 +133,29 @@ impl<'a> Side<'a> {
 
     /// Marks this side's copies of the disks as its own to delete.
     pub(super) fn write_marks(&self, spec: &VmSpec) -> Result<()> {
-        self.marks(spec).try_for_each(|(_, mark)| mark.write())
+        for disk in self.copied_disks(spec) {
+            self.mark(spec, disk).write()?;
+        }
+        Ok(())
     }
 
-    /// A mark that remains only keeps a new disk from its path, and its error says what to do.
+    /// Removes the cleanup marks of the disks that this side keeps.
     fn remove_marks(&self) {
-        if let Ok(Some((spec, _))) = self.record() {
-            self.marks(&spec).for_each(|(_, mark)| drop(mark.remove()));
+        let Ok(Some(spec)) = self.read_spec() else { return };
+        for disk in self.copied_disks(&spec) {
+            // A leftover mark only blocks a new disk at its path, with an error that says what
+            // to do.
+            let _ = self.mark(&spec, disk).remove();
         }
     }
 
-    fn marks<'s>(&'s self, spec: &'s VmSpec) -> impl Iterator<Item = (&'s Disk, CleanupMark)> {
-        let copied = spec.disks.iter().filter(|it| self.journal.copied.contains(&it.index));
-        copied.map(|it| (it, CleanupMark::new(&spec.id, it, &self.journal.state.id)))
+    /// Returns the disks of which each side has its own volume.
+    fn copied_disks<'s>(&self, spec: &'s VmSpec) -> Vec<&'s Disk> {
+        spec.disks.iter().filter(|disk| self.journal.copied.contains(&disk.index)).collect()
+    }
+
+    fn mark(&self, spec: &VmSpec, disk: &Disk) -> CleanupMark {
+        CleanupMark::new(&spec.id, disk, &self.journal.state.id)
     }
 
     fn vm(&self) -> &VmId {
@@ -139,201 +163,272 @@ impl<'a> Side<'a> {
     }
 
     fn run_state(&self) -> Result<RunState> {
-        self.worker.libvirt.call(async |it| it.run_state(self.vm()).await)
+        self.worker.libvirt.call(async |libvirt| libvirt.run_state(self.vm()).await)
     }
 
-    fn record(&self) -> Result<Option<(VmSpec, (u32, u32))>> {
-        Ok(self
-            .worker
-            .state
-            .read(self.vm())?
-            .and_then(|Record { spec, qemu_user, .. }| Some((spec?, qemu_user))))
+    /// Reads the VM's committed spec, if this host has one.
+    fn read_spec(&self) -> Result<Option<VmSpec>> {
+        let Some(record) = self.worker.state.read(self.vm())? else { return Ok(None) };
+        Ok(record.spec)
     }
 
+    /// Sends a message to the other worker, if there is one.
+    fn send_to_peer(&self, message: &Message) {
+        if let Some(link) = self.link {
+            link.send(message);
+        }
+    }
+
+    /// Applies an operator's decision to keep or to discard this side's copy.
     fn resolve(&mut self, resolution: Resolution) -> Result<()> {
-        use MigrationPhase::{Aborting, Activating, Deleting, Discarding, Ready, Released};
-        let name = self.journal.state.name.clone();
-        let phase = self.phase();
         self.is_forced = true;
-        match (resolution, phase) {
-            (_, None) => {}
-            (Resolution::Discard, Some(Ready | Released | Deleting | Discarding)) => {
-                self.check_not_running()?;
-                self.remove_marks();
-                let spec = self.record()?.map(|it| it.0);
-                for disk in spec
-                    .iter()
-                    .flat_map(|it| &it.disks)
-                    .filter(|it| self.journal.copied.contains(&it.index))
-                {
-                    self.worker.channel.report(format_args!("the volume {} is kept", disk.path()));
-                }
-                self.journal.copied.clear();
+        if let Some(phase) = self.phase() {
+            match resolution {
+                Resolution::Discard => self.prepare_to_discard(phase)?,
+                Resolution::Keep => self.prepare_to_keep(phase)?,
             }
-            (Resolution::Discard, _) => fail!(
-                Refused,
-                "this node owns {name}: to give it up, remove it with `peerage guest remove --keep-disks`"
-            ),
-            (Resolution::Keep, Some(Deleting | Discarding)) => {
-                fail!(Refused, "the other node owns {name}, so this copy can only be discarded")
-            }
-            (Resolution::Keep, Some(Aborting | Activating)) => {
-                if self.record()?.is_some_and(|(spec, _)| define(self.worker, &spec).is_ok()) {
-                    self.remove_marks();
-                }
-            }
-            // The target may have taken over the records on a shared storage.
-            (Resolution::Keep, Some(Released)) => self.record_ownership().map(drop)?,
-            (Resolution::Keep, _) => {}
         }
         advance(self, HandoverInput::Operator(resolution))
     }
 
-    /// Someone may have resumed a copy with virsh, which then has data that no other has.
-    fn check_not_running(&self) -> Result<()> {
-        if self.run_state()? == RunState::Running {
+    /// Checks that an operator may discard this copy, and exempts its volumes from the deletion.
+    fn prepare_to_discard(&mut self, phase: MigrationPhase) -> Result<()> {
+        use MigrationPhase::{Deleting, Discarding, Ready, Released};
+        if !matches!(phase, Ready | Released | Deleting | Discarding) {
+            let name = &self.journal.state.name;
             fail!(
                 Refused,
-                "this node's copy of {} is running, so it is not deleted: save its data, and kill it",
-                self.journal.state.name
+                "this node owns {name}: to give it up, remove it with `peerage guest remove \
+                 --keep-disks`"
             );
         }
+        self.check_not_running()?;
+
+        self.remove_marks();
+        if let Some(spec) = self.read_spec()? {
+            for disk in self.copied_disks(&spec) {
+                self.worker.channel.report(format_args!("the volume {} is kept", disk.path()));
+            }
+        }
+        self.journal.copied.clear();
         Ok(())
     }
 
-    fn restore(&mut self) -> Result<()> {
-        let libvirt = &self.worker.libvirt;
-        let id = &self.journal.state.vm;
-        // libvirt ends a job between its phases when their connection closes.
-        self.performed = None;
-        libvirt.disconnect();
-        let deadline = Instant::now() + JOB_END_TIMEOUT;
-        while self.run_state()? != RunState::Off
-            && libvirt.call(async |it| it.job_statistics(id).await) != Ok(None)
-        {
-            if Instant::now() >= deadline {
-                fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
+    /// Checks that an operator may keep this copy, and repairs its definition or its records.
+    fn prepare_to_keep(&self, phase: MigrationPhase) -> Result<()> {
+        match phase {
+            MigrationPhase::Deleting | MigrationPhase::Discarding => {
+                let name = &self.journal.state.name;
+                fail!(Refused, "the other node owns {name}, so this copy can only be discarded");
             }
-            let _ = libvirt.call(async |it| it.abort_job(id).await);
-            thread::sleep(JOB_INTERVAL);
-        }
-        match self.run_state()? {
-            RunState::PausedByMigration if self.journal.was_running => {
-                libvirt.call(async |it| it.resume(id).await)?;
-                // The target's QEMU has announced the MAC addresses when it had loaded the memory.
-                let _ = libvirt.call(async |it| it.announce(id).await);
+            // The decision skips the action of these phases, which would have removed the marks.
+            MigrationPhase::Aborting | MigrationPhase::Activating => {
+                if let Some(spec) = self.read_spec()?
+                    && define(self.worker, &spec).is_ok()
+                {
+                    self.remove_marks();
+                }
             }
-            // The source has ended its QEMU when it released the VM.
-            RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
-            // The hook has refused to start it at boot.
-            RunState::Off
-                if self.journal.boot != boot_id()
-                    && libvirt.state(id)?.is_some_and(|it| it.autostart) =>
-            {
-                self.start()?
+            // The target may have taken over the records on a shared storage.
+            MigrationPhase::Released => {
+                self.record_ownership()?;
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Starts the VM. Only a storage that is not back yet is an error, and so worth another attempt.
-    fn start(&self) -> Result<()> {
-        for disk in self.record()?.iter().flat_map(|it| it.0.attached_disks()) {
-            chain::open_verified(&disk.chain)?;
-        }
-        let name = &self.journal.state.name;
-        match self.worker.libvirt.call(async |it| it.start(self.vm()).await) {
-            Ok(()) => self
-                .worker
-                .channel
-                .warn(format_args!("{name} has lost its memory, and was started from its disks")),
-            Err(why) => self
-                .worker
-                .channel
-                .warn(format_args!("{name} has lost its memory, and did not start: {why}")),
+    /// Refuses to give up a copy that is running. Someone may have resumed it with virsh, and it
+    /// then has data that the other copy lacks.
+    fn check_not_running(&self) -> Result<()> {
+        if self.run_state()? == RunState::Running {
+            fail!(
+                Refused,
+                "this node's copy of {} is running, so it is not deleted: save its data, and kill \
+                 it",
+                self.journal.state.name
+            );
         }
         Ok(())
     }
 
+    /// Ends libvirt's migration job on the source, and waits until it is gone.
+    fn end_job(&mut self) -> Result<()> {
+        let libvirt = &self.worker.libvirt;
+        let id = &self.journal.state.vm;
+        // libvirt ends a job between its phases when their connection closes.
+        self.performed = None;
+        libvirt.disconnect();
+
+        let deadline = Instant::now() + JOB_END_TIMEOUT;
+        while self.run_state()? != RunState::Off
+            && libvirt.call(async |connection| connection.job_statistics(id).await) != Ok(None)
+        {
+            if Instant::now() >= deadline {
+                fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
+            }
+            // A failed abort is repeated until the deadline.
+            let _ = libvirt.call(async |connection| connection.abort_job(id).await);
+            thread::sleep(JOB_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Lets the source's VM run again after an abort, as it did before the migration.
+    fn restore(&mut self) -> Result<()> {
+        self.end_job()?;
+
+        let libvirt = &self.worker.libvirt;
+        let id = self.vm();
+        match self.run_state()? {
+            RunState::PausedByMigration if self.journal.was_running => {
+                libvirt.call(async |connection| connection.resume(id).await)?;
+                // The target's QEMU has announced the MAC addresses when it had loaded the memory.
+                // If this announcement fails, the switches relearn them when the guest next sends.
+                let _ = libvirt.call(async |connection| connection.announce(id).await);
+            }
+            // The source has ended its QEMU when it released the VM.
+            RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
+            // The host has rebooted, and the hook has refused to start the VM at boot.
+            RunState::Off if self.journal.boot != boot_id() => {
+                let starts_at_boot = libvirt.state(id)?.is_some_and(|domain| domain.autostart);
+                if starts_at_boot {
+                    self.start()?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Starts a VM that has lost its memory. A failed start is only a warning. A disk that cannot
+    /// be opened is an error, so that the action is retried once its storage is back.
+    fn start(&self) -> Result<()> {
+        if let Some(spec) = self.read_spec()? {
+            for disk in spec.attached_disks() {
+                chain::open_verified(&disk.chain)?;
+            }
+        }
+
+        let name = &self.journal.state.name;
+        let channel = &self.worker.channel;
+        match self.worker.libvirt.call(async |libvirt| libvirt.start(self.vm()).await) {
+            Ok(()) => {
+                channel.warn(format_args!(
+                    "{name} has lost its memory, and was started from its disks"
+                ));
+            }
+            Err(why) => {
+                channel.warn(format_args!("{name} has lost its memory, and did not start: {why}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends this side's QEMU. Fails if its guest is running.
     fn stop(&mut self) -> Result<()> {
         let libvirt = &self.worker.libvirt;
         if let Some(parameters) = self.performed.take() {
-            let _ = libvirt.call(async |it| it.confirm_migration(&parameters).await);
+            // If Confirm fails to end QEMU, it is destroyed below.
+            let _ =
+                libvirt.call(async |connection| connection.confirm_migration(&parameters).await);
         }
         if self.run_state()? != RunState::Off {
             self.check_not_running()?;
-            libvirt.call(async |it| it.destroy(self.vm()).await)?;
+            libvirt.call(async |connection| connection.destroy(self.vm()).await)?;
         }
         Ok(())
     }
 
+    /// Lets the target's paused QEMU run. If that fails, `activate` tries again.
     fn resume(&self) {
-        // The next action sees whether this has worked.
-        if self.journal.was_running
-            && self.worker.libvirt.call(async |it| it.resume(self.vm()).await).is_ok()
-        {
-            self.link.inspect(|link| link.send(&Message::Resumed(Instant::now())));
+        if !self.journal.was_running {
+            return;
+        }
+        let resumed = self.worker.libvirt.call(async |libvirt| libvirt.resume(self.vm()).await);
+        if resumed.is_ok() {
+            self.send_to_peer(&Message::Resumed(Instant::now()));
         }
     }
 
     /// Makes this node the owner of the VM's files and of the records beside them.
     fn record_ownership(&self) -> Result<Option<VmSpec>> {
-        let Some((spec, qemu_user)) = self.record()? else { return Ok(None) };
+        let record = self.worker.state.read(self.vm())?;
+        let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };
         dependents::claim(&[&spec], &self.worker.context.node)?;
-        let mut disks = spec.disks.iter().filter_map(|it| it.chain.volume.as_file());
-        // The VM is whole without these, and a full storage must not keep it locked.
-        let updates = [
-            disks.try_for_each(|file| files::give_to_qemu(file, qemu_user, !spec.template)),
-            spec_copies::take_over(self.worker, &spec),
-        ];
-        updates.into_iter().filter_map(Result::err).for_each(|why| self.worker.channel.warn(why));
+
+        // The VM is whole without these two updates, and a full storage must not keep it locked.
+        let disks_updated = give_disks_to_qemu(&spec, qemu_user);
+        let copies_updated = spec_copies::take_over(self.worker, &spec);
+        if let Err(why) = disks_updated {
+            self.worker.channel.warn(why);
+        }
+        if let Err(why) = copies_updated {
+            self.worker.channel.warn(why);
+        }
         Ok(Some(spec))
     }
 
+    /// Records the target as the owner, and lets the VM run if it ran before the migration.
     fn activate(&self) -> Result<()> {
-        self.record_ownership()?.iter().try_for_each(|spec| define(self.worker, spec))?;
+        if let Some(spec) = self.record_ownership()? {
+            define(self.worker, &spec)?;
+        }
         match self.run_state()? {
             RunState::PausedByMigration | RunState::PausedByUser if self.journal.was_running => {
-                self.worker.libvirt.call(async |it| it.resume(self.vm()).await)
+                self.worker.libvirt.call(async |libvirt| libvirt.resume(self.vm()).await)
             }
             RunState::Off if self.journal.was_running => self.start(),
             _ => Ok(()),
         }
     }
 
+    /// Deletes this side's copy: its QEMU, its definition, its files, and last its record.
     fn delete(&mut self) -> Result<()> {
         // A target writes the record before anything else, and both sides remove it last.
-        let Some((spec, _)) = self.record()? else { return Ok(()) };
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
+
         // libvirt ends an incoming QEMU that is between its phases when their connection closes.
         self.worker.libvirt.disconnect();
-        self.stop().or_else(|_| self.stop())?;
+        // That can race with `stop`, which therefore gets a second attempt.
+        if self.stop().is_err() {
+            self.stop()?;
+        }
         let worker = self.worker;
         if worker.libvirt.state(&spec.id)?.is_some() {
-            worker.libvirt.call(async |it| it.undefine(&spec.id).await)?;
+            worker.libvirt.call(async |libvirt| libvirt.undefine(&spec.id).await)?;
         }
-        let removed = self
-            .delete_from_storages(&spec)
-            .and_then(|()| state_files::remove(&worker.state, &spec));
-        match removed {
+
+        match self.delete_files(&spec) {
+            Ok(()) => {}
             Err(why) if self.is_forced => worker.channel.warn(why),
-            removed => removed?,
+            Err(why) => return Err(why),
         }
+
         let _lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
         worker.state.remove(&spec.id)
     }
 
-    fn delete_from_storages(&self, spec: &VmSpec) -> Result<()> {
+    /// Deletes this side's volumes, its records and marks on the storages, and the state files.
+    fn delete_files(&self, spec: &VmSpec) -> Result<()> {
         let worker = self.worker;
         let Journal { shared, state, .. } = &self.journal;
-        let is_shared = |storage: Option<&str>| storage.is_some_and(|it| shared.contains(it));
+        let is_shared = |storage: Option<&str>| storage.is_some_and(|id| shared.contains(id));
+
+        // `remaining` gets the disks and the CD that the owner still uses on this host's storages.
+        // The spec copies and claims for those must stay.
         let mut remaining = spec.clone();
-        remaining.disks.retain(|it| is_shared(it.chain.volume.storage()));
-        remaining.cd.take_if(|it| !is_shared(it.dir.storage.as_deref()));
-        for (disk, mark) in self.marks(spec) {
-            remaining.disks.retain(|it| it.index != disk.index);
-            if !mark.permits_deletion()? {
-                // It was deleted before, or never created. What is there now is the owner's.
+        remaining.disks.retain(|disk| is_shared(disk.chain.volume.storage()));
+        if let Some(cd) = &spec.cd
+            && !is_shared(cd.dir.storage.as_deref())
+        {
+            remaining.cd = None;
+        }
+
+        for disk in self.copied_disks(spec) {
+            remaining.disks.retain(|other| other.index != disk.index);
+            if !self.mark(spec, disk).permits_deletion()? {
+                // The copy was deleted before, or never created. A file there now is the owner's.
                 remaining.disks.push(disk.clone());
                 continue;
             }
@@ -344,25 +439,37 @@ impl<'a> Side<'a> {
             ));
             volumes::remove(&disk.chain.volume)?;
         }
+
         if state.phase.is_of_source() {
             spec_copies::remove_stale(spec, Some(&remaining))?;
             dependents::release(spec, Some(&remaining))?;
         } else {
-            // The records on the storages are still the source's.
-            spec.disks
-                .iter()
-                .filter_map(|it| it.chain.volume.as_file())
-                .for_each(files::remove_parent);
+            // The records on the storages are still the source's, so only empty directories go.
+            for file in spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file()) {
+                files::remove_parent(file);
+            }
         }
-        self.marks(spec).try_for_each(|(_, mark)| mark.remove())
+
+        for disk in self.copied_disks(spec) {
+            self.mark(spec, disk).remove()?;
+        }
+        state_files::remove(&worker.state, spec)
     }
+}
+
+fn give_disks_to_qemu(spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
+    let is_writable = !spec.template;
+    for file in spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file()) {
+        files::give_to_qemu(file, qemu_user, is_writable)?;
+    }
+    Ok(())
 }
 
 impl Participant for Side<'_> {
     type Error = VmError;
 
     fn phase(&self) -> Option<MigrationPhase> {
-        self.is_stored.then_some(self.journal.state.phase)
+        if self.is_stored { Some(self.journal.state.phase) } else { None }
     }
 
     fn store(&mut self, phase: Option<MigrationPhase>) -> Result<()> {
@@ -381,25 +488,34 @@ impl Participant for Side<'_> {
             channel.send(&VmEvent::Done(Err(VmErrorKind::Interrupted.error(why))));
             std::process::exit(0);
         }
-        (self.journal, self.is_stored) = (next, phase.is_some());
-        self.link.inspect(|link| link.send(&Message::Report(phase)));
-        channel.send(&match phase {
-            Some(_) => VmEvent::Phase(self.journal.state.clone()),
-            None => VmEvent::Settled(self.journal.state.id.clone()),
-        });
+        self.journal = next;
+        self.is_stored = phase.is_some();
+
+        // The other side may learn of the phase only now that it is durable.
+        self.send_to_peer(&Message::Report(phase));
+        let event = if self.is_stored {
+            VmEvent::Phase(self.journal.state.clone())
+        } else {
+            VmEvent::Settled(self.journal.state.id.clone())
+        };
+        channel.send(&event);
         Ok(())
     }
 
     fn perform(&mut self, action: Action) -> Result<()> {
         match action {
-            Action::Restore => self.restore().map(|()| self.remove_marks()),
-            Action::Stop => self.stop(),
-            Action::Resume => {
-                self.resume();
-                Ok(())
+            Action::Restore => {
+                self.restore()?;
+                self.remove_marks();
             }
-            Action::Activate => self.activate().map(|()| self.remove_marks()),
-            Action::Delete => self.delete(),
+            Action::Stop => self.stop()?,
+            Action::Resume => self.resume(),
+            Action::Activate => {
+                self.activate()?;
+                self.remove_marks();
+            }
+            Action::Delete => self.delete()?,
         }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The source's part of a migration: it offers the VM, sends it, and decides.
+//! The source's part of a migration: it offers the VM, sends it, and decides whether to commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,10 +8,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use peerage_engines::RunState;
+use peerage_engines::{MigrationParameters, RunState};
 use peerage_guest::vm::{
     ByteSize, CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck,
-    MigrationChecks, MigrationPhase, MigrationState, VmErrorKind, VmEvent, VmId,
+    MigrationChecks, MigrationPhase, MigrationState, VmError, VmErrorKind, VmEvent, VmId,
 };
 use peerage_vm::migration::{Offer, advance, downtime_ms, sanitize_cookie};
 use peerage_vm::spec::{Chain, Disk, VmSpec, Volume};
@@ -39,6 +39,9 @@ use crate::worker::Worker;
 /// A backstop for libvirt's Perform phase, which the agent ends if it stalls.
 const PERFORM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// The unit of `st_blocks` (stat(2)).
+const STAT_BLOCK_BYTES: u64 = 512;
+
 /// Checks a migration and, unless it is a dry run, carries it out.
 pub(crate) fn send(
     worker: &Worker,
@@ -49,9 +52,15 @@ pub(crate) fn send(
     let link = Link::start(&worker.channel, frames, |_| {});
     let (vm, vm_lock) = lock_vm(worker, &departure.vm, LockMode::Shared)?;
     // The lock keeps the VM from starting, which a dry run must not do for long.
-    let vm_lock = (!worker.context.is_dry_run).then_some(vm_lock);
-    let mut own_checks =
-        Vec::from_iter(check_vm(worker, &vm)?.into_iter().map(MigrationCheck::for_any_target));
+    let vm_lock = if worker.context.is_dry_run {
+        drop(vm_lock);
+        None
+    } else {
+        Some(vm_lock)
+    };
+
+    // Both sides check the migration. The probes must exist until the target has answered.
+    let mut source_checks = check_vm(worker, &vm);
     let offer = build_offer(worker, &vm, departure)?;
     let probes = Probes::write(&offer.spec, &offer.id);
     link.send(&Message::Offer(offer.clone().into()));
@@ -60,21 +69,24 @@ pub(crate) fn send(
         message => return Err(message.into_error()),
     };
     drop(probes);
-    own_checks.extend(
-        check_copied(worker, &offer.spec, &copied)
-            .err()
-            .map(|why| CheckKind::LinkedClones.failed_with(&why)),
-    );
-    checks.checks.splice(..0, own_checks);
+    if let Err(why) = check_copied(worker, &offer.spec, &copied) {
+        source_checks.push(CheckKind::LinkedClones.failed_with(&why));
+    }
+    checks.checks.splice(..0, source_checks);
     if worker.context.is_dry_run || checks.failure().is_some() {
         link.send(&Message::Decline);
         return Ok(checks);
     }
 
-    let warnings = checks.checks.iter().filter(|it| it.result == CheckResult::Warning);
-    warnings.for_each(|it| worker.channel.warn(&it.message));
+    for check in &checks.checks {
+        if check.result == CheckResult::Warning {
+            worker.channel.warn(&check.message);
+        }
+    }
+
+    // Store the journal, which then protects the VM in place of its lock.
     hook_script::install(&worker.state)?;
-    let _lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
+    let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let state = MigrationState {
         id: offer.id.clone(),
         vm: offer.spec.id.clone(),
@@ -93,104 +105,128 @@ pub(crate) fn send(
     let transferred = transfer(worker, &link, &offer, &sockets, &mut side);
     sockets.remove_dir();
     match transferred {
-        Ok(paused_at) => release(worker, &link, &mut side, paused_at).map(|()| checks),
-        Err(mut cause) => {
-            // The reports that follow lead to another attempt.
-            let _ = advance(&mut side, HandoverInput::Interrupted);
-            let _ = side.follow_reports(&link, |message| {
-                // The source may have seen only a broken data connection, or its own cancellation.
-                if matches!(message, Message::Failed(_)) {
-                    cause = message.into_error();
-                }
-            });
-            Err(cause)
+        Ok(paused_at) => {
+            release(worker, &link, &mut side, paused_at)?;
+            Ok(checks)
         }
+        Err(cause) => Err(abort(&link, &mut side, cause)),
     }
 }
 
-/// Stores the record, unless another migration has done so under the same shared lock of the VM.
+/// Aborts the migration after a failed transfer. Returns the target's error if it sends one, and
+/// otherwise `cause`.
+fn abort(link: &Link, side: &mut Side<'_>, mut cause: VmError) -> VmError {
+    // If this fails, each report of the target leads to another attempt.
+    let _ = advance(side, HandoverInput::Interrupted);
+    // If this fails too, the journal stays, and a later worker continues from it.
+    let _ = side.follow_reports(link, |message| {
+        // The source may have seen only a broken data connection, or its own cancellation.
+        if matches!(message, Message::Failed(_)) {
+            cause = message.into_error();
+        }
+    });
+    cause
+}
+
+/// Stores the journal, unless another migration has done so under the same shared lock of the VM.
 fn begin_exclusively<'a>(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Side<'a>> {
     let _lock = worker.state.lock("migrations", LockMode::Exclusive, LOCK_TIMEOUT)?;
     Vm::check_not_migrating(worker, &journal.state.vm)?;
     Side::begin(worker, link, journal)
 }
 
-fn check_vm(worker: &Worker, vm: &Vm) -> Result<Vec<MigrationCheck>> {
-    let spec = &vm.spec;
+/// Returns the checks whose results do not depend on the target.
+fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
     let name = &vm.spec.name;
-    let check_state = || {
-        vm.check_unchanged(false)?;
-        let Some(live) = &vm.live else {
-            return Ok(
-                CheckKind::State.ok("the VM is stopped, so only its disks and settings move")
-            );
-        };
-        let differences = live.differences(&live.running_spec(spec))?.into_iter().map(|it| it.item);
-        let differences = Vec::from_iter(differences).join(", ");
-        if !differences.is_empty() {
-            fail!(
-                Refused,
-                "{name} runs with hardware that its spec does not have ({differences}): stop and start it"
-            );
-        }
-        match worker.libvirt.call(async |it| it.run_state(&spec.id).await)? {
-            RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
-            RunState::PausedByUser | RunState::PausedByMigration => {
-                check_disks_are_active(name)?;
-                Ok(CheckKind::State.warning(
-                    "the VM stays paused, and cannot be migrated again until it is resumed",
-                ))
-            }
-            _ => fail!(
-                Refused,
-                "{name} is halted, asleep or changing its state: resume it or stop it first"
-            ),
-        }
+    let state_check = match check_state(worker, vm) {
+        Ok(check) => check,
+        Err(why) => CheckKind::State.failed_with(&why),
     };
-    Ok(vec![
-        check_state().unwrap_or_else(|why| CheckKind::State.failed_with(&why)),
-        match vm.has_snapshots {
-            true => CheckKind::Snapshots.failed(format!(
-                "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
-            )),
-            false => CheckKind::Snapshots.ok("the VM has no snapshots"),
-        },
-    ])
+    let snapshots_check = if vm.has_snapshots {
+        CheckKind::Snapshots.failed(format!(
+            "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
+        ))
+    } else {
+        CheckKind::Snapshots.ok("the VM has no snapshots")
+    };
+    vec![state_check.for_any_target(), snapshots_check.for_any_target()]
 }
 
-/// Refuses a paused VM that may not have run since it arrived. Its disks are then still inactive, and
-/// QEMU 7.2 crashes at the end of another migration.
-fn check_disks_are_active(name: &str) -> Result<()> {
-    let arguments = qemu_pid(name)
-        .and_then(|pid| fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok());
-    let has_arrived =
-        arguments.is_none_or(|it| it.split(|byte| *byte == 0).any(|it| it == b"-incoming"));
-    if has_arrived {
+/// Checks that the VM matches its spec, and that it is stopped, running or safely paused.
+fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
+    let spec = &vm.spec;
+    let name = &spec.name;
+    vm.check_unchanged(false)?;
+    let Some(live) = &vm.live else {
+        return Ok(CheckKind::State.ok("the VM is stopped, so only its disks and settings move"));
+    };
+
+    let changes = live.differences(&live.running_spec(spec))?;
+    let changed_items: Vec<_> = changes.into_iter().map(|change| change.item).collect();
+    let differences = changed_items.join(", ");
+    if !differences.is_empty() {
         fail!(
             Refused,
-            "{name} is paused after an earlier migration, and its QEMU could crash in another one: resume it first"
+            "{name} runs with hardware that its spec does not have ({differences}): stop and \
+             start it"
+        );
+    }
+
+    match worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)? {
+        RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
+        RunState::PausedByUser | RunState::PausedByMigration => {
+            check_disks_are_active(name)?;
+            Ok(CheckKind::State
+                .warning("the VM stays paused, and cannot be migrated again until it is resumed"))
+        }
+        _ => fail!(
+            Refused,
+            "{name} is halted, asleep or changing its state: resume it or stop it first"
+        ),
+    }
+}
+
+/// Refuses a paused VM that may not have run since it arrived. Its disks are then still inactive,
+/// and QEMU 7.2 crashes at the end of another migration.
+fn check_disks_are_active(name: &str) -> Result<()> {
+    if may_have_arrived_by_migration(name) {
+        fail!(
+            Refused,
+            "{name} is paused after an earlier migration, and its QEMU could crash in another \
+             one: resume it first"
         );
     }
     Ok(())
 }
 
+/// Returns whether a VM's QEMU was started to receive a migration, or `true` if that is unknown.
+fn may_have_arrived_by_migration(name: &str) -> bool {
+    let Some(pid) = qemu_pid(name) else { return true };
+    let path = format!("/proc/{}/cmdline", pid.as_raw_nonzero());
+    let Ok(command_line) = fs::read(path) else { return true };
+    command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
+}
+
 /// Checks that the disks which are copied can be deleted afterwards.
 fn check_copied(worker: &Worker, spec: &VmSpec, copied: &BTreeSet<u8>) -> Result<()> {
-    let disks = spec.disks.iter().filter(|it| copied.contains(&it.index));
-    let volumes = Vec::from_iter(disks.map(|it| &it.chain.volume));
+    let disks = spec.disks.iter().filter(|disk| copied.contains(&disk.index));
+    let volumes: Vec<&Volume> = disks.map(|disk| &disk.chain.volume).collect();
     match dependents::check_unused(worker, &volumes, Some(&spec.id)) {
         Err(why) if why.kind == VmErrorKind::Refused && spec.template => fail!(
             Refused,
             "{} has linked clones, so it can move only if its disks stay on a shared storage",
             spec.name
         ),
-        unused => unused?,
+        result => result?,
     }
-    spec.disks
-        .iter()
-        .try_for_each(|it| spec_copies::check_owner(worker, &spec.id, &it.chain.volume))
+
+    for disk in &spec.disks {
+        spec_copies::check_owner(worker, &spec.id, &disk.chain.volume)?;
+    }
+    Ok(())
 }
 
+/// Describes the VM for the target, under a new migration ID.
 fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer> {
     let mut spec = vm.spec.clone();
     let mut allocated = BTreeMap::new();
@@ -198,29 +234,44 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         disk.chain.size = chain::observed_size(&disk.chain)?;
         allocated.insert(disk.index, allocated_bytes(&disk.chain)?);
     }
-    let cd_size =
-        |file| Some(ByteSize(files::open(file, OFlags::RDONLY).ok()?.metadata().ok()?.len()));
+
+    let run_state = worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)?;
+    let mut cd_sizes = BTreeMap::new();
+    if let Some(cd) = &spec.cd
+        && let Ok(file) = files::open(cd, OFlags::RDONLY)
+        && let Ok(metadata) = file.metadata()
+    {
+        cd_sizes.insert(cd.label(), ByteSize(metadata.len()));
+    }
+    let (qemu_user, _group) = Host::new(worker)?.capabilities.qemu_user;
+
     Ok(Offer {
         id: VmId::from_random(rand::random()),
         running: vm.live.as_ref().map(|live| live.running_spec(&spec)),
-        is_paused: worker.libvirt.call(async |it| it.run_state(&spec.id).await)?
-            != RunState::Running,
+        is_paused: run_state != RunState::Running,
         storage: departure.storage.clone(),
         allocated,
-        cd_sizes: spec.cd.iter().filter_map(|it| Some((it.label(), cd_size(it)?))).collect(),
-        qemu_user: Host::new(worker)?.capabilities.qemu_user.0,
-        qemu_version: worker.libvirt.call(async |it| it.qemu_version().await)?,
+        cd_sizes,
+        qemu_user,
+        qemu_version: worker.libvirt.call(async |libvirt| libvirt.qemu_version().await)?,
         spec,
     })
 }
 
 /// Estimates the size of a copy. `qemu-img measure` cannot open a disk that is in use.
 fn allocated_bytes(chain: &Chain) -> Result<u64> {
-    if let Volume::Logical(it) = &chain.volume {
-        return Ok(lvm::find(&it.group, &it.name)?.map_or(chain.size.0, |it| it.used));
+    if let Volume::Logical(logical) = &chain.volume {
+        return match lvm::find(&logical.group, &logical.name)? {
+            Some(report) => Ok(report.used),
+            None => Ok(chain.size.0),
+        };
     }
-    let layers = chain::open_verified(chain)?;
-    layers.iter().map(|it| Ok(it.file.metadata().at(&it.path)?.blocks() * 512)).sum()
+
+    let mut bytes = 0;
+    for layer in &chain::open_verified(chain)? {
+        bytes += layer.file.metadata().at(&layer.path)?.blocks() * STAT_BLOCK_BYTES;
+    }
+    Ok(bytes)
 }
 
 /// Sends the VM, and waits for the target's vote. Returns since when a running VM has been paused.
@@ -232,17 +283,19 @@ fn transfer(
     side: &mut Side<'_>,
 ) -> Result<Option<Instant>> {
     let spec = &offer.spec;
-    let mut sent = SentFiles::default();
+    let mut sent_files = SentFiles::default();
     let copied = side.journal.copied.clone();
     side.write_marks(spec)?;
-    link.send(&Message::Start(sent.read_changes(&worker.state, spec)?));
+    link.send(&Message::Start(sent_files.read_changes(&worker.state, spec)?));
     expect_report(link.receive()?, MigrationPhase::Receiving)?;
+
     for disk in idle_disks(spec, offer.running.as_ref(), &copied) {
         match link.receive()? {
             Message::Listening => copy_disk(worker, disk)?,
             message => return Err(message.into_error()),
         }
     }
+
     let mut cookie = None;
     let mut paused_at = None;
     if let Some(running) = &offer.running {
@@ -250,54 +303,87 @@ fn transfer(
             sockets.parameters(&worker.state, running, |index| copied.contains(&index));
         sockets.create_dir()?;
         sockets.listen(&worker.channel, Host::new(worker)?.capabilities.qemu_user)?;
-        link.send(&Message::Cookie(
-            worker.libvirt.call(async |it| it.begin_migration(&parameters).await)?,
-        ));
-        let prepared = match link.receive()? {
-            Message::Cookie(cookie) => sanitize_cookie(&cookie, spec, &offer.id)?,
-            message => return Err(message.into_error()),
-        };
-        worker.channel.report(match parameters.disks.is_empty() {
-            true => "sending the memory of the running VM",
-            false => "sending the disks and then the memory of the running VM",
-        });
-        let (performed, ended_at) =
-            monitor::watch(&worker.channel, &spec.id, !offer.is_paused, || {
-                let cookie = worker.libvirt.call_within(PERFORM_TIMEOUT, async |it| {
-                    it.perform_migration(&parameters, &prepared).await
-                })?;
-                Ok((cookie, Instant::now()))
-            })?;
-        if !offer.is_paused {
-            worker.channel.send(&VmEvent::Paused);
-        }
-        paused_at =
-            downtime_ms(&performed).and_then(|it| ended_at.checked_sub(Duration::from_millis(it)));
-        (cookie, side.performed) = (Some(performed), Some(parameters));
+        let outcome = migrate_live(worker, link, offer, &parameters)?;
+        cookie = Some(outcome.cookie);
+        paused_at = outcome.paused_at;
+        side.performed = Some(parameters);
     }
-    link.send(&Message::Complete { cookie, files: sent.read_changes(&worker.state, spec)? });
+
+    let files = sent_files.read_changes(&worker.state, spec)?;
+    link.send(&Message::Complete { cookie, files });
     // A stopped VM can wait while the target writes its disks out.
     let vote =
         if offer.running.is_some() { link.receive_within(REPORT_TIMEOUT) } else { link.receive() };
     expect_report(vote?, MigrationPhase::Ready)?;
+
     worker.channel.check_cancelled()?;
     // A VM that has been resumed or started with virsh is ahead of the target's copy.
-    if worker.libvirt.call(async |it| it.run_state(&spec.id).await)? == RunState::Running {
+    let run_state = worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)?;
+    if run_state == RunState::Running {
         fail!(Failed, "{} was resumed on its source during the migration", spec.name);
     }
     Ok(paused_at)
 }
 
-/// Returns the disks that are copied and that no QEMU has open, in the order in which they are sent.
+/// The result of libvirt's Perform phase.
+struct PerformOutcome {
+    /// The cookie for the target's Finish phase.
+    cookie: String,
+    /// When the VM was paused, if the cookie has the downtime.
+    paused_at: Option<Instant>,
+}
+
+/// Runs libvirt's Begin and Perform phases. The target runs Prepare between them.
+fn migrate_live(
+    worker: &Worker,
+    link: &Link,
+    offer: &Offer,
+    parameters: &MigrationParameters,
+) -> Result<PerformOutcome> {
+    let begin_cookie =
+        worker.libvirt.call(async |libvirt| libvirt.begin_migration(parameters).await)?;
+    link.send(&Message::Cookie(begin_cookie));
+    let prepare_cookie = match link.receive()? {
+        Message::Cookie(cookie) => sanitize_cookie(&cookie, &offer.spec, &offer.id)?,
+        message => return Err(message.into_error()),
+    };
+
+    if parameters.disks.is_empty() {
+        worker.channel.report("sending the memory of the running VM");
+    } else {
+        worker.channel.report("sending the disks and then the memory of the running VM");
+    }
+    let is_running = !offer.is_paused;
+    let (cookie, ended_at) = monitor::watch(&worker.channel, &offer.spec.id, is_running, || {
+        let cookie = worker.libvirt.call_within(PERFORM_TIMEOUT, async |libvirt| {
+            libvirt.perform_migration(parameters, &prepare_cookie).await
+        })?;
+        Ok((cookie, Instant::now()))
+    })?;
+    if is_running {
+        worker.channel.send(&VmEvent::Paused);
+    }
+
+    let paused_at = match downtime_ms(&cookie) {
+        Some(paused_ms) => ended_at.checked_sub(Duration::from_millis(paused_ms)),
+        None => None,
+    };
+    Ok(PerformOutcome { cookie, paused_at })
+}
+
+/// Returns the copied disks that no QEMU has open, in the order in which they are sent.
 pub(super) fn idle_disks<'s>(
     spec: &'s VmSpec,
     running: Option<&VmSpec>,
     copied: &BTreeSet<u8>,
 ) -> Vec<&'s Disk> {
-    let is_open = |disk: &Disk| {
-        running.iter().flat_map(|it| it.attached_disks()).any(|it| it.index == disk.index)
-    };
-    spec.disks.iter().filter(|it| copied.contains(&it.index) && !is_open(it)).collect()
+    let mut idle = copied.clone();
+    if let Some(running) = running {
+        for disk in running.attached_disks() {
+            idle.remove(&disk.index);
+        }
+    }
+    spec.disks.iter().filter(|disk| idle.contains(&disk.index)).collect()
 }
 
 fn expect_report(message: Message, expected: MigrationPhase) -> Result<()> {
@@ -307,33 +393,35 @@ fn expect_report(message: Message, expected: MigrationPhase) -> Result<()> {
     }
 }
 
+/// Sends an idle disk to the target's qemu-nbd, over a connection that the agents relay.
 fn copy_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     worker.channel.report(format_args!("sending {} ({})", disk.name(), disk.chain.size));
     // The agent's stall timeout depends on the size, so this report is not rate-limited.
     worker.channel.send(&VmEvent::Progress(0, disk.chain.size.0));
-    let (ours, theirs) = UnixStream::pair().at("NBD")?;
-    worker.channel.send_socket(&VmEvent::Stream(DataChannel::Copy), theirs.as_fd());
-    drop(theirs);
-    QemuImg::new(&worker.channel, &disk.name())?.send(
-        &chain::open_verified(&disk.chain)?,
-        ours.into(),
-        &disk.name(),
-    )
+
+    let (qemu_end, agent_end) = UnixStream::pair().at("NBD")?;
+    worker.channel.send_socket(&VmEvent::Stream(DataChannel::Copy), agent_end.as_fd());
+    drop(agent_end);
+
+    let qemu_img = QemuImg::new(&worker.channel, &disk.name())?;
+    let layers = chain::open_verified(&disk.chain)?;
+    qemu_img.send(&layers, qemu_end.into(), &disk.name())
 }
 
+/// Commits the migration after the target's vote, and follows the handover to its end.
 fn release(
     worker: &Worker,
     link: &Link,
     side: &mut Side<'_>,
     paused_at: Option<Instant>,
 ) -> Result<()> {
-    let on_message = |message| {
-        if let (Message::Resumed(at), Some(paused_at)) = (message, paused_at) {
-            worker
-                .channel
-                .send(&VmEvent::Downtime(at.duration_since(paused_at).as_millis() as u64));
-        }
-    };
     advance(side, HandoverInput::Peer(Some(MigrationPhase::Ready)))?;
-    side.follow_reports(link, on_message)
+    side.follow_reports(link, |message| {
+        if let Message::Resumed(resumed_at) = message
+            && let Some(paused_at) = paused_at
+        {
+            let downtime = resumed_at.duration_since(paused_at);
+            worker.channel.send(&VmEvent::Downtime(downtime.as_millis() as u64));
+        }
+    })
 }

@@ -15,7 +15,7 @@ use peerage_vm::migration::{
     Arrival, ArrivalHost as _, Offer, advance, plan_arrival, sanitize_cookie,
 };
 use peerage_vm::plan::Fill;
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
 use super::link::{Link, Message};
@@ -29,6 +29,7 @@ use crate::operations::create::{NAMES_TIMEOUT, check_room};
 use crate::sockets::Sockets;
 use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, Record};
 use crate::state_files::{self, StateFiles};
+use crate::storage::chain::Layer;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::{chain, volumes};
 use crate::transaction::define;
@@ -42,26 +43,19 @@ pub(crate) fn receive(
 ) -> Result<MigrationChecks> {
     let _worker_lock = journal::lock_as_worker(&worker.state)?;
     let sockets = Arc::new(OnceLock::<Sockets>::new());
-    let channel = worker.channel.clone();
-    let listening = sockets.clone();
-    let link = Link::start(&worker.channel, frames, move |kind| {
-        match listening.get().and_then(|it| it.connect(kind)) {
-            Some(stream) => channel.send_socket(&VmEvent::Stream(kind), stream.as_fd()),
-            None => channel.send(&VmEvent::Stream(kind)),
-        }
-    });
+    let link = start_link(worker, frames, sockets.clone());
+
+    // Check the offer, and wait for the source to start or to decline.
     let offer = match link.receive()? {
         Message::Offer(offer) => *offer,
         message => return Err(message.into_error()),
     };
     let host = TargetHost::new(worker, &offer)?;
     let mut arrival = plan_arrival(&host, &offer);
-    arrival.checks.checks.extend(
-        check_vacancy(worker, &arrival.spec).err().map(|why| CheckKind::State.failed_with(&why)),
-    );
-    let disks = offer.spec.disks.iter().filter_map(|it| it.chain.volume.storage());
-    let storages = disks.chain(offer.spec.cd.iter().filter_map(|it| it.dir.storage.as_deref()));
-    let shared = BTreeSet::from_iter(storages.filter(|it| host.sees_probe(it)).map(str::to_owned));
+    if let Err(why) = check_vacancy(worker, &arrival.spec) {
+        arrival.checks.checks.push(CheckKind::State.failed_with(&why));
+    }
+    let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
     let copied = arrival.copied.clone();
     link.send(&Message::Answer {
@@ -75,16 +69,18 @@ pub(crate) fn receive(
         message => return Err(message.into_error()),
     };
 
+    // Reserve the VM's name and UUID. The first check of them was made without the locks.
     hook_script::install(&worker.state)?;
     let spec = &arrival.spec;
     let qemu_user = host.qemu_user();
-    let _lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let names = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
+    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
     let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     check_vacancy(worker, spec)?;
     if Journal::read(&worker.state, &offer.id)?.is_some() {
         fail!(Refused, "the other node has reused the ID of a migration");
     }
+
     let state = MigrationState {
         id: offer.id.clone(),
         vm: spec.id.clone(),
@@ -97,14 +93,14 @@ pub(crate) fn receive(
     let was_running = offer.running.is_some() && !offer.is_paused;
     let journal = Journal { format: FORMAT, state, copied, shared, was_running, boot: boot_id() };
     let mut side = Side::begin(worker, &link, journal)?;
-    let recorded = worker.state.write(
-        &spec.id,
-        &Record { format: FORMAT, qemu_user, spec: Some(spec.clone()), other: None },
-    );
-    drop((names, vm_lock));
+
+    // Now that the journal exists, an error must lead to the cleanup below, and not return early.
+    let mut result = write_record(worker, spec, qemu_user);
+    drop(names_lock);
+    drop(vm_lock);
 
     let sockets = sockets.get_or_init(|| Sockets::new(&offer.id, &spec.name));
-    let mut receiver = Transfer {
+    let mut transfer = Transfer {
         worker,
         link: &link,
         offer: &offer,
@@ -113,25 +109,56 @@ pub(crate) fn receive(
         qemu_user,
         prepared: None,
     };
-    let received = recorded
-        .and_then(|()| side.write_marks(&receiver.arrival.spec))
-        .and_then(|()| receiver.run(&files));
-    receiver.end_qemu();
+    if result.is_ok() {
+        result = transfer.run(&side, &files);
+    }
+    transfer.end_qemu();
     sockets.remove_dir();
-    if let Err(cause) = received {
+    if let Err(cause) = result {
         if cause.kind != VmErrorKind::Cancelled {
             link.send(&Message::Failed(cause.clone()));
         }
         advance(&mut side, HandoverInput::Interrupted)?;
         return Err(cause);
     }
+
+    // Vote, and carry out the source's decision.
     advance(&mut side, HandoverInput::Transferred)?;
-    side.follow_reports(&link, drop).map(|()| checks)
+    side.follow_reports(&link, drop)?;
+    Ok(checks)
 }
 
-/// Checks that this host has nothing of the VM, nor another one of its name.
+/// Starts the link to the source. The agent's requests for data connections are answered without a
+/// socket until `sockets` is set.
+fn start_link(worker: &Worker, frames: Receiver<Vec<u8>>, sockets: Arc<OnceLock<Sockets>>) -> Link {
+    let channel = worker.channel.clone();
+    Link::start(&worker.channel, frames, move |kind| {
+        if let Some(sockets) = sockets.get()
+            && let Some(stream) = sockets.connect(kind)
+        {
+            channel.send_socket(&VmEvent::Stream(kind), stream.as_fd());
+        } else {
+            channel.send(&VmEvent::Stream(kind));
+        }
+    })
+}
+
+/// Returns the storages of a VM's disks and CD on which this host sees the source's probe.
+fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
+    let disk_storages = spec.disks.iter().filter_map(|disk| disk.chain.volume.storage());
+    let cd_storage = spec.cd.iter().filter_map(|cd| cd.dir.storage.as_deref());
+    let storages = disk_storages.chain(cd_storage);
+    storages.filter(|storage| host.sees_probe(storage)).map(str::to_owned).collect()
+}
+
+fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
+    let record = Record { format: FORMAT, qemu_user, spec: Some(spec.clone()), other: None };
+    worker.state.write(&spec.id, &record)
+}
+
+/// Checks that this host has nothing of the VM, and no other VM with its name.
 fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let domains = worker.libvirt.call(async |it| it.list().await)?;
+    let domains = worker.libvirt.call(async |libvirt| libvirt.list().await)?;
     let name = &spec.name;
     if domains.iter().any(|(id, _)| *id == spec.id)
         || worker.state.read(&spec.id)?.is_some()
@@ -139,7 +166,8 @@ fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
     {
         fail!(
             Exists,
-            "the target already has a VM with the UUID of {name}: see `peerage guest migration list`"
+            "the target already has a VM with the UUID of {name}: see `peerage guest migration \
+             list`"
         );
     }
     if let Some(path) = state_files::find_existing(&worker.state, spec) {
@@ -148,7 +176,7 @@ fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
             "the target already has {path}, which the migration would replace: move it away"
         );
     }
-    if domains.iter().any(|(_, it)| it.eq_ignore_ascii_case(name)) {
+    if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
         fail!(
             Exists,
             "{} already has another VM named {name}: remove one of them, or choose another node",
@@ -158,6 +186,7 @@ fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
     check_room(worker, name, &domains)
 }
 
+/// The target's work in the phase `Receiving`.
 struct Transfer<'a> {
     worker: &'a Worker,
     link: &'a Link,
@@ -170,55 +199,75 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Returns once all of the VM is on this host's disks.
-    fn run(&mut self, files: &StateFiles) -> Result<()> {
-        let worker = self.worker;
-        let link = self.link;
-        self.create_vm(files)?;
-        link.send(&Message::Report(Some(MigrationPhase::Receiving)));
+    /// Receives the VM, and returns once all of it is on this host's disks.
+    fn run(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
+        // The marks come first, because a disk file without its mark would not be cleaned up.
+        side.write_marks(&self.arrival.spec)?;
+        self.create_vm(initial_files)?;
+        self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
+
         let Arrival { spec, running, copied, .. } = &self.arrival;
         self.sockets.create_dir()?;
         for disk in idle_disks(spec, running.as_ref(), copied) {
-            link.send(&Message::Listening);
-            let layers = chain::open_verified(&disk.chain)?;
-            let socket = self.sockets.path(DataChannel::Copy);
-            QemuImg::new(&worker.channel, &disk.path())?.receive(
-                &layers,
-                &socket,
-                &disk.name(),
-                disk.is_direct,
-            )?;
-            layers[0].file.sync_all().at(disk.path())?;
+            self.receive_disk(disk)?;
         }
+
+        let mut mirrored_layers: Vec<Layer> = Vec::new();
         if let Some(running) = running {
-            let cookie = sanitize_cookie(&self.expect_cookie()?, spec, &self.offer.id)?;
-            let parameters =
-                self.sockets.parameters(&worker.state, running, |index| copied.contains(&index));
-            self.sockets.give_to_qemu(self.qemu_user)?;
-            link.send(&Message::Cookie(
-                worker.libvirt.call(async |it| it.prepare_migration(&parameters, &cookie).await)?,
-            ));
-            self.prepared = Some(parameters);
+            self.prepared = Some(self.prepare_qemu(running)?);
+            for disk in running.attached_disks().filter(|disk| copied.contains(&disk.index)) {
+                mirrored_layers.extend(chain::open_verified(&disk.chain)?);
+            }
         }
-        let mirrored =
-            running.iter().flat_map(VmSpec::attached_disks).filter(|it| copied.contains(&it.index));
-        let mirrored: Vec<_> =
-            mirrored.map(|it| chain::open_verified(&it.chain)).collect::<Result<_>>()?;
-        let (cookie, files) = match link.receive()? {
+
+        // A live migration must end with a cookie, and any other without one.
+        let (cookie, changed_files) = match self.link.receive()? {
             Message::Complete { cookie, files } if cookie.is_some() == running.is_some() => {
                 (cookie, files)
             }
             message => return Err(stopped_by(message)),
         };
-        if let Some((parameters, cookie)) = self.prepared.take().zip(cookie) {
+        if let Some(parameters) = self.prepared.take()
+            && let Some(cookie) = cookie
+        {
             let cookie = sanitize_cookie(&cookie, spec, &self.offer.id)?;
-            worker
+            self.worker
                 .libvirt
-                .call(async |it| it.finish_migration(&parameters, Some(&cookie)).await)?;
+                .call(async |libvirt| libvirt.finish_migration(&parameters, Some(&cookie)).await)?;
         }
+
         // The source's QEMU has flushed each mirror before it closed it.
-        mirrored.iter().flatten().try_for_each(|layer| layer.file.sync_all().at(&layer.path))?;
-        files.write(&worker.state, spec)
+        for layer in &mirrored_layers {
+            layer.file.sync_all().at(&layer.path)?;
+        }
+        changed_files.write(&self.worker.state, spec)
+    }
+
+    /// Receives an idle disk through qemu-nbd, and syncs it.
+    fn receive_disk(&self, disk: &Disk) -> Result<()> {
+        self.link.send(&Message::Listening);
+        let layers = chain::open_verified(&disk.chain)?;
+        let socket = self.sockets.path(DataChannel::Copy);
+        let server = QemuImg::new(&self.worker.channel, &disk.path())?;
+        server.receive(&layers, &socket, &disk.name(), disk.is_direct)?;
+        layers[0].file.sync_all().at(disk.path())
+    }
+
+    /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the
+    /// arguments for the Finish phase.
+    fn prepare_qemu(&self, running: &VmSpec) -> Result<MigrationParameters> {
+        let worker = self.worker;
+        let Arrival { spec, copied, .. } = &self.arrival;
+        let begin_cookie = sanitize_cookie(&self.expect_cookie()?, spec, &self.offer.id)?;
+        let parameters =
+            self.sockets.parameters(&worker.state, running, |index| copied.contains(&index));
+        self.sockets.give_to_qemu(self.qemu_user)?;
+
+        let prepare_cookie = worker
+            .libvirt
+            .call(async |libvirt| libvirt.prepare_migration(&parameters, &begin_cookie).await)?;
+        self.link.send(&Message::Cookie(prepare_cookie));
+        Ok(parameters)
     }
 
     fn expect_cookie(&self) -> Result<String> {
@@ -234,39 +283,40 @@ impl Transfer<'_> {
         let worker = self.worker;
         let Arrival { spec, running, copied, .. } = &mut self.arrival;
         worker.libvirt.disconnect();
-        for disk in spec.disks.iter_mut().filter(|it| copied.contains(&it.index)) {
+        for disk in spec.disks.iter_mut().filter(|disk| copied.contains(&disk.index)) {
             volumes::create(worker, disk, &Fill::Empty, self.qemu_user)?;
         }
-        for (open, disk) in running.iter_mut().flat_map(|it| &mut it.disks).zip(&spec.disks) {
-            open.is_direct = disk.is_direct;
+
+        // Creating a volume has shown whether its storage allows direct I/O.
+        if let Some(running) = running {
+            for (running_disk, disk) in running.disks.iter_mut().zip(&spec.disks) {
+                running_disk.is_direct = disk.is_direct;
+            }
         }
-        let record = Record {
-            format: FORMAT,
-            qemu_user: self.qemu_user,
-            spec: Some(spec.clone()),
-            other: None,
-        };
-        worker.state.write(&spec.id, &record)?;
+
+        write_record(worker, spec, self.qemu_user)?;
         files.write(&worker.state, spec)?;
         define(worker, &VmSpec { onboot: false, ..spec.clone() })
     }
 
-    /// Ends a QEMU that waits for the migration. If it has exited by itself, its error goes into the
-    /// output, since the source sees only a broken connection.
+    /// Ends a QEMU that waits for the migration. If QEMU has exited by itself, its error goes into
+    /// the output, since the source sees only a broken connection.
     fn end_qemu(&mut self) {
-        let (libvirt, Some(parameters)) = (&self.worker.libvirt, self.prepared.take()) else {
-            return;
-        };
-        let has_exited =
-            libvirt.call(async |it| it.run_state(&parameters.id).await) == Ok(RunState::Off);
-        let finished = libvirt.call(async |it| it.finish_migration(&parameters, None).await);
-        if let Some(why) = finished.err().filter(|_| has_exited) {
+        let Some(parameters) = self.prepared.take() else { return };
+        let libvirt = &self.worker.libvirt;
+        let run_state = libvirt.call(async |connection| connection.run_state(&parameters.id).await);
+        let has_exited = run_state == Ok(RunState::Off);
+
+        let finished =
+            libvirt.call(async |connection| connection.finish_migration(&parameters, None).await);
+        if has_exited && let Err(why) = finished {
             self.worker.channel.report(format_args!("the target's QEMU has exited: {why}"));
         }
     }
 }
 
-/// Returns the error for a message that ends the transfer. The source knows why it has aborted.
+/// Returns the error for a message that ends the transfer. A report means that the source has
+/// aborted and knows why, so it becomes a cancellation, which is not sent back.
 fn stopped_by(message: Message) -> VmError {
     match message {
         Message::Report(_) => VmErrorKind::Cancelled.error(message.into_error()),

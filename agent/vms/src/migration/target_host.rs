@@ -1,4 +1,6 @@
-//! What the checks of an incoming VM see of this host.
+//! The facts about this host that the checks of an incoming VM need.
+//!
+//! The checks are in `peerage_vm::migration`, which does no I/O and asks through `ArrivalHost`.
 
 use std::path::Path;
 
@@ -14,6 +16,9 @@ use crate::migration_journal as journal;
 use crate::storage::{chain, files, locations, lvm, probes, space};
 use crate::worker::Worker;
 
+/// The granularity of the size of a disk in a file.
+const SECTOR_BYTES: u64 = 512;
+
 pub(super) struct TargetHost<'a> {
     worker: &'a Worker,
     host: Host<'a>,
@@ -24,16 +29,21 @@ pub(super) struct TargetHost<'a> {
 
 impl<'a> TargetHost<'a> {
     pub(super) fn new(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
+        // Running VMs that are still arriving will need their memory too.
         let mut free_memory = free_memory();
         for journal in journal::read_all(&worker.state)? {
-            if journal.state.phase == MigrationPhase::Receiving && journal.was_running {
-                let spec = worker.state.read(&journal.state.vm)?.and_then(|it| it.spec);
-                free_memory.0 =
-                    free_memory.0.saturating_sub(spec.map_or(0, |it| it.platform.memory.0));
+            let is_arriving =
+                journal.state.phase == MigrationPhase::Receiving && journal.was_running;
+            if is_arriving
+                && let Some(record) = worker.state.read(&journal.state.vm)?
+                && let Some(spec) = record.spec
+            {
+                free_memory.0 = free_memory.0.saturating_sub(spec.platform.memory.0);
             }
         }
+
         let host = Host::new(worker)?;
-        let qemu_version = worker.libvirt.call(async |it| it.qemu_version().await)?;
+        let qemu_version = worker.libvirt.call(async |libvirt| libvirt.qemu_version().await)?;
         Ok(Self { worker, host, offer, qemu_version, free_memory })
     }
 
@@ -56,14 +66,17 @@ impl ArrivalHost for TargetHost<'_> {
     }
 
     fn sees_probe(&self, storage: &str) -> bool {
-        let mut dirs = [StorageUse::Disks, StorageUse::Isos]
-            .into_iter()
-            .flat_map(|it| locations::content_dir(self.worker, storage, it));
-        dirs.next().is_some_and(|it| probes::exists(&it.dir, &self.offer.spec.id, &self.offer.id))
+        // Either use leads to the same root directory, but the storage may allow only one of them.
+        for purpose in [StorageUse::Disks, StorageUse::Isos] {
+            if let Ok(content) = locations::content_dir(self.worker, storage, purpose) {
+                return probes::exists(&content.dir, &self.offer.spec.id, &self.offer.id);
+            }
+        }
+        false
     }
 
-    fn is_marked_shared(&self, storage: &str) -> bool {
-        self.worker.context.storages.iter().any(|it| it.id == storage && it.is_shared)
+    fn is_marked_shared(&self, id: &str) -> bool {
+        self.worker.context.storages.iter().any(|storage| storage.id == id && storage.is_shared)
     }
 
     fn disk_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
@@ -72,17 +85,21 @@ impl ArrivalHost for TargetHost<'_> {
 
     fn verify(&self, chain: &Chain) -> Result<()> {
         chain::open_verified(chain)?;
-        chain.volume.as_file().map_or(Ok(()), files::check_locks)
+        if let Some(file) = chain.volume.as_file() {
+            files::check_locks(file)?;
+        }
+        Ok(())
     }
 
     fn capacity(&self, volume: &Volume) -> Result<Capacity> {
         Ok(match volume {
             Volume::File(file) => {
-                Capacity { free: space::free_bytes(&file.dir)?, granularity: 512 }
+                Capacity { free: space::free_bytes(&file.dir)?, granularity: SECTOR_BYTES }
             }
-            Volume::Logical(it) => {
-                Capacity { free: lvm::free_bytes(it)?, granularity: lvm::extent_bytes(&it.group)? }
-            }
+            Volume::Logical(logical) => Capacity {
+                free: lvm::free_bytes(logical)?,
+                granularity: lvm::extent_bytes(&logical.group)?,
+            },
         })
     }
 
