@@ -211,8 +211,8 @@ impl Domain {
 }
 
 fn nic_summary(nic: &Nic) -> String {
-    let tag = nic.tag.map(|tag| format!(",tag={it}", it = tag)).unwrap_or_default();
-    let mtu = nic.mtu.map(|mtu| format!(",mtu={it}", it = mtu)).unwrap_or_default();
+    let tag = nic.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
+    let mtu = nic.mtu.map(|mtu| format!(",mtu={mtu}")).unwrap_or_default();
     format!("{}{tag}{mtu},{}={}", nic.network, nic.model, nic.mac)
 }
 

@@ -29,7 +29,7 @@ pub(super) fn print_realms(realms: &[RealmDetails], console: &mut Console) -> Cl
         Table::new(&["REALM", "TYPE", "ENABLED", "PROVIDER", "USERS", "LAST SUCCESS", "COMMENT"]);
     for realm in realms {
         // The first 19 characters of an RFC 3339 time end with the seconds.
-        let last_success = realm.last_success.as_ref().map(|time| format!("{it:.19}Z", it = time));
+        let last_success = realm.last_success.as_ref().map(|time| format!("{time:.19}Z"));
         table.add_row([
             realm.realm.as_str(),
             realm.kind.as_str(),

@@ -258,7 +258,7 @@ impl LibvirtAdmin {
 }
 
 fn unix_uri(socket: &str) -> String {
-    format!("unix://{it}", it = socket)
+    format!("unix://{socket}")
 }
 
 /// Reads the type and the value of a typed parameter. A double yields its bits, and a string 0.

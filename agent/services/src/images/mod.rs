@@ -232,7 +232,7 @@ impl ActiveStorage {
 
         let mut lines = vec![summary];
         if let Some(checksum) = &image.sha256 {
-            lines.push(format!("its SHA-256 is {it}", it = checksum));
+            lines.push(format!("its SHA-256 is {checksum}"));
         }
         Completion::ok(lines.join("\n"), StoredImage { location: self.location, image }).stored()
     }

@@ -103,7 +103,7 @@ impl NbdClient {
     fn select_contexts(&mut self, export: &str, bitmap: Option<&str>) -> io::Result<()> {
         let mut names = vec!["base:allocation".to_owned()];
         if let Some(bitmap) = bitmap {
-            names.push(format!("qemu:dirty-bitmap:{it}", it = bitmap));
+            names.push(format!("qemu:dirty-bitmap:{bitmap}"));
         }
 
         let mut query = length_prefixed(export.as_bytes());

@@ -306,7 +306,7 @@ pub(super) fn unreadable_manifest(name: &BackupName) -> VmError {
 
 /// Returns the names that a manifest can list.
 fn data_files() -> impl Iterator<Item = String> {
-    let disks = (0..DISKS_MAX).map(|index| format!("disk{it}.qcow2", it = index));
+    let disks = (0..DISKS_MAX).map(|index| format!("disk{index}.qcow2"));
     let firmware = FIRMWARE_FILES.map(|(_, name)| name.to_owned());
     disks.chain(firmware)
 }

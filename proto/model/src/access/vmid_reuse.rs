@@ -115,7 +115,7 @@ fn cluster_key(guest: &Guest, node: NodeId) -> String {
     if let Some(details) = guest.pve
         && let Some(cluster) = details.cluster
     {
-        return format!("{it:016x}", it = cluster);
+        return format!("{cluster:016x}");
     }
     node.to_string()
 }

@@ -116,7 +116,7 @@ impl World {
             _ if is_random_due => random_fault,
             _ => return None,
         };
-        self.trace.push(format!("{it:?}", it = fault));
+        self.trace.push(format!("{fault:?}"));
         Some(fault)
     }
 

@@ -180,7 +180,7 @@ async fn print_jobs(
 
         let next_run = match &job.next {
             // The first 19 characters of an RFC 3339 time end with the whole seconds.
-            Some(time) => format!("{it:.19}Z", it = time),
+            Some(time) => format!("{time:.19}Z"),
             None => "disabled".to_owned(),
         };
         let target = if job.exclude.is_empty() {
