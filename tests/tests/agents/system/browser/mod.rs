@@ -161,6 +161,18 @@ fn ui_is_keyboard_navigable_and_shows_local_times() {
     assert!(time[1].as_str().unwrap().contains(&format!(":{minute:02}:")), "at UTC+5:45: {time}");
 }
 
+#[test]
+fn browser_trusts_a_node_with_the_root_of_the_cluster_ca() {
+    let fleet = Fleet::create(1);
+    let ca = fleet[0].run_cli(&["ca", "init", "--json"]).assert_exit(0).json();
+    let pages = || fleet[0].run_cli(&["cert", "show", "pages", "--json"]).assert_exit(0).json();
+    until("the node serves it", LATER, pages, |pages| pages["state"] == "valid");
+
+    let mut browser = Browser::with_roots(&[ca["pem"].as_str().unwrap()]);
+    assert_eq!(browser.sign_in_page_error(&fleet[0]), None);
+    browser.sign_in(&fleet[0]);
+}
+
 mod long {
     use super::*;
 

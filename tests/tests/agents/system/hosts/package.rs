@@ -15,6 +15,43 @@ use crate::system::versions::old_binary;
 pub(crate) const NEWER: &str = "99.0-1";
 
 #[test]
+fn upgrade_keeps_data_and_configuration() {
+    upgrade_in_turn(1);
+}
+
+fn upgrade_in_turn(hosts: usize) {
+    let Some(kit) = HostKit::detect() else { return };
+    let site = Site::with_cluster(&kit, hosts);
+    let configured = &site[hosts / 2];
+    let folder = tempfile::tempdir().unwrap();
+    let newer = newer_package(kit.package(), folder.path());
+    let before = site[0].cli(&["status", "--json"]).json()["datacenter"].clone();
+    // A local configuration change, which the upgrade must preserve.
+    configured.shell("echo 'log = \"info,peerage::mesh=debug\"' >>/etc/peerage/peerage.toml");
+
+    for (round, host) in site.iter().enumerate() {
+        let ran_before = host.unit_property("MainPID");
+        fs::copy(&newer, host.path("/srv/newer.deb")).unwrap();
+        host.run(&["dpkg", "--install", "/srv/newer.deb"]).assert_exit(0);
+        assert_ne!(host.unit_property("MainPID"), ran_before, "the new binary runs");
+        assert_eq!(host.shell("dpkg-query --show --showformat='${Version}' peerage"), NEWER);
+        // Writes replicate between hosts with the old and the new version.
+        for writer in site.iter() {
+            writer.wait_ready();
+            let path = format!("round/{round}/{}", writer.name());
+            writer.set_fields(&path, json!({ "by": writer.name() })).unwrap();
+            site.wait_for_fields(&path, &json!({ "by": writer.name() }));
+        }
+    }
+
+    site.wait_all_alive();
+    assert_eq!(site[0].cli(&["status", "--json"]).json()["datacenter"], before);
+    let config = configured.shell("cat /etc/peerage/peerage.toml");
+    assert!(config.contains("peerage::mesh=debug"), "{config}");
+    assert_eq!(configured.unit_property("NeedDaemonReload"), "no");
+}
+
+#[test]
 fn remove_keeps_data_and_purge_leaves_only_user() {
     let Some(kit) = HostKit::detect() else { return };
     let site = Site::with_cluster(&kit, 2);
@@ -165,33 +202,6 @@ mod long {
 
     #[test]
     fn rolling_upgrade_keeps_data_and_configuration() {
-        let Some(kit) = HostKit::detect() else { return };
-        let site = Site::with_cluster(&kit, 3);
-        let folder = tempfile::tempdir().unwrap();
-        let newer = newer_package(kit.package(), folder.path());
-        let before = site[0].cli(&["status", "--json"]).json()["datacenter"].clone();
-        // A local configuration change, which the upgrade must preserve.
-        site[1].shell("echo 'log = \"info,peerage::mesh=debug\"' >>/etc/peerage/peerage.toml");
-
-        for (round, host) in site.iter().enumerate() {
-            let ran_before = host.unit_property("MainPID");
-            fs::copy(&newer, host.path("/srv/newer.deb")).unwrap();
-            host.run(&["dpkg", "--install", "/srv/newer.deb"]).assert_exit(0);
-            assert_ne!(host.unit_property("MainPID"), ran_before, "the new binary runs");
-            assert_eq!(host.shell("dpkg-query --show --showformat='${Version}' peerage"), NEWER);
-            // Writes replicate between hosts with the old and the new version.
-            for writer in site.iter() {
-                writer.wait_ready();
-                let path = format!("round/{round}/{}", writer.name());
-                writer.set_fields(&path, json!({ "by": writer.name() })).unwrap();
-                site.wait_for_fields(&path, &json!({ "by": writer.name() }));
-            }
-        }
-
-        site.wait_all_alive();
-        assert_eq!(site[0].cli(&["status", "--json"]).json()["datacenter"], before);
-        let config = site[1].shell("cat /etc/peerage/peerage.toml");
-        assert!(config.contains("peerage::mesh=debug"), "{config}");
-        assert_eq!(site[1].unit_property("NeedDaemonReload"), "no");
+        upgrade_in_turn(3);
     }
 }
