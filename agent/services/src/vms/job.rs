@@ -104,9 +104,10 @@ pub(super) fn task_subject(id: &VmId) -> String {
 /// Returns whether the listed `guest` shows the state, autostart and MAC addresses of `vm`.
 fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
     let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
+    // Apply the limits of a listed guest to the VM's addresses before comparing them.
+    let listed_macs = Guest { macs, ..guest.clone() }.bounded().macs;
     guest.state != State::Starting
         && guest.state.is_off() != vm.running
         && guest.manager.is_some() == vm.onboot
-        // Apply the limits of a listed guest to the VM's addresses before comparing them.
-&& guest.macs == Guest { macs, ..guest.clone() }.bounded().macs
+        && guest.macs == listed_macs
 }
