@@ -6,6 +6,7 @@ mod compat;
 mod compat_a154ff7;
 mod consumers;
 mod cycles;
+mod decisions;
 mod imports;
 mod items;
 mod manifests;
