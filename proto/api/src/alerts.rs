@@ -22,13 +22,13 @@ impl Operation for ListAlerts {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/alerts";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         WRITE_TIMEOUT
     }
 }

@@ -32,7 +32,7 @@ impl Operation for CheckAllowlist {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "allowlist/{*path}";
     const VERB: Verb = Verb::modify(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)

@@ -54,7 +54,7 @@ impl Operation for ApplyDocuments {
         named.chain(self.prune.as_deref()).map(Resource::Setting).collect()
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 

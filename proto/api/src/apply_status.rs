@@ -25,7 +25,7 @@ impl Operation for ListApplyStatus {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "effects/{*path}";
     const VERB: Verb = Verb::audit(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)
@@ -152,7 +152,7 @@ impl Operation for TestTarget {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         2 * Self::TIMEOUT
     }
 }

@@ -77,7 +77,7 @@ impl Operation for ApproveDestination {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }

@@ -138,7 +138,7 @@ impl Operation for RevertNodeChanges {
         self.path.as_deref().map(Resource::Setting).into_iter().collect()
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 

@@ -44,7 +44,7 @@ impl Operation for MakeBackup {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         COPY_TIMEOUT
     }
 }
@@ -85,7 +85,7 @@ impl Operation for MakeEncryptedBackup {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         COPY_TIMEOUT
     }
 }
@@ -147,7 +147,7 @@ impl Operation for Restore {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         COPY_TIMEOUT
     }
 }

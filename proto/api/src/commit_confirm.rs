@@ -41,7 +41,7 @@ impl Operation for ConfirmTrial {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }

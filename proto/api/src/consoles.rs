@@ -29,7 +29,7 @@ impl Operation for ListConsoles {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/consoles";
     const VERB: Verb = Verb::GUEST_CONSOLE;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }

@@ -45,8 +45,8 @@ where
     const TASK: Recording = O::TASK;
     const QUERY: &'static [&'static str] = O::QUERY;
     const BODY_BYTES_MAX: usize = O::BODY_BYTES_MAX;
-    const ASKS_OTHERS: bool = O::ASKS_OTHERS;
-    const THROUGH_NODES: bool = O::THROUGH_NODES;
+    const IS_AGGREGATED: bool = O::ASKS_OTHERS;
+    const IS_FORWARDABLE: bool = O::THROUGH_NODES;
 
     fn resource(&self) -> Resource<'_> {
         self.0.resource()
@@ -64,7 +64,7 @@ where
         self.0.task()
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         self.0.patience()
     }
 }

@@ -19,7 +19,7 @@ impl Operation for CheckNode {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "doctor";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode

@@ -70,7 +70,7 @@ impl Operation for ListImageStorages {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "images";
     const VERB: Verb = Verb::audit(Area::Access);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -113,13 +113,13 @@ impl Operation for ListImages {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "images/{storage}";
     const VERB: Verb = Verb::audit(Area::Access);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         WRITE_TIMEOUT
     }
 }

@@ -274,7 +274,7 @@ impl Operation for Inspect {
 
     /// Uses the read timeout. The method is POST only to keep the token out of URLs, which end up
     /// in logs.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         READ_TIMEOUT
     }
 }

@@ -52,7 +52,7 @@ impl Operation for FollowTask {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks/{id}/follow";
     const VERB: Verb = Verb::audit(Area::Access);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

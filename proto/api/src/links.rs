@@ -227,7 +227,7 @@ impl Operation for ListReach {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "reachability";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

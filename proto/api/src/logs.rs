@@ -36,7 +36,7 @@ impl Operation for GetGuestLog {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/log";
     const VERB: Verb = Verb::GUEST_LOGS;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -66,7 +66,7 @@ impl Operation for GetAgentLog {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/log";
     const VERB: Verb = Verb::NODE_LOGS;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)

@@ -262,7 +262,7 @@ impl Operation for AcceptMember {
     const PATH: &'static str = "members/{node}/accept";
     const VERB: Verb = Verb::modify(Area::Member);
     const TASK: Recording = Recording::As("node.accept");
-    const THROUGH_NODES: bool = false;
+    const IS_FORWARDABLE: bool = false;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -303,7 +303,7 @@ impl Operation for RemoveMember {
     const PATH: &'static str = "members/{node}";
     const VERB: Verb = Verb::modify(Area::Member);
     const TASK: Recording = Recording::As("node.remove");
-    const THROUGH_NODES: bool = false;
+    const IS_FORWARDABLE: bool = false;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)

@@ -62,7 +62,7 @@ impl Operation for MigrateGuest {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CHECKS_TIMEOUT
     }
 
@@ -129,7 +129,7 @@ impl Operation for ListMigrations {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "migrations";
     const VERB: Verb = Verb::audit(Area::Guest);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -194,7 +194,7 @@ impl Operation for ResolveMigration {
         vm_resource(&self.node, &self.uuid)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CHECKS_TIMEOUT
     }
 }

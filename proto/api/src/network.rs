@@ -19,7 +19,7 @@ impl Operation for ListInterfaces {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "interfaces/{node}";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -77,7 +77,7 @@ impl Operation for ListAttachedGuests {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "attached-guests/{*path}";
     const VERB: Verb = Verb::audit(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)

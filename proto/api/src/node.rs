@@ -295,7 +295,7 @@ impl Operation for Join {
         Resource::ThisNode
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         JOIN_TIMEOUT
     }
 }
@@ -333,7 +333,7 @@ impl Operation for CheckJoin {
         Resource::ThisNode
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         JOIN_TIMEOUT
     }
 }
@@ -402,7 +402,7 @@ impl Operation for Meet {
         Resource::ThisNode
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         JOIN_TIMEOUT
     }
 }
@@ -447,7 +447,7 @@ impl Operation for Leave {
     const PATH: &'static str = "leave";
     const VERB: Verb = Verb::modify(Area::Node);
     const TASK: Recording = Recording::As("cluster.leave");
-    const THROUGH_NODES: bool = false;
+    const IS_FORWARDABLE: bool = false;
     const QUERY: &'static [&'static str] = &["force"];
 
     fn resource(&self) -> Resource<'_> {
@@ -471,7 +471,7 @@ impl Operation for ResetIdentity {
     const PATH: &'static str = "reset";
     const VERB: Verb = Verb::modify(Area::Node);
     const TASK: Recording = Recording::As("node.reset");
-    const THROUGH_NODES: bool = false;
+    const IS_FORWARDABLE: bool = false;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode

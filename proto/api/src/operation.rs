@@ -72,13 +72,15 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// Maximum size of the body, in bytes.
     const BODY_BYTES_MAX: usize = BODY_BYTES_MAX;
     /// Whether the response is aggregated from other nodes, which can take seconds.
-    const ASKS_OTHERS: bool = false;
+    #[doc(hidden)]
+    const IS_AGGREGATED: bool = false;
     /// Whether a member is allowed to forward the operation to another node on behalf of its user.
     ///
     /// Root on any host has full access through every node. Membership operations must therefore be
     /// requested on the node itself, or one compromised host could make all others remove each
     /// other.
-    const THROUGH_NODES: bool = true;
+    #[doc(hidden)]
+    const IS_FORWARDABLE: bool = true;
     /// A function that returns whether the write has yet to reach the nodes that the caller waited
     /// for. If so, the status is HTTP 202 instead of 200. `None` for operations that do not wait
     /// for other nodes.
@@ -117,8 +119,22 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
 
     /// Returns the timeout for the response to begin, after which a client assumes that the agent
     /// hangs. It is shorter for reads, which are served from memory.
-    fn patience(&self) -> Duration {
+    #[doc(hidden)]
+    fn timeout(&self) -> Duration {
         if Self::METHOD.is_read_only() { READ_TIMEOUT } else { WRITE_TIMEOUT }
+    }
+
+    // The released names follow. An operation overrides the names above. Clients and the server read
+    // these three, so that an override of either name takes effect.
+
+    /// Whether the response is aggregated from other nodes, which can take seconds.
+    const ASKS_OTHERS: bool = Self::IS_AGGREGATED;
+    /// Whether a member may forward the operation to another node on behalf of its user.
+    const THROUGH_NODES: bool = Self::IS_FORWARDABLE;
+
+    /// Returns the timeout for the response to begin.
+    fn patience(&self) -> Duration {
+        self.timeout()
     }
 }
 

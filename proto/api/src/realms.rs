@@ -42,7 +42,7 @@ macro_rules! manages_access {
                 vec![Resource::Access]
             }
 
-            fn patience(&self) -> Duration {
+            fn timeout(&self) -> Duration {
                 $timeout
             }
         }

@@ -28,7 +28,7 @@ impl Operation for ListUsage {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "usage";
     const VERB: Verb = Verb::audit(Area::Member);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -78,7 +78,7 @@ impl Operation for GetHost {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -159,7 +159,7 @@ impl Operation for GetNodeHistory {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/history";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -185,7 +185,7 @@ impl Operation for GetStorageHistory {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/history/{*path}";
     const VERB: Verb = Verb::audit(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)
@@ -212,7 +212,7 @@ impl Operation for GetGuestHistory {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/history";
     const VERB: Verb = Verb::audit(Area::Guest);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }

@@ -54,7 +54,7 @@ impl Operation for RevertSettings {
         self.path.as_deref().map(Resource::Setting).into_iter().collect()
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 
@@ -95,7 +95,7 @@ impl Operation for VerifyHistory {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         // The timeout is long because a history of 100 MB can hold about 200,000 signatures to
         // verify.
         Duration::from_secs(120)

@@ -56,13 +56,13 @@ impl Operation for StartRollout {
     const PATH: &'static str = "rollout";
     const VERB: Verb = Verb::ROLLOUT;
     const TASK: Recording = Recording::As("rollout.start");
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         2 * NODES_TIMEOUT
     }
 
@@ -113,13 +113,13 @@ impl Operation for CreateRollout {
     const PATH: &'static str = "rollout";
     const VERB: Verb = Verb::ROLLOUT;
     const TASK: Recording = Recording::As("rollout.start");
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         2 * NODES_TIMEOUT
     }
 

@@ -24,7 +24,7 @@ impl Operation for ListSectionStatus {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "section-status/{*section}";
     const VERB: Verb = Verb::audit(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

@@ -197,7 +197,7 @@ impl Operation for SetFields {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }
@@ -233,7 +233,7 @@ impl Operation for RemoveDocument {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }
@@ -272,7 +272,7 @@ impl Operation for Revert {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }
@@ -410,7 +410,7 @@ impl Operation for SettleConflict {
         Resource::Setting(&self.path)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         write_timeout(self.wait, self.timeout)
     }
 }

@@ -83,7 +83,7 @@ macro_rules! change {
                 Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
             }
 
-            fn patience(&self) -> Duration {
+            fn timeout(&self) -> Duration {
                 CHECKS_TIMEOUT
             }
         }

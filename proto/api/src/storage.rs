@@ -17,7 +17,7 @@ impl Operation for ListStorage {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "storage";
     const VERB: Verb = Verb::audit(Area::Settings);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

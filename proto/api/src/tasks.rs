@@ -49,7 +49,7 @@ impl Operation for ListTasks {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks";
     const VERB: Verb = Verb::audit(Area::Events);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -69,7 +69,7 @@ impl Operation for GetTask {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks/{id}";
     const VERB: Verb = Verb::audit(Area::Events);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

@@ -26,13 +26,13 @@ impl Operation for ListUpdates {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "updates";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         2 * NODES_TIMEOUT
     }
 }
@@ -56,13 +56,13 @@ impl Operation for GetUpdates {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "updates/{node}";
     const VERB: Verb = Verb::audit(Area::Node);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         2 * NODES_TIMEOUT
     }
 }

@@ -26,7 +26,7 @@ impl Operation for GetVmHost {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/vm-host";
     const VERB: Verb = Verb::audit(Area::Guest);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -48,7 +48,7 @@ impl Operation for GetVm {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vms/{node}/{uuid}";
     const VERB: Verb = Verb::audit(Area::Guest);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         vm_resource(&self.node, &self.uuid)
@@ -210,7 +210,7 @@ impl Operation for AdoptVm {
     const PATH: &'static str = "vms/adopt";
     const VERB: Verb = Verb::GUEST_CREATE;
     const TASK: Recording = Recording::ByHandler;
-    const THROUGH_NODES: bool = false;
+    const IS_FORWARDABLE: bool = false;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode

@@ -106,7 +106,7 @@ impl Operation for ListSessions {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/sessions";
     const VERB: Verb = Verb::audit(Area::Access);
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         self.user.as_deref().map_or(Resource::Own, Resource::Account)

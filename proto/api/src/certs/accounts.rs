@@ -76,7 +76,7 @@ impl Operation for AddAccount {
         Resource::Cert("")
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }
@@ -102,7 +102,7 @@ impl Operation for UpdateAccount {
         Resource::Cert("")
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }
@@ -127,7 +127,7 @@ impl Operation for RolloverAccount {
         Resource::Cert("")
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }
@@ -152,7 +152,7 @@ impl Operation for DeactivateAccount {
         Resource::Cert("")
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }

@@ -144,7 +144,7 @@ impl Operation for RevokeCert {
         Resource::Cert(&self.name)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }

@@ -72,7 +72,7 @@ impl Operation for TestPlugin {
         Resource::Cert("")
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CA_TIMEOUT
     }
 }

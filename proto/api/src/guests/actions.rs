@@ -45,7 +45,7 @@ impl Operation for PowerGuest {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         match self.engine {
             // The guest may have a timeout of its own, and HA acts with a delay.
             Engine::Pve | Engine::Docker | Engine::Podman => {

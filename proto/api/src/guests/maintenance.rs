@@ -49,7 +49,7 @@ impl Operation for DrainNode {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         DRAIN_TIMEOUT
     }
 
@@ -92,7 +92,7 @@ impl Operation for ResumeNode {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         DRAIN_TIMEOUT
     }
 
@@ -146,7 +146,7 @@ impl Operation for StartDrain {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         DRAIN_TIMEOUT
     }
 
@@ -199,7 +199,7 @@ impl Operation for EndMaintenance {
         Resource::Node(&self.node)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         DRAIN_TIMEOUT
     }
 

@@ -34,7 +34,7 @@ impl Operation for ListGuests {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests";
     const VERB: Verb = AUDIT;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -201,7 +201,7 @@ impl Operation for GetTree {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tree";
     const VERB: Verb = AUDIT;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -396,7 +396,7 @@ impl Operation for WhoHas {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "who-has";
     const VERB: Verb = AUDIT;
-    const ASKS_OTHERS: bool = true;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

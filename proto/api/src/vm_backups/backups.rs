@@ -45,7 +45,7 @@ impl Operation for BackUpVm {
         vm_resource(&self.node, &self.uuid)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CHECKS_TIMEOUT
     }
 }
@@ -72,7 +72,7 @@ impl Operation for ListVmBackups {
         Resource::Anywhere
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         CHECKS_TIMEOUT
     }
 }
@@ -124,7 +124,7 @@ macro_rules! on_backup {
                 Resource::Anywhere
             }
 
-            fn patience(&self) -> Duration {
+            fn timeout(&self) -> Duration {
                 CHECKS_TIMEOUT
             }
 
