@@ -11,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::operation::InTable;
-use super::{Method, Operation, Recording, Shape, TaskSpec};
+use super::{Method, Operation, Output, Recording, Shape, TaskSpec};
 
 /// The request `O`, answered with [`HasDetails::Details`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +47,15 @@ where
     const BODY_BYTES_MAX: usize = O::BODY_BYTES_MAX;
     const IS_AGGREGATED: bool = O::ASKS_OTHERS;
     const IS_FORWARDABLE: bool = O::THROUGH_NODES;
+    // These two functions take the response of `O`, so they cannot be forwarded.
+    const IS_ON_ITS_WAY: Option<fn(&Output<Self>) -> bool> = {
+        assert!(O::IS_ON_ITS_WAY.is_none(), "Detailed would drop the status 202");
+        None
+    };
+    const STAMP: Option<fn(&Output<Self>) -> &str> = {
+        assert!(O::STAMP.is_none(), "Detailed would drop the ETag");
+        None
+    };
 
     fn resource(&self) -> Resource<'_> {
         self.0.resource()
