@@ -23,7 +23,7 @@ use crate::freeze::while_frozen;
 use crate::sockets::Sockets;
 use crate::state::{EXPORT, FORMAT, LOCK_TIMEOUT, LockMode};
 use crate::storage::chain::open_verified;
-use crate::storage::qemu_img::QemuImg;
+use crate::storage::qemu_img::{CacheMode, QemuImg};
 use crate::worker::Worker;
 
 /// How long libvirt may take to begin or to end its job, and how often the end is looked for.
@@ -34,6 +34,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SCRATCH_RESERVE_DIVISOR: u64 = 20;
 /// The upper limit of that reserve.
 const SCRATCH_RESERVE_MAX: ByteSize = ByteSize::gib(2);
+
+/// Whether the guest's file systems are frozen while an export begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Freeze {
+    IfPossible,
+    Never,
+}
 
 /// The directories of an export. They are recorded before they are created.
 #[derive(Serialize, Deserialize)]
@@ -84,7 +91,7 @@ impl<'a> Export<'a> {
     }
 
     /// Fixes the point in time, from which `bitmap` records the writes.
-    pub(crate) fn begin(&self, bitmap: Option<&str>, freezes: bool) -> Result<Consistency> {
+    pub(crate) fn begin(&self, bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
         let Self { worker, journal, since, .. } = self;
         let id = &self.spec.id;
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
@@ -124,7 +131,7 @@ impl<'a> Export<'a> {
                 admin.begin_backup(id, &job_xml, checkpoint.as_deref()).await
             })
         };
-        if freezes {
+        if freeze == Freeze::IfPossible {
             while_frozen(worker, id, &self.spec.name, begin_job)
         } else {
             begin_job()?;
@@ -170,7 +177,7 @@ impl<'a> Export<'a> {
         let socket = sockets.path(DataChannel::Copy);
         thread::scope(|scope| {
             let server = scope.spawn(move || {
-                qemu_img.export(&layers, &socket, &disk.name(), since, disk.is_direct)
+                qemu_img.export(&layers, &socket, &disk.name(), since, CacheMode::of(disk))
             });
             let result = read_export(&sockets, DataChannel::Copy, since, read);
             if result.is_err() {

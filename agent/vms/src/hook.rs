@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -19,6 +20,7 @@ use crate::libvirt::qemu_pid;
 use crate::migration_journal::find_lock;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
+use crate::storage::files::DiskAccess;
 use crate::storage::{chain, files, volumes};
 
 /// Runs the hook with its arguments: the state directory, the UUID, and libvirt's operation. The
@@ -101,7 +103,7 @@ fn pin_firmware(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
 
 /// Checks the disks, the CD and the bridges before QEMU is launched, and gives the disks' files to
 /// QEMU's user.
-fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: (u32, u32)) -> Result<()> {
+fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     if spec.template {
         fail!(
             Refused,
@@ -114,7 +116,7 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: (u32, u32)) -> Result<()> 
         chain::open_verified(&disk.chain)?;
         if let Some(file) = disk.chain.volume.as_file() {
             files::check_locks(file)?;
-            files::give_to_qemu(file, qemu_user, true)?;
+            files::give_to_qemu(file, qemu_user, DiskAccess::ReadWrite)?;
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use peerage_engines::MigrationParameters;
 use peerage_guest::vm::{DataChannel, MigrationId, VmEvent};
 use peerage_vm::Result;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::render::incoming_xml;
 use peerage_vm::spec::VmSpec;
 use rustix::net::sockopt::socket_peercred;
@@ -84,14 +85,13 @@ impl Sockets {
     }
 
     /// Listens on the source, for libvirt and the VM's own QEMU, until the process ends.
-    pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: (u32, u32)) -> Result<()> {
-        let (user, group) = qemu_user;
+    pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: QemuUser) -> Result<()> {
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
             let path = self.path(kind);
             let channel = channel.clone();
             let qemu = qemu_pid(&self.vm_name);
             let listener = UnixListener::bind(&path).at(&path)?;
-            chown(&path, Some(user), Some(group)).at(&path)?;
+            chown(&path, Some(qemu_user.uid), Some(qemu_user.gid)).at(&path)?;
             thread::spawn(move || {
                 for stream in listener.incoming().map_while(std::result::Result::ok) {
                     let Ok(client) = socket_peercred(&stream) else { continue };
@@ -105,8 +105,8 @@ impl Sockets {
     }
 
     /// Lets QEMU create its sockets.
-    pub(crate) fn give_to_qemu(&self, (user, group): (u32, u32)) -> Result<()> {
-        chown(&self.dir, Some(user), Some(group)).at(&self.dir)
+    pub(crate) fn give_to_qemu(&self, qemu_user: QemuUser) -> Result<()> {
+        chown(&self.dir, Some(qemu_user.uid), Some(qemu_user.gid)).at(&self.dir)
     }
 
     /// Connects to a server, and checks which process that is. QEMU could have put a link to

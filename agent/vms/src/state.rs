@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::VmId;
 use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use serde::de::DeserializeOwned;
@@ -45,7 +46,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct Record {
     pub(crate) format: u32,
     /// The user and group that run QEMU on this host. The hook must not ask libvirt for them.
-    pub(crate) qemu_user: (u32, u32),
+    pub(crate) qemu_user: QemuUser,
     /// The committed spec. `None` before the VM is whole, and once its removal is decided.
     pub(crate) spec: Option<VmSpec>,
     /// The new spec before the commit, and the old one after it. Disks that only this spec has are

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{AtPath as _, optional};
 use crate::state::{FORMAT, SEED, STAGED_FIRMWARE, StateDir};
 use crate::storage::files;
+use crate::storage::files::IfMissing;
 
 /// Where libvirt keeps the state of TPMs (its `qemu_tpm.c`).
 const TPM_DIR: &str = "/var/lib/libvirt/swtpm";
@@ -168,7 +169,7 @@ fn sync_existing(file: &FileRef) -> Result<()> {
     let Some(opened) = open_existing(file)? else { return Ok(()) };
     opened.sync_all().at(file.path())?;
     files::sync_parents(file);
-    let root = files::open_dir(&file.dir, "", false)?;
+    let root = files::open_dir(&file.dir, "", IfMissing::Fail)?;
     rustix::fs::fsync(root).at(file.path())
 }
 

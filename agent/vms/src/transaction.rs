@@ -43,6 +43,7 @@
 use std::fs;
 
 use peerage_guest::vm::VmId;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
 use peerage_vm::plan::Plan;
 use peerage_vm::render::domain_xml;
@@ -52,7 +53,7 @@ use peerage_vm::{Result, fail};
 use crate::error::{AtPath as _, optional};
 use crate::libvirt::parse_live_domain;
 use crate::state::{FORMAT, Record, SEED};
-use crate::storage::{dependents, files, spec_copies, volumes};
+use crate::storage::{dependents, spec_copies, volumes};
 use crate::worker::Worker;
 use crate::{hook_script, state_files};
 
@@ -71,7 +72,7 @@ impl<'w> Transaction<'w> {
         worker: &'w Worker,
         old: Option<&VmSpec>,
         plan: Plan,
-        qemu_user: (u32, u32),
+        qemu_user: QemuUser,
     ) -> Result<Self> {
         hook_script::install(&worker.state)?;
         let record = Record {
@@ -206,24 +207,15 @@ fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {
 
 /// Updates the disks' permissions, the copies of the spec, and the claims. A failure is only a
 /// warning: the VM is whole without these, and a full storage must not block its next change.
-fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: (u32, u32)) {
+fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) {
     let results = [
-        give_disks_to_qemu(spec, qemu_user),
+        volumes::give_to_qemu(spec, qemu_user),
         spec_copies::write(worker, spec),
         dependents::claim(&[spec], &worker.context.node),
     ];
     for why in results.into_iter().filter_map(Result::err) {
         worker.channel.warn(why);
     }
-}
-
-fn give_disks_to_qemu(spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
-    for disk in &spec.disks {
-        if let Some(file) = disk.chain.volume.as_file() {
-            files::give_to_qemu(file, qemu_user, !spec.template)?;
-        }
-    }
-    Ok(())
 }
 
 /// Defines the committed spec.

@@ -12,6 +12,13 @@ use crate::migration_journal::find_lock;
 use crate::storage::chain::observed_size;
 use crate::worker::Worker;
 
+/// What to do about changes that were made to a definition outside of peerage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ExternalEdits {
+    Refuse,
+    Discard,
+}
+
 pub(crate) struct Vm {
     pub(crate) spec: VmSpec,
     /// Its definition, unless someone has removed that with virsh.
@@ -101,7 +108,7 @@ impl Vm {
 
     /// Checks that the spec still describes the VM. Replaced disks are never discarded, because the
     /// VM would go back to older data, as after an external snapshot.
-    pub(crate) fn check_unchanged(&self, discards_edits: bool) -> Result<()> {
+    pub(crate) fn check_unchanged(&self, on_edits: ExternalEdits) -> Result<()> {
         let name = &self.spec.name;
         if self.is_saved {
             fail!(
@@ -112,7 +119,7 @@ impl Vm {
         }
         self.check_own_disks()?;
         match self.edits()? {
-            Some(edits) if !discards_edits => fail!(
+            Some(edits) if on_edits == ExternalEdits::Refuse => fail!(
                 NeedsForce,
                 "{name} was changed outside of peerage ({edits}): keep that with `peerage guest \
                  adopt`, or discard it with `peerage guest set --force`"
@@ -152,7 +159,7 @@ impl Vm {
         if !self.spec.platform.kvm {
             warnings.push(EMULATION_WARNING.to_owned());
         }
-        if let Err(error) = self.check_unchanged(false) {
+        if let Err(error) = self.check_unchanged(ExternalEdits::Refuse) {
             warnings.push(error.message);
         }
         if let Err(error) = Self::check_not_migrating(worker, &self.spec.id) {

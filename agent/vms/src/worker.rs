@@ -15,6 +15,13 @@ use crate::state::StateDir;
 /// The default of `max_disk`.
 const DISK_MAX: ByteSize = ByteSize::gib(16 * 1024);
 
+/// Whether a request is carried out, or only checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunMode {
+    Real,
+    DryRun,
+}
+
 pub(crate) struct Worker {
     pub(crate) policy: VmPolicy,
     pub(crate) context: VmContext,
@@ -24,6 +31,10 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    pub(crate) fn run_mode(&self) -> RunMode {
+        if self.context.is_dry_run { RunMode::DryRun } else { RunMode::Real }
+    }
+
     pub(crate) fn max_disk(&self) -> ByteSize {
         self.policy.vms.max_disk.unwrap_or(DISK_MAX)
     }

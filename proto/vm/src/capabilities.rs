@@ -2,6 +2,7 @@
 
 use peerage_guest::vm::ByteSize;
 use roxmltree::Node;
+use serde::{Deserialize, Serialize};
 
 use crate::xml::{parse, select, value};
 use crate::{Result, fail};
@@ -12,7 +13,7 @@ pub struct Capabilities {
     /// Whether x86-64 guests can use KVM.
     pub kvm: bool,
     /// The user and group that run QEMU.
-    pub qemu_user: (u32, u32),
+    pub qemu_user: QemuUser,
     /// The newest version of the q35 machine.
     pub machine: String,
     /// All machine types.
@@ -23,6 +24,28 @@ pub struct Capabilities {
     pub uefi: bool,
     /// Whether swtpm is installed.
     pub tpm: bool,
+}
+
+/// The user and group that run QEMU. A record stores them as an array. The default is root.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "[u32; 2]", into = "[u32; 2]")]
+pub struct QemuUser {
+    /// The user's ID.
+    pub uid: u32,
+    /// The group's ID.
+    pub gid: u32,
+}
+
+impl From<[u32; 2]> for QemuUser {
+    fn from([uid, gid]: [u32; 2]) -> Self {
+        Self { uid, gid }
+    }
+}
+
+impl From<QemuUser> for [u32; 2] {
+    fn from(user: QemuUser) -> Self {
+        [user.uid, user.gid]
+    }
 }
 
 /// The limits of one VM.
@@ -79,9 +102,9 @@ impl Capabilities {
 }
 
 /// Parses a security label of the form `UID:GID`.
-fn parse_user_and_group(label: Node<'_, '_>) -> Option<(u32, u32)> {
+fn parse_user_and_group(label: Node<'_, '_>) -> Option<QemuUser> {
     let (user, group) = label.text()?.split_once(':')?;
-    Some((user.parse().ok()?, group.parse().ok()?))
+    Some(QemuUser { uid: user.parse().ok()?, gid: group.parse().ok()? })
 }
 
 fn usable_cpu_models(domain: Node<'_, '_>) -> Vec<String> {

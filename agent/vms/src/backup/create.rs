@@ -24,7 +24,7 @@ use super::copy::{copy_disk, read_error};
 use super::nbd::NbdClient;
 use super::repository::{Repository, unreadable_manifest};
 use super::storage_thread::StorageThread;
-use crate::backup_export::Export;
+use crate::backup_export::{Export, Freeze};
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor, DiskMetadata};
 use crate::state::LockMode;
 use crate::state_files::StateFiles;
@@ -144,8 +144,9 @@ fn back_up(
 
     // The export must be ended even if the copy fails, so errors are handled only afterwards.
     let changes_since = if order.is_full { None } else { base_bitmap };
+    let freeze = if order.freezes { Freeze::IfPossible } else { Freeze::Never };
     let export = Export::new(worker, &editor, &spec, changes_since)?;
-    let copied = match export.begin(new_bitmap.as_deref(), order.freezes) {
+    let copied = match export.begin(new_bitmap.as_deref(), freeze) {
         Ok(consistency) => {
             // A VM with a saved memory state has not flushed its caches.
             manifest.origin.consistency =

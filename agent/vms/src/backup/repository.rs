@@ -21,6 +21,7 @@ use serde_json::Value;
 use crate::channel::Channel;
 use crate::error::{AtPath as _, optional};
 use crate::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
+use crate::storage::files::IfMissing;
 use crate::storage::{files, locations};
 use crate::worker::Worker;
 
@@ -290,7 +291,7 @@ impl Repository {
     fn rename(&self, name: &BackupName, from: &str, to: &str) -> Result<()> {
         let file = self.file(name, from);
         let (backup_dir, _) = file.split();
-        let dir = files::open_dir(&file.dir, backup_dir, false)?;
+        let dir = files::open_dir(&file.dir, backup_dir, IfMissing::Fail)?;
         renameat(&dir, from, &dir, to).at(file.path())?;
         let _ = fsync(dir);
         Ok(())

@@ -11,14 +11,14 @@ use super::repository::{Repository, root_dir, unreadable_manifest};
 use super::restore::restore;
 use super::storage_thread::StorageThread;
 use crate::storage::files;
-use crate::worker::Worker;
+use crate::worker::{RunMode, Worker};
 
 /// A list takes no further VM once it has this many backups, or has taken this long.
 const LISTED_MAX: usize = 1000;
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) fn serve(worker: &Worker, request: BackupRequest) -> Result<VmOutcome> {
-    let is_dry_run = worker.context.is_dry_run;
+    let mode = worker.run_mode();
     let report = match request {
         BackupRequest::Restore(id, options) => {
             return Ok(VmOutcome::Vm(restore(worker, &id, &options)?.into()));
@@ -27,11 +27,11 @@ pub(crate) fn serve(worker: &Worker, request: BackupRequest) -> Result<VmOutcome
         BackupRequest::Create(order) => create(worker, &order),
         BackupRequest::Verify(id) => {
             let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
-            storage.run(move |repository| verify(repository, &id, is_dry_run))
+            storage.run(move |repository| verify(repository, &id, mode))
         }
         BackupRequest::Remove(id) => {
             let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
-            storage.run(move |repository| remove(repository, &id, is_dry_run))
+            storage.run(move |repository| remove(repository, &id, mode))
         }
     };
     report.map(VmOutcome::Backups)
@@ -87,10 +87,10 @@ fn filtered_catalog(repository: &Repository, name_filter: Option<&str>) -> Resul
 }
 
 /// Verifies a backup and its bases. Damage is a problem in the report, and not an error.
-fn verify(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Result<BackupReport> {
+fn verify(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<BackupReport> {
     repository.lock_for_reading();
     let mut catalog = repository.catalog()?;
-    if !is_dry_run {
+    if mode == RunMode::Real {
         repository.verify_chain(&mut catalog, &id.backup)?;
     }
     let problem = catalog.check(&id.backup).err().map(|error| error.message);
@@ -102,7 +102,7 @@ fn verify(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Resu
 }
 
 /// Deletes a backup, unless another backup is or may be based on it.
-fn remove(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Result<BackupReport> {
+fn remove(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<BackupReport> {
     repository.lock_for_deletion()?;
     let mut catalog = repository.catalog()?;
 
@@ -118,7 +118,7 @@ fn remove(repository: &mut Repository, id: &BackupRef, is_dry_run: bool) -> Resu
         return Err(unreadable_manifest(name));
     }
 
-    if !is_dry_run {
+    if mode == RunMode::Real {
         repository.delete(&id.backup)?;
         catalog.0.remove(&id.backup);
     }

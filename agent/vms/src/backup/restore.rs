@@ -18,16 +18,16 @@ use rustix::fs::OFlags;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use crate::host::Host;
-use crate::operations::create::build;
+use crate::operations::create::{FinalState, build};
 use crate::operations::remove::check_deletable;
 use crate::state::LockMode;
 use crate::state_files::StateFiles;
 use crate::storage::chain::{fingerprint, open_volume};
 use crate::storage::{files, space};
 use crate::transaction::Transaction;
-use crate::vm::{Vm, plan_details};
+use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
-use crate::worker::Worker;
+use crate::worker::{RunMode, Worker};
 
 /// What a restore needs from a backup.
 struct Contents {
@@ -46,10 +46,10 @@ pub(super) fn restore(
     let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
 
     let name = id.backup.clone();
-    let verifies = !worker.context.is_dry_run;
+    let mode = worker.run_mode();
     worker.libvirt.disconnect();
     let Contents { spec, chains, mut firmware } =
-        storage.run(move |repository| read_contents(repository, &name, verifies))?;
+        storage.run(move |repository| read_contents(repository, &name, mode))?;
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     let host = Host::new(worker)?.replacing(current);
@@ -60,12 +60,13 @@ pub(super) fn restore(
 
     // Without a VM to replace, this is the creation of a new VM.
     let Some(current) = current else {
+        let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
         return build(
             worker,
             &host,
             plan,
             |spec| firmware.replace_firmware(&worker.state, spec),
-            options.start,
+            final_state,
         );
     };
     let details = replace(worker, &host, current, plan, firmware)?;
@@ -104,7 +105,7 @@ fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)>
             "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
         );
     }
-    vm.check_unchanged(false)?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
     Ok((vm, lock))
 }
 
@@ -162,11 +163,11 @@ fn is_lost(disk: &Disk) -> bool {
 fn read_contents(
     repository: &mut Repository,
     name: &BackupName,
-    verifies: bool,
+    mode: RunMode,
 ) -> Result<Contents> {
     repository.lock_for_reading();
     let mut catalog = repository.catalog()?;
-    if verifies {
+    if mode == RunMode::Real {
         repository.verify_chain(&mut catalog, name)?;
     }
     let manifest = catalog.check(name)?;

@@ -18,17 +18,24 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between lines about the progress in the task's output.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The state of the guest when its migration begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum GuestState {
+    Running,
+    Paused,
+}
+
 /// Runs `perform`, and returns its result or the reason for which it was aborted.
 pub(super) fn watch<T>(
     channel: &Channel,
     id: &VmId,
-    is_running: bool,
+    guest: GuestState,
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (performing, ended) = sync_channel(0);
     thread::scope(|scope| {
-        let monitor = scope.spawn(move || run(channel, id, is_running, &ended));
+        let monitor = scope.spawn(move || run(channel, id, guest, &ended));
         let result = perform();
         drop(performing);
         let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -37,7 +44,7 @@ pub(super) fn watch<T>(
 }
 
 /// Samples libvirt's job until `ended` is closed. Returns why the job was aborted, if it was.
-fn run(channel: &Channel, id: &VmId, is_running: bool, ended: &Receiver<()>) -> Option<VmError> {
+fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) -> Option<VmError> {
     let libvirt = Libvirt::new().ok()?;
     let start = Instant::now();
     let mut convergence = Convergence::default();
@@ -54,7 +61,7 @@ fn run(channel: &Channel, id: &VmId, is_running: bool, ended: &Receiver<()>) -> 
             continue;
         }
 
-        if is_running {
+        if guest == GuestState::Running {
             let run_state = libvirt.call(async |connection| connection.run_state(id).await);
             if run_state == Ok(RunState::PausedByMigration) {
                 channel.send(&VmEvent::Paused);

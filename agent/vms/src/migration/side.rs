@@ -358,7 +358,7 @@ impl<'a> Side<'a> {
         dependents::claim(&[&spec], &self.worker.context.node)?;
 
         // The VM is whole without these two updates, and a full storage must not keep it locked.
-        let disks_updated = give_disks_to_qemu(&spec, qemu_user);
+        let disks_updated = volumes::give_to_qemu(&spec, qemu_user);
         let copies_updated = spec_copies::take_over(self.worker, &spec);
         if let Err(why) = disks_updated {
             self.worker.channel.warn(why);
@@ -455,14 +455,6 @@ impl<'a> Side<'a> {
         }
         state_files::remove(&worker.state, spec)
     }
-}
-
-fn give_disks_to_qemu(spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
-    let is_writable = !spec.template;
-    for file in spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file()) {
-        files::give_to_qemu(file, qemu_user, is_writable)?;
-    }
-    Ok(())
 }
 
 impl Participant for Side<'_> {

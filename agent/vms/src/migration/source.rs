@@ -19,7 +19,7 @@ use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
 use super::link::{Link, Message};
-use super::monitor;
+use super::monitor::{self, GuestState};
 use super::side::{REPORT_TIMEOUT, Side};
 use crate::error::AtPath as _;
 use crate::hook_script;
@@ -32,7 +32,7 @@ use crate::state_files::SentFiles;
 use crate::storage::probes::Probes;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::{chain, dependents, files, lvm, spec_copies};
-use crate::vm::Vm;
+use crate::vm::{ExternalEdits, Vm};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
@@ -156,7 +156,7 @@ fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
 fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
     let spec = &vm.spec;
     let name = &spec.name;
-    vm.check_unchanged(false)?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
     let Some(live) = &vm.live else {
         return Ok(CheckKind::State.ok("the VM is stopped, so only its disks and settings move"));
     };
@@ -243,7 +243,7 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     {
         cd_sizes.insert(cd.label(), ByteSize(metadata.len()));
     }
-    let (qemu_user, _group) = Host::new(worker)?.capabilities.qemu_user;
+    let qemu_user = Host::new(worker)?.capabilities.qemu_user.uid;
 
     Ok(Offer {
         id: VmId::from_random(rand::random()),
@@ -353,14 +353,14 @@ fn migrate_live(
     } else {
         worker.channel.report("sending the disks and then the memory of the running VM");
     }
-    let is_running = !offer.is_paused;
-    let (cookie, ended_at) = monitor::watch(&worker.channel, &offer.spec.id, is_running, || {
+    let guest = if offer.is_paused { GuestState::Paused } else { GuestState::Running };
+    let (cookie, ended_at) = monitor::watch(&worker.channel, &offer.spec.id, guest, || {
         let cookie = worker.libvirt.call_within(PERFORM_TIMEOUT, async |libvirt| {
             libvirt.perform_migration(parameters, &prepare_cookie).await
         })?;
         Ok((cookie, Instant::now()))
     })?;
-    if is_running {
+    if guest == GuestState::Running {
         worker.channel.send(&VmEvent::Paused);
     }
 

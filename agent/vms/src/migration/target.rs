@@ -11,6 +11,7 @@ use peerage_guest::vm::{
     CheckKind, DataChannel, HandoverInput, MigrationChecks, MigrationPhase, MigrationState,
     VmError, VmErrorKind, VmEvent,
 };
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::migration::{
     Arrival, ArrivalHost as _, Offer, advance, plan_arrival, sanitize_cookie,
 };
@@ -30,7 +31,7 @@ use crate::sockets::Sockets;
 use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, Record};
 use crate::state_files::{self, StateFiles};
 use crate::storage::chain::Layer;
-use crate::storage::qemu_img::QemuImg;
+use crate::storage::qemu_img::{CacheMode, QemuImg};
 use crate::storage::{chain, volumes};
 use crate::transaction::define;
 use crate::worker::Worker;
@@ -151,7 +152,7 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     storages.filter(|storage| host.sees_probe(storage)).map(str::to_owned).collect()
 }
 
-fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: (u32, u32)) -> Result<()> {
+fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
     let record = Record { format: FORMAT, qemu_user, spec: Some(spec.clone()), other: None };
     worker.state.write(&spec.id, &record)
 }
@@ -193,7 +194,7 @@ struct Transfer<'a> {
     offer: &'a Offer,
     arrival: Arrival,
     sockets: &'a Sockets,
-    qemu_user: (u32, u32),
+    qemu_user: QemuUser,
     /// The arguments for libvirt's Finish, while its QEMU waits for that.
     prepared: Option<MigrationParameters>,
 }
@@ -249,7 +250,7 @@ impl Transfer<'_> {
         let layers = chain::open_verified(&disk.chain)?;
         let socket = self.sockets.path(DataChannel::Copy);
         let server = QemuImg::new(&self.worker.channel, &disk.path())?;
-        server.receive(&layers, &socket, &disk.name(), disk.is_direct)?;
+        server.receive(&layers, &socket, &disk.name(), CacheMode::of(disk))?;
         layers[0].file.sync_all().at(disk.path())
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, MigrationPhase, StorageUse, VmId};
 use peerage_vm::Result;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::migration::{ArrivalHost, Capacity, Offer};
 use peerage_vm::plan::PlanHost;
 use peerage_vm::spec::{Chain, Volume};
@@ -47,7 +48,7 @@ impl<'a> TargetHost<'a> {
         Ok(Self { worker, host, offer, qemu_version, free_memory })
     }
 
-    pub(super) fn qemu_user(&self) -> (u32, u32) {
+    pub(super) fn qemu_user(&self) -> QemuUser {
         self.host.capabilities.qemu_user
     }
 }

@@ -15,7 +15,7 @@ use crate::state::LockMode;
 use crate::storage::chain::observed_size;
 use crate::storage::{dependents, space, volumes};
 use crate::transaction::Transaction;
-use crate::vm::{Vm, plan_details};
+use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
@@ -23,7 +23,8 @@ use crate::worker::Worker;
 /// a dry run.
 pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
     let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
-    vm.check_unchanged(changes.force)?;
+    let on_edits = if changes.force { ExternalEdits::Discard } else { ExternalEdits::Refuse };
+    vm.check_unchanged(on_edits)?;
     let mut old = vm.spec;
     let live = vm.live.as_ref();
     for disk in &mut old.disks {

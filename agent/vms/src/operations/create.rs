@@ -14,7 +14,7 @@ use crate::host::{Host, free_memory};
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::storage::{chain, space};
 use crate::transaction::Transaction;
-use crate::vm::plan_details;
+use crate::vm::{ExternalEdits, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
@@ -25,10 +25,18 @@ const VMS_MAX: usize = 1000;
 /// write.
 pub(crate) const NAMES_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The state in which a new VM is left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FinalState {
+    Running,
+    Stopped,
+}
+
 pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
     let host = Host::new(worker)?;
     let plan = plan_creation(&host, name, options)?;
-    build(worker, &host, plan, |_| Ok(()), options.start)
+    let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
+    build(worker, &host, plan, |_| Ok(()), final_state)
 }
 
 pub(crate) fn clone(
@@ -45,13 +53,14 @@ pub(crate) fn clone(
             source.spec.name
         );
     }
-    source.check_unchanged(false)?;
+    source.check_unchanged(ExternalEdits::Refuse)?;
     for disk in source.spec.disks.iter_mut().filter(|disk| !disk.is_detached) {
         disk.chain.size = chain::observed_size(&disk.chain)?;
     }
     let host = Host::new(worker)?;
     let plan = plan_clone(&host, &source.spec, name, options)?;
-    build(worker, &host, plan, |spec| copy_nvram(&source.spec, spec), options.start)
+    let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
+    build(worker, &host, plan, |spec| copy_nvram(&source.spec, spec), final_state)
 }
 
 /// Carries out the plan of a new VM. `last_step` runs just before the commit.
@@ -60,7 +69,7 @@ pub(crate) fn build(
     host: &Host<'_>,
     mut plan: Plan,
     last_step: impl FnOnce(&VmSpec) -> Result<()>,
-    starts: bool,
+    final_state: FinalState,
 ) -> Result<VmDetails> {
     let id = plan.spec.id.clone();
     let name = plan.spec.name.clone();
@@ -91,6 +100,7 @@ pub(crate) fn build(
     drop(vm_lock);
 
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));
+    let starts = final_state == FinalState::Running;
     if starts && let Err(why) = worker.libvirt.call(async |admin| admin.start(&id).await) {
         fail!(Failed, "{name} was created, but it did not start: {why}");
     }

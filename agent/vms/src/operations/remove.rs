@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::{VmDetails, VmId};
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
@@ -63,8 +64,12 @@ pub(crate) fn remove(
     worker.channel.check_cancelled()?;
     // The tombstone counts only once the record has no spec.
     worker.state.write_file(id, TOMBSTONE, &[])?;
-    let record =
-        Record { format: FORMAT, qemu_user: (0, 0), spec: None, other: Some(former.clone()) };
+    let record = Record {
+        format: FORMAT,
+        qemu_user: QemuUser::default(),
+        spec: None,
+        other: Some(former.clone()),
+    };
     worker.state.write(id, &record)?;
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");

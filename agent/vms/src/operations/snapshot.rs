@@ -19,7 +19,7 @@ use crate::snapshots::list::{SavedVm, list, read_record, read_records};
 use crate::state::{FORMAT, LockMode, SNAPSHOT_INTENT};
 use crate::state_files::StateFiles;
 use crate::storage::{dependents, space};
-use crate::vm::Vm;
+use crate::vm::{ExternalEdits, Vm};
 use crate::vm_lock::lock_vm;
 use crate::worker::{Worker, now_ms};
 
@@ -151,7 +151,7 @@ fn take(
 /// Rolls a VM back. Starts it afterwards if it was running, or if the snapshot has its memory.
 fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetails> {
     let id = &vm.spec.id;
-    vm.check_unchanged(false)?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
     let saved = SavedVm::read(worker, id, name)?.spec;
     let editor = DiskEditor::new(worker, id)?;
     let host = Host::new(worker)?;

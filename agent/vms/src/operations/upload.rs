@@ -19,6 +19,7 @@ use super::images::uninspected;
 use crate::channel::cancelled;
 use crate::error::{AtPath as _, optional};
 use crate::state::{LOCK_TIMEOUT, LockMode, UPLOAD};
+use crate::storage::files::IfMissing;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::{chain, dependents, files, image_files, locations, space};
 use crate::worker::Worker;
@@ -199,7 +200,7 @@ impl Upload<'_> {
         image_files::write_checksum(file, &image, &sha256)?;
         let (parent, name) = file.split();
         let (_, partial_name) = self.partial.split();
-        let dir = files::open_dir(&file.dir, parent, false)?;
+        let dir = files::open_dir(&file.dir, parent, IfMissing::Fail)?;
         let rename = Replacement::in_dir(dir.as_fd(), name).temp_path(partial_name);
         rename.overwrite(false).durability(Durability::BestEffort).commit().at(self.image)?;
         Ok(Image { sha256: Some(sha256), ..image })

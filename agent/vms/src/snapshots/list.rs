@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::SAVED_PREFIX;
 use crate::state_files::StateFiles;
-use crate::vm::Vm;
+use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 
 /// Maximum number of snapshots of a VM. Each has a file in the state directory.
@@ -92,7 +92,7 @@ fn memory_obstacle(vm: &Vm) -> Option<String> {
 /// Checks that a VM with `count` snapshots can get another one.
 fn check_available(vm: &Vm, count: usize) -> Result<()> {
     let name = &vm.spec.name;
-    vm.check_unchanged(false)?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
     if vm.spec.template {
         fail!(
             Refused,

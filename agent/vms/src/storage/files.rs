@@ -11,6 +11,7 @@ use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_helper::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
@@ -32,6 +33,20 @@ const WRITE: u32 = 0o2;
 const OWNER_SHIFT: u32 = 6;
 const GROUP_SHIFT: u32 = 3;
 
+/// What QEMU may do with a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskAccess {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// What to do if a directory does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfMissing {
+    Create,
+    Fail,
+}
+
 pub(crate) fn mount_table() -> Result<String> {
     let path = "/proc/self/mountinfo";
     Ok(String::from_utf8_lossy(&fs::read(path).at(path)?).into_owned())
@@ -39,7 +54,7 @@ pub(crate) fn mount_table() -> Result<String> {
 
 /// Opens a subdirectory. A storage that is unavailable is never reported as "not found", so that
 /// nobody concludes that its files are gone.
-pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<OwnedFd> {
+pub(crate) fn open_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> Result<OwnedFd> {
     let root = open_dir_path(dir.root.as_ref());
     // The open descriptor keeps the storage from being unmounted after this check.
     if let Some(at) = &dir.mount_point
@@ -53,6 +68,7 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<O
     };
 
     let path = dir.file(below).path();
+    let creates = if_missing == IfMissing::Create;
     let descendant = open_descendant_dir(root, below.as_ref(), creates).at(&path)?;
     reopen_readable(descendant).at(&path)
 }
@@ -61,7 +77,9 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, creates: bool) -> Result<O
 pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
     let (below, name) = file.split();
     let path = file.path();
-    let dir = open_dir(&file.dir, below, flags.contains(OFlags::CREATE))?;
+    let if_missing =
+        if flags.contains(OFlags::CREATE) { IfMissing::Create } else { IfMissing::Fail };
+    let dir = open_dir(&file.dir, below, if_missing)?;
 
     // Opening a FIFO would block, so `O_NONBLOCK` is set until the file is known to be regular.
     let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -82,7 +100,9 @@ pub(crate) fn exists(file: &FileRef) -> Result<bool> {
 
 /// Returns the sorted names in a subdirectory, which need not exist.
 pub(crate) fn list(dir: &StorageDir, below: &str) -> Result<Vec<String>> {
-    let Some(opened) = optional(open_dir(dir, below, false))? else { return Ok(Vec::new()) };
+    let Some(opened) = optional(open_dir(dir, below, IfMissing::Fail))? else {
+        return Ok(Vec::new());
+    };
     let mut names = list_names(&opened).at(dir.file(below).path())?;
     names.sort();
     Ok(names)
@@ -91,7 +111,7 @@ pub(crate) fn list(dir: &StorageDir, below: &str) -> Result<Vec<String>> {
 /// Removes a file, if it exists.
 pub(crate) fn remove(file: &FileRef) -> Result<()> {
     let (below, name) = file.split();
-    if let Some(dir) = optional(open_dir(&file.dir, below, false))?
+    if let Some(dir) = optional(open_dir(&file.dir, below, IfMissing::Fail))?
         && unlink_if_exists(&dir, name).at(file.path())?
     {
         let _ = fsync(dir);
@@ -104,7 +124,7 @@ pub(crate) fn remove_parent(file: &FileRef) {
     let (parent_path, _) = file.split();
     let parent = file.dir.file(parent_path);
     let (grandparent_path, parent_name) = parent.split();
-    if let Ok(grandparent) = open_dir(&parent.dir, grandparent_path, false) {
+    if let Ok(grandparent) = open_dir(&parent.dir, grandparent_path, IfMissing::Fail) {
         // This is meant to fail if the directory has other files. An empty leftover is harmless.
         let _ = unlinkat(grandparent, parent_name, AtFlags::REMOVEDIR);
     }
@@ -114,7 +134,7 @@ pub(crate) fn remove_parent(file: &FileRef) {
 /// durable. Errors are ignored, because not every share can sync a directory.
 pub(crate) fn sync_parents(file: &FileRef) {
     for (end, _) in file.file.rmatch_indices('/') {
-        if let Ok(ancestor) = open_dir(&file.dir, &file.file[..end], false) {
+        if let Ok(ancestor) = open_dir(&file.dir, &file.file[..end], IfMissing::Fail) {
             let _ = fsync(ancestor);
         }
     }
@@ -138,7 +158,7 @@ pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
         return Ok(());
     }
 
-    let dir = open_dir(&file.dir, below, true)?;
+    let dir = open_dir(&file.dir, below, IfMissing::Create)?;
     let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
     replacement
         .durability(Durability::BestEffort)
@@ -177,42 +197,42 @@ pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
 }
 
 /// Gives a disk to QEMU's user. libvirt does so for the disks outside of storages.
-pub(crate) fn give_to_qemu(
-    file: &FileRef,
-    (user, group): (u32, u32),
-    is_writable: bool,
-) -> Result<()> {
+pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
     if file.dir.storage.is_none() {
         return Ok(());
     }
     let opened = open(file, OFlags::RDONLY)?;
-    let permissions = if is_writable { READ | WRITE } else { READ };
+    let permissions = match access {
+        DiskAccess::ReadOnly => READ,
+        DiskAccess::ReadWrite => READ | WRITE,
+    };
 
     // A share may ignore or refuse these calls, so only the check after them counts.
-    let _ = fchown(&opened, Some(user), Some(group));
+    let _ = fchown(&opened, Some(qemu_user.uid), Some(qemu_user.gid));
     let _ = fchmod(&opened, (permissions << OWNER_SHIFT).into());
-    if !is_accessible(file, (user, group), permissions)? {
+    if !is_accessible(file, qemu_user, permissions)? {
         fail!(
             Refused,
             "QEMU runs as the user {user}, who cannot write to {}: export an NFS share with \
              no_root_squash, or mount an SMB share with the option uid={user}",
-            file.dir.root
+            file.dir.root,
+            user = qemu_user.uid
         );
     }
     Ok(())
 }
 
 /// Returns whether the mode of a file gives a user these permission bits.
-pub(crate) fn is_accessible(file: &FileRef, (user, group): (u32, u32), bits: u32) -> Result<bool> {
+pub(crate) fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> Result<bool> {
     let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
-    let granted_bits = if metadata.uid() == user {
+    let granted_bits = if metadata.uid() == qemu_user.uid {
         metadata.mode() >> OWNER_SHIFT
-    } else if metadata.gid() == group {
+    } else if metadata.gid() == qemu_user.gid {
         metadata.mode() >> GROUP_SHIFT
     } else {
         metadata.mode()
     };
-    let is_root = user == 0;
+    let is_root = qemu_user.uid == 0;
     if is_root || granted_bits & bits == bits {
         return Ok(true);
     }

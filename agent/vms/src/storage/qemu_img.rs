@@ -18,13 +18,14 @@ use landlock::{
 use peerage_base::process::Runner;
 use peerage_guest::vm::{ByteSize, ImageFormat, VmError, VmErrorKind};
 use peerage_helper::program::{clean_command, require_installed};
+use peerage_vm::spec::Disk;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::chain::Layer;
 use crate::channel::{Channel, cancelled};
+use crate::storage::chain::Layer;
 
 /// A backstop for a copy of many terabytes. A job can be cancelled before that.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -120,13 +121,13 @@ impl QemuImg {
         mut self,
         source: &[Layer],
         target: &[Layer],
-        is_direct: bool,
+        cache: CacheMode,
         stall_timeout: Duration,
     ) -> Result<()> {
         let from = self.pass_chain(source, FileAccess::ReadOnly)?;
         let to = self.pass_chain(target, FileAccess::ReadWrite)?;
         let format = target[0].format.as_str();
-        let cache = cache_mode(is_direct);
+        let cache = cache.as_str();
         self.copy_bytes = source[0].size.0;
         let time_per_percent = Duration::from_secs(self.copy_bytes / 100 / COPY_BYTES_PER_S_MIN);
         self.stall_timeout = stall_timeout + time_per_percent;
@@ -183,10 +184,10 @@ impl QemuImg {
         target: &[Layer],
         socket: &str,
         export: &str,
-        is_direct: bool,
+        cache: CacheMode,
     ) -> Result<()> {
         let image = self.pass_chain(target, FileAccess::ReadWrite)?;
-        let cache = cache_mode(is_direct);
+        let cache = cache.as_str();
         self.copy_bytes = target[0].size.0;
         self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
         self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
@@ -199,10 +200,10 @@ impl QemuImg {
         socket: &str,
         export: &str,
         bitmap: Option<&str>,
-        is_direct: bool,
+        cache: CacheMode,
     ) -> Result<()> {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
-        let cache = cache_mode(is_direct);
+        let cache = cache.as_str();
         self.copy_bytes = layers[0].size.0;
         self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
 
@@ -413,11 +414,6 @@ impl QemuImg {
     }
 }
 
-/// Returns QEMU's cache mode for a disk with or without direct I/O.
-fn cache_mode(is_direct: bool) -> &'static str {
-    if is_direct { "none" } else { "writeback" }
-}
-
 /// Removes the first complete progress line from `output`, and returns its percentage.
 fn take_progress_line(output: &mut String) -> Option<f64> {
     let (head, after) = output.split_once("/100%)\r")?;
@@ -425,4 +421,25 @@ fn take_progress_line(output: &mut String) -> Option<f64> {
     let percent: f64 = percent.parse().unwrap_or(0.0);
     *output = format!("{}{after}", before.trim_end());
     Some(percent)
+}
+
+/// Whether I/O goes through the host's page cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CacheMode {
+    Direct,
+    Writeback,
+}
+
+impl CacheMode {
+    pub(crate) fn of(disk: &Disk) -> Self {
+        if disk.is_direct { Self::Direct } else { Self::Writeback }
+    }
+
+    /// Returns QEMU's name for the mode.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Direct => "none",
+            Self::Writeback => "writeback",
+        }
+    }
 }

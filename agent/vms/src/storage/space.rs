@@ -10,6 +10,7 @@ use peerage_vm::{Result, fail};
 use super::qemu_img::QemuImg;
 use super::{chain, files, lvm};
 use crate::error::AtPath as _;
+use crate::storage::files::IfMissing;
 use crate::worker::Worker;
 
 /// A hundredth of a file system is left to running VMs, but at most this.
@@ -20,7 +21,7 @@ const OVERHEAD: ByteSize = ByteSize::mib(1);
 
 /// Returns the free bytes on a storage, less the reserve for running VMs.
 pub(crate) fn free_bytes(dir: &StorageDir) -> Result<u64> {
-    let usage = rustix::fs::fstatvfs(files::open_dir(dir, "", false)?).at(&dir.root)?;
+    let usage = rustix::fs::fstatvfs(files::open_dir(dir, "", IfMissing::Fail)?).at(&dir.root)?;
     let available = usage.f_bavail.saturating_mul(usage.f_frsize);
     let capacity = usage.f_blocks.saturating_mul(usage.f_frsize);
     let reserve = RESERVE_MAX.0.min(capacity / 100);

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Seek as _, SeekFrom};
 
 use peerage_vm::Result;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Disk, FileRef, VmSpec, Volume};
 use rustix::fs::{
@@ -14,6 +15,8 @@ use super::chain::{observed_size, open_verified, open_volume};
 use super::qemu_img::QemuImg;
 use super::{files, lvm};
 use crate::error::AtPath as _;
+use crate::storage::files::DiskAccess;
+use crate::storage::qemu_img::CacheMode;
 use crate::worker::Worker;
 
 /// The type of a Btrfs file system (statfs(2)).
@@ -28,7 +31,7 @@ pub(crate) fn create(
     worker: &Worker,
     disk: &mut Disk,
     fill: &Fill,
-    qemu_user: (u32, u32),
+    qemu_user: QemuUser,
 ) -> Result<()> {
     let path = disk.path();
     let chain = &disk.chain;
@@ -39,7 +42,7 @@ pub(crate) fn create(
         Volume::File(file) => {
             let image = files::open(file, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
             disable_copy_on_write(&image);
-            files::give_to_qemu(file, qemu_user, true)?;
+            files::give_to_qemu(file, qemu_user, DiskAccess::ReadWrite)?;
 
             let qemu_img = QemuImg::new(&worker.channel, &path)?;
             if let Some(base) = chain.bases.first() {
@@ -66,7 +69,7 @@ pub(crate) fn create(
         let source = open_verified(source)?;
         worker.channel.report(format_args!("copying {} to {}", source[0].path, disk.name()));
         let qemu_img = QemuImg::new(&worker.channel, &path)?;
-        qemu_img.convert(&source, &target, disk.is_direct, worker.policy.stall_timeout())?;
+        qemu_img.convert(&source, &target, CacheMode::of(disk), worker.policy.stall_timeout())?;
     }
 
     disk.chain.size = target[0].size;
@@ -160,4 +163,13 @@ fn is_on_btrfs(file: &File) -> bool {
 
 fn is_thick(volume: &Volume) -> bool {
     matches!(volume, Volume::Logical(logical) if logical.pool.is_none())
+}
+
+/// Lets QEMU use a VM's disks. Those of a template become read-only.
+pub(crate) fn give_to_qemu(spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
+    let access = if spec.template { DiskAccess::ReadOnly } else { DiskAccess::ReadWrite };
+    for file in spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file()) {
+        files::give_to_qemu(file, qemu_user, access)?;
+    }
+    Ok(())
 }

@@ -498,7 +498,7 @@ impl Planner<'_> {
         self.host.verify(&disk.chain)?;
 
         let source_user = self.offer.qemu_user;
-        let (target_user, _) = self.host.plan_host().capabilities().qemu_user;
+        let target_user = self.host.plan_host().capabilities().qemu_user.uid;
         if self.is_live() && source_user != target_user {
             fail!(
                 Refused,

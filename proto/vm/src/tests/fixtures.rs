@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 use serde_json::{Value, from_value, json};
 
-use crate::capabilities::{Capabilities, Limits};
+use crate::capabilities::{Capabilities, Limits, QemuUser};
 use crate::domain::Domain;
 use crate::plan::{Bridge, Plan, PlanHost, plan_change, plan_clone, plan_creation};
 use crate::render::domain_xml;
@@ -22,7 +22,7 @@ impl TestHost {
         Self(
             Capabilities {
                 kvm: true,
-                qemu_user: (1, 1),
+                qemu_user: QemuUser { uid: 1, gid: 1 },
                 machines: vec![machine.clone()],
                 machine,
                 cpus,
