@@ -4,15 +4,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use peerage::cli::config::{ConfigCommand, Setting};
-use peerage::cli::{
-    self, AgentArgs, Command, CommandLine, Console, DemoArgs, GuideArgs, HelperArgs,
-};
+use peerage::cli::{self, AgentArgs, Command, Console, DemoArgs, GuideArgs, HelperArgs};
 use peerage::daemon::reexec::{self, ON_STDIN};
 use peerage::guide::{TOPICS, Topic};
 use peerage::host::config::{self, Config, ConfigError, Environment, Flags};
 use peerage::host::log;
 use peerage::store::StoreError;
 use peerage::{apply, daemon, demo, helper};
+use peerage_cli::{CommandLine, RootCommand};
 use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
 use serde_json::Value;
 
@@ -66,24 +65,24 @@ fn run_subprocess() -> Option<ExitCode> {
 fn run_command(line: CommandLine) -> Exit {
     let environment = read_environment();
     let mut console = Console::of_this_process(line.json);
-    if let (
-        Some(_),
-        Some(
+    let Some(command) = line.command else { return cli::print_quick_start(&mut console) };
+    let needs_no_agent = matches!(
+        command,
+        RootCommand::Base(
             Command::Agent(_)
-            | Command::Hands(_)
-            | Command::Demo(_)
-            | Command::Config(_)
-            | Command::Guide(_),
-        ),
-    ) = (&line.through, &line.command)
-    {
+                | Command::Hands(_)
+                | Command::Demo(_)
+                | Command::Config(_)
+                | Command::Guide(_)
+        )
+    );
+    if needs_no_agent && line.through.is_some() {
         let error = ApiError::new(ErrorCode::BadRequest, "this command does not use an agent");
         return console
             .end_of(Err(error.hint("leave out --node; the command applies to this host")));
     }
-    match line.command {
-        None => cli::print_quick_start(&mut console),
-        Some(Command::Agent(args)) => {
+    match command {
+        RootCommand::Base(Command::Agent(args)) => {
             let flags = Flags { socket: line.socket, ..flags_from_args(args) };
             match resolve_join_token(flags).and_then(|flags| run_agent(&flags, &environment)) {
                 Err(error) if log::to_journal() => {
@@ -94,7 +93,7 @@ fn run_command(line: CommandLine) -> Exit {
                 outcome => console.end_of(outcome),
             }
         }
-        Some(Command::Hands(HelperArgs { config, listen })) => {
+        RootCommand::Base(Command::Hands(HelperArgs { config, listen })) => {
             let file = config.unwrap_or_else(|| helper::FILE.into());
             // The helper logs to stderr, which goes to the journal when systemd starts it.
             let _ = log::begin("info");
@@ -102,11 +101,13 @@ fn run_command(line: CommandLine) -> Exit {
                 helper::serve(helper::Options { file, socket: listen }).map_err(to_api_error),
             )
         }
-        Some(Command::Demo(DemoArgs { nodes, once })) => {
+        RootCommand::Base(Command::Demo(DemoArgs { nodes, once })) => {
             console.end_of(demo::run(demo::Options { nodes, once }).map_err(to_api_error))
         }
-        Some(Command::Guide(GuideArgs { topic })) => print_guide(topic.as_deref(), &mut console),
-        Some(Command::Config(ConfigCommand::Show { config })) => {
+        RootCommand::Base(Command::Guide(GuideArgs { topic })) => {
+            print_guide(topic.as_deref(), &mut console)
+        }
+        RootCommand::Base(Command::Config(ConfigCommand::Show { config })) => {
             let config = config
                 .map(|file| if file.as_os_str() == ON_STDIN { "/dev/stdin".into() } else { file });
             let flags = Flags { config, socket: line.socket, ..Flags::default() };
@@ -124,14 +125,14 @@ fn run_command(line: CommandLine) -> Exit {
                 &mut console,
             )
         }
-        Some(Command::Reset(args)) if args.data_dir.is_some() => {
+        RootCommand::Base(Command::Reset(args)) if args.data_dir.is_some() => {
             let folder = args.data_dir.clone().unwrap_or_default();
             match daemon::become_owner(&folder) {
                 Ok(()) => cli::reset_stopped(&args, &folder, daemon::reset_identity, &mut console),
                 Err(error) => console.end_of(Err(error)),
             }
         }
-        Some(Command::Restore(args)) if args.identity && !args.dry_run => {
+        RootCommand::Base(Command::Restore(args)) if args.identity && !args.dry_run => {
             let folder = match args.data_dir.clone() {
                 Some(folder) => Ok(folder),
                 None => Config::load(&Flags::default(), &environment).map(|config| config.data_dir),
@@ -156,7 +157,7 @@ fn run_command(line: CommandLine) -> Exit {
             });
             cli::print_identity_restore(outcome, &mut console)
         }
-        Some(command) => {
+        command => {
             let flags = Flags { socket: line.socket.clone(), ..Flags::default() };
             let socket = config::client_socket(line.socket, &environment);
             let node = line.through.as_deref();
@@ -164,8 +165,8 @@ fn run_command(line: CommandLine) -> Exit {
             let client = client.with_secrets_check(peerage::api::list_missing_secrets);
             let client = client.with_allowlist(daemon::open_allowlist);
             let command_future = async {
-                let Command::Doctor(args) = command else {
-                    return cli::run_with_client(command, client, &mut console).await;
+                let RootCommand::Base(Command::Doctor(args)) = command else {
+                    return peerage_cli::run_command(command, client, &mut console).await;
                 };
                 let config =
                     Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)

@@ -4,7 +4,7 @@
 use clap::{Command, CommandFactory as _};
 
 use super::settings::objects;
-use super::{CommandLine, examples, habits, images, realm};
+use super::{CommandLine, examples, habits};
 
 /// The headings and their commands, in the order in which they are shown.
 const GROUPS: [(&str, &[&str]); 8] = [
@@ -20,11 +20,14 @@ const GROUPS: [(&str, &[&str]); 8] = [
 
 /// Returns all commands, with their synonyms and examples.
 pub fn command_tree() -> Command {
-    let root = CommandLine::command().subcommands(objects::added_commands());
-    let root = root.subcommand(images::definition()).subcommand(realm::definition());
-    let root = root.mut_subcommands(|noun| match noun.get_name() {
-        "storage" => habits::with_synonyms(objects::STORAGE.describe(noun)),
-        _ => habits::with_synonyms(noun),
+    let root = CommandLine::command().mut_subcommands(|noun| {
+        let described = match noun.get_name() {
+            "storage" => objects::STORAGE.describe(noun),
+            "network" => objects::NETWORK.describe(noun),
+            "notification" => objects::NOTIFICATION.describe(noun),
+            _ => noun,
+        };
+        habits::with_synonyms(described)
     });
     with_command_groups(examples::with_examples(root, "peerage"))
 }

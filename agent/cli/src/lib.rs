@@ -14,7 +14,7 @@ mod backup;
 mod backup_schedule;
 mod certs;
 mod client;
-mod compat;
+pub mod compat;
 mod completion;
 pub mod config;
 mod confirm;
@@ -74,11 +74,12 @@ mod user;
 
 use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use agent::AgentCommandLine;
 use clap::{FromArgMatches, Parser, Subcommand};
 use peerage_api::{ApiError, ErrorCode, Exit};
+use settings::objects;
 
 pub use agent::AgentArgs;
 pub use allowlist_file::{AllowlistEntry, AllowlistFile, OpenAllowlist};
@@ -131,7 +132,28 @@ pub struct CommandLine {
     pub json: bool,
     /// The subcommand.
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Option<RootCommand>,
+}
+
+/// A top-level command. New ones go here, because [`Command`] is released and cannot grow.
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process parses one command")]
+pub enum RootCommand {
+    /// A command of the released enum.
+    #[command(flatten)]
+    Base(Command),
+    /// Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests
+    #[command(subcommand)]
+    Network(objects::ObjectCommand),
+    /// Manage where notifications are sent, and which ones
+    #[command(subcommand)]
+    Notification(objects::NotificationCommand),
+    /// Manage the ISO and disk images from which VMs are created
+    #[command(subcommand)]
+    Image(images::ImageCommand),
+    /// Let users sign in with OpenID Connect or LDAP
+    #[command(subcommand)]
+    Realm(realm::RealmCommand),
 }
 
 /// A subcommand.
@@ -206,7 +228,7 @@ pub enum Command {
     BackupSchedule(backup_schedule::ScheduleCommand),
     /// Manage storages, and show their state and usage
     #[command(subcommand)]
-    Storage(settings::objects::ObjectCommand),
+    Storage(objects::ObjectCommand),
     /// Rename a member
     #[command(hide = true)]
     Rename(members::RenameArgs),
@@ -296,7 +318,7 @@ impl CommandLine {
         if let Some(AgentCommandLine { socket, args }) =
             AgentCommandLine::parse_if_agent_command(&arguments)
         {
-            let command = Some(Command::Agent(args));
+            let command = Some(RootCommand::Base(Command::Agent(args)));
             return Ok(Self { socket, through: None, json: false, command });
         }
         let mut command = command_tree().version(version);
@@ -332,48 +354,33 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
-        let added = match matches.subcommand() {
-            Some((realm::NAME, realm)) => {
-                Some(settings::SettingsCommand::Realm(FromArgMatches::from_arg_matches(realm)?))
-            }
-            Some((images::NAME, image)) => {
-                Some(settings::SettingsCommand::Image(FromArgMatches::from_arg_matches(image)?))
-            }
-            _ => settings::objects::from_root_matches(matches)
-                .transpose()?
-                .map(|(kind, command)| settings::SettingsCommand::Object(kind, command)),
-        };
-        if let Some(command) = added {
-            return Ok(Self {
-                socket: matches.remove_one("socket"),
-                through: matches.remove_one("through"),
-                json: matches.get_flag("json"),
-                command: Some(Command::Settings(command)),
-            });
-        }
         let allowlist = allowlist::AllowlistCommand::from_root_matches(matches)?;
-        let line = Self::from_arg_matches_mut(matches)?;
-        Ok(Self { command: allowlist.map(Command::Allowlist).or(line.command), ..line })
+        let mut line = Self::from_arg_matches_mut(matches)?;
+        if let Some(allowlist) = allowlist {
+            line.command = Some(RootCommand::Base(Command::Allowlist(allowlist)));
+        }
+        Ok(line)
     }
 }
 
-/// Runs a command against the agent on `socket`. Commands that need no agent (`agent`, `demo`,
+/// Runs a command against the agent of `client`. Commands that need no agent (`agent`, `demo`,
 /// `config`, `guide`) are rejected.
-///
-/// If `node` is set, the local agent forwards the requests to that node. `backups` reads backup
-/// files.
-pub async fn run(
-    command: Command,
-    socket: &Path,
-    node: Option<&str>,
-    backups: Backups,
-    console: &mut Console,
-) -> Exit {
-    run_with_client(command, Client::new(socket).through(node).with_backups(backups), console).await
+pub async fn run_command(command: RootCommand, client: Client, console: &mut Console) -> Exit {
+    let outcome = match command {
+        RootCommand::Base(command) => return run_base_command(command, client, console).await,
+        RootCommand::Network(command) => {
+            objects::run_object_command(objects::NETWORK, command, &client, console).await
+        }
+        RootCommand::Notification(command) => {
+            objects::run_notification_command(command, &client, console).await
+        }
+        RootCommand::Image(command) => images::run_image_command(command, &client, console).await,
+        RootCommand::Realm(command) => realm::run_realm_command(command, &client, console).await,
+    };
+    console.report_outcome(outcome)
 }
 
-/// Like [`run`], with a client that the caller has set up, for example to edit the allowlist.
-pub async fn run_with_client(command: Command, client: Client, console: &mut Console) -> Exit {
+async fn run_base_command(command: Command, client: Client, console: &mut Console) -> Exit {
     let outcome = match command {
         Command::Create(args) => create::create_cluster(args, &client, console).await,
         Command::Invite(args) => invite::run_invite_command(args, &client, console).await,

@@ -23,11 +23,12 @@ pub mod api {
 
 /// The command-line interface: parses arguments, calls the agent and prints the result.
 pub mod cli {
+    pub use peerage_cli::compat::{CommandLine, run, run_with_client};
     pub use peerage_cli::{
         AgentArgs, AllowlistEntry, AllowlistFile, BackupInput, Backups, CliError, Client, Command,
-        CommandLine, Console, DemoArgs, GuideArgs, HelperArgs, ListMissingSecrets, OpenAllowlist,
-        RestoreArgs, Terminal, confirm_identity_restore, handle_shell_completion,
-        print_identity_restore, print_quick_start, reset_stopped, run, run_with_client,
+        Console, DemoArgs, GuideArgs, HelperArgs, ListMissingSecrets, OpenAllowlist, RestoreArgs,
+        Terminal, confirm_identity_restore, handle_shell_completion, print_identity_restore,
+        print_quick_start, reset_stopped,
     };
 
     #[doc(hidden)]

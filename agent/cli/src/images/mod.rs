@@ -5,7 +5,7 @@ mod upload;
 
 use std::path::PathBuf;
 
-use clap::{Args, Command, Subcommand};
+use clap::{Args, Subcommand};
 use peerage_api::images::{
     DownloadImage, ImageLocation, ImageName, ImageRef, ListImages, RemoveImage, StoredImage,
     UploadImage,
@@ -17,9 +17,6 @@ use super::completion::{image_completer, object_completer};
 use super::confirm::Confirmation;
 use super::jobs::{follow_job, print_follow_hint};
 use super::{CliResult, Client, Console};
-
-/// The name of the command.
-pub(super) const NAME: &str = "image";
 
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
@@ -61,14 +58,6 @@ pub struct AddArgs {
     /// Print the ID of a download's task, and do not wait for it
     #[arg(long)]
     detach: bool,
-}
-
-/// Returns the command. The released enum of commands cannot gain a variant for it.
-pub(super) fn definition() -> Command {
-    ImageCommand::augment_subcommands(Command::new(NAME))
-        .about("Manage the ISO and disk images from which VMs are created")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
 }
 
 pub(super) async fn run_image_command(

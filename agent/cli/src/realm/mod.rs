@@ -4,7 +4,7 @@ mod link;
 mod options;
 mod output;
 
-use clap::{Command, Subcommand};
+use clap::Subcommand;
 use peerage_api::realms::{
     AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm,
     UnlinkUser,
@@ -18,8 +18,6 @@ use crate::completion::user_completer;
 use crate::confirm::Confirmation;
 use crate::findings::{Row, fail_on_failures, print_rows};
 use crate::{CliResult, Client, Console};
-
-pub(super) const NAME: &str = "realm";
 
 #[derive(Debug, Subcommand)]
 pub enum RealmCommand {
@@ -94,13 +92,6 @@ pub enum RealmCommand {
 
 fn parse_type(text: &str) -> Result<RealmType, &'static str> {
     RealmType::named(text).ok_or("use oidc, ldap, ad or freeipa")
-}
-
-pub(super) fn definition() -> Command {
-    RealmCommand::augment_subcommands(Command::new(NAME))
-        .about("Let users sign in with OpenID Connect or LDAP")
-        .subcommand_required(true)
-        .arg_required_else_help(true)
 }
 
 pub(super) async fn run_realm_command(

@@ -114,15 +114,9 @@ pub enum SettingsCommand {
     /// nearly full disk. Current values and conflicts are kept. Afterwards, `history` and `revert`
     /// have no earlier changes on this node.
     Compact(Confirmation),
-    /// A command of [`objects::added_commands`].
+    /// Another top-level command, between the released entry points in [`crate::compat`].
     #[command(skip)]
-    Object(objects::ObjectKind, objects::ObjectCommand),
-    /// A subcommand of `peerage image`.
-    #[command(skip)]
-    Image(crate::images::ImageCommand),
-    /// A subcommand of `peerage realm`.
-    #[command(skip)]
-    Realm(crate::realm::RealmCommand),
+    Wrapped(Box<crate::RootCommand>),
 }
 
 pub(super) async fn run_settings_command(
@@ -160,15 +154,7 @@ pub(super) async fn run_settings_command(
             confirmation.ask("Discard the settings history on this node permanently?", console)?;
             compact::compact_settings(client, console).await
         }
-        SettingsCommand::Realm(command) => {
-            crate::realm::run_realm_command(command, client, console).await
-        }
-        SettingsCommand::Image(command) => {
-            crate::images::run_image_command(command, client, console).await
-        }
-        SettingsCommand::Object(kind, command) => {
-            objects::run_object_command(kind, command, client, console).await
-        }
+        SettingsCommand::Wrapped(_) => unreachable!("the released entry point unwraps it"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `peerage storage`, `network` and `notification`: the documents of one section, by their names.
 
-use clap::{ArgMatches, Args, Command, FromArgMatches as _, Subcommand};
+use clap::{Args, Command, Subcommand};
 use peerage_api::apply_status::TestTarget;
 use peerage_api::settings::{GetDocument, ListDocuments, RemoveDocument, SetFields};
 use peerage_api::{ApiError, ErrorCode};
@@ -23,18 +23,13 @@ pub struct ObjectKind {
 
 pub(crate) const STORAGE: ObjectKind =
     ObjectKind { command: "storage", section: "storage", noun: "storage" };
-const NETWORK: ObjectKind = ObjectKind { command: "network", section: "network", noun: "network" };
-const NOTIFICATION: ObjectKind = ObjectKind {
+pub(crate) const NETWORK: ObjectKind =
+    ObjectKind { command: "network", section: "network", noun: "network" };
+pub(crate) const NOTIFICATION: ObjectKind = ObjectKind {
     command: "notification",
     section: "notify",
     noun: "notification target or matcher",
 };
-
-/// The commands that the released `Command` has no variant for, with their descriptions.
-const ADDED: [(ObjectKind, &str); 2] = [
-    (NETWORK, "Manage bridges, bonds, VLANs and the zones, vnets and subnets of guests"),
-    (NOTIFICATION, "Manage where notifications are sent, and which ones"),
-];
 
 #[derive(Debug, Subcommand)]
 pub enum ObjectCommand {
@@ -75,9 +70,17 @@ pub enum ObjectCommand {
         #[command(flatten)]
         options: RemoveOptions,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NotificationCommand {
+    #[command(flatten)]
+    Object(ObjectCommand),
     /// Send a test notification to a target
-    #[command(skip)]
-    Test { name: String },
+    Test {
+        /// Its name
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -136,31 +139,20 @@ impl ObjectKind {
     }
 }
 
-/// Returns the top-level commands that are parsed by [`from_root_matches`].
-pub(crate) fn added_commands() -> [Command; 2] {
-    ADDED.map(|(kind, about)| {
-        let mut command = ObjectCommand::augment_subcommands(Command::new(kind.command));
-        if kind.section == NOTIFICATION.section {
-            let name = clap::Arg::new("name").value_name("NAME").required(true).help("Its name");
-            let test = Command::new("test").about("Send a test notification to a target");
-            command = command.subcommand(test.arg(name));
+pub(crate) async fn run_notification_command(
+    command: NotificationCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    match command {
+        NotificationCommand::Object(command) => {
+            run_object_command(NOTIFICATION, command, client, console).await
         }
-        kind.describe(command).about(about).subcommand_required(true).arg_required_else_help(true)
-    })
-}
-
-/// Parses one of the [`added_commands`], if the command line has one.
-pub(crate) fn from_root_matches(
-    root: &ArgMatches,
-) -> Option<Result<(ObjectKind, ObjectCommand), clap::Error>> {
-    let (name, matches) = root.subcommand()?;
-    let (kind, _) = ADDED.into_iter().find(|(kind, _)| kind.command == name)?;
-    let tested = matches.subcommand().filter(|(verb, _)| *verb == "test");
-    let command = match tested.and_then(|(_, test)| test.get_one::<String>("name")) {
-        Some(name) => Ok(ObjectCommand::Test { name: name.clone() }),
-        None => ObjectCommand::from_arg_matches(matches),
-    };
-    Some(command.map(|command| (kind, command)))
+        NotificationCommand::Test { name } => {
+            let target = TestTarget { path: NOTIFICATION.path_of(&name) };
+            status::send_test(&target, client, console).await
+        }
+    }
 }
 
 pub(crate) async fn run_object_command(
@@ -175,10 +167,6 @@ pub(crate) async fn run_object_command(
             let path = kind.path_of(&name);
             kind.check_existence(&path, false, client).await?;
             return show::print_document(show::GetArgs::of_document(path), client, console).await;
-        }
-        ObjectCommand::Test { name } => {
-            return status::send_test(&TestTarget { path: kind.path_of(&name) }, client, console)
-                .await;
         }
         ObjectCommand::Remove { name, options } => {
             let path = kind.path_of(&name);
