@@ -343,3 +343,6 @@ fn require(condition: bool) -> io::Result<()> {
 fn invalid() -> io::Error {
     io::Error::other("QEMU has sent an invalid NBD reply")
 }
+
+#[cfg(test)]
+mod tests;
