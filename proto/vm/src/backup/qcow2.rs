@@ -205,3 +205,6 @@ impl Qcow2Builder {
 fn l2_index(offset: u64) -> usize {
     (offset / CLUSTER % TABLE_ENTRIES) as usize
 }
+
+#[cfg(test)]
+mod tests;
