@@ -214,3 +214,6 @@ fn decode_json(text: &str) -> Option<Value> {
 fn decode(text: &str) -> Option<Vec<u8>> {
     BASE64URL_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()
 }
+
+#[cfg(test)]
+mod tests;
