@@ -3,6 +3,7 @@
 //! The maintained client, libnbd, is a C library that every host would have to install, even one
 //! without VMs. The server is a VM's QEMU and is not trusted, so every length is checked.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
@@ -30,6 +31,9 @@ const INFO_EXPORT: [u8; 2] = [0, 0];
 const READ: u32 = 4 << 16;
 const DISCONNECT: u32 = 2;
 const BLOCK_STATUS: u32 = 7;
+
+/// The cookie of every status request. No other request is in flight beside one.
+const STATUS_COOKIE: u64 = 0;
 
 /// The types of chunks, and the flag of a request's last one.
 const NONE: u64 = 0;
@@ -143,7 +147,8 @@ impl NbdClient {
     /// Returns the states of at least one and at most `count` clusters from `offset`.
     pub(super) fn states(&mut self, offset: u64, count: usize) -> io::Result<Vec<ClusterState>> {
         let length = ((count * CLUSTER_BYTES) as u64).min(self.size - offset);
-        self.stream.write_all(&encode_request(BLOCK_STATUS, 0, offset..offset + length))?;
+        let request = encode_request(BLOCK_STATUS, STATUS_COOKIE, offset..offset + length);
+        self.stream.write_all(&request)?;
         let maps = self.receive_status_maps(length as usize)?;
 
         // The server may describe less than was asked for, and not the same for each context.
@@ -162,12 +167,15 @@ impl NbdClient {
         for replies in 0.. {
             let chunk = self.next_chunk()?;
             let payload = self.receive(chunk.length)?;
-            require(replies < REPLIES_MAX && matches!(chunk.kind, NONE | STATUS))?;
+            require(replies < REPLIES_MAX && chunk.cookie == STATUS_COOKIE)?;
+            require(chunk.kind == STATUS || (chunk.kind == NONE && payload.is_empty()))?;
 
             if let Some((id_bytes, extents)) = payload.split_at_checked(CONTEXT_ID_BYTES) {
                 let context_id = decode_number(id_bytes);
                 let context =
                     self.contexts.iter().position(|id| *id == context_id).ok_or_else(invalid)?;
+                // A second chunk for a context must not overrule the first.
+                require(maps[context].is_empty())?;
                 maps[context] = if context == ALLOCATION_CONTEXT {
                     mark_clusters(extents, length, |flags| flags & ZERO == 0)
                 } else {
@@ -194,18 +202,19 @@ impl NbdClient {
         }
         self.stream.write_all(&requests)?;
 
-        let mut pending = ranges.len();
-        while pending > 0 {
+        // A request can still fail after its data, so each needs a last chunk of its own.
+        let mut pending: BTreeSet<u64> = (0..ranges.len() as u64).collect();
+        while !pending.is_empty() {
             let chunk = self.next_chunk()?;
+            require(pending.contains(&chunk.cookie))?;
             if chunk.is_last {
-                pending -= 1;
+                pending.remove(&chunk.cookie);
             }
             if chunk.is_last && chunk.kind == NONE && chunk.length == 0 {
                 continue;
             }
             let index = chunk.cookie as usize;
-            let slot = unfilled.get_mut(index).ok_or_else(invalid)?;
-            let part = slot.take().ok_or_else(invalid)?;
+            let part = unfilled[index].take().ok_or_else(invalid)?;
             self.receive_content(&chunk, ranges[index].start, part)?;
         }
         require(unfilled.iter().all(Option::is_none))

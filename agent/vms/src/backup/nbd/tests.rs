@@ -339,3 +339,24 @@ fn invalid_status_is_refused() {
         assert_invalid(states(None, &[reply]), case);
     }
 }
+
+#[test]
+fn stray_final_chunk_does_not_complete_another_read() {
+    for (case, stray) in [("finished request", end(1)), ("unknown cookie", end(2))] {
+        let replies = [data(MORE, 0, 100, b"abcd"), data(DONE, 1, 200, b"ef"), stray, io_error(0)];
+        assert_invalid(read(&replies), case);
+    }
+}
+
+#[test]
+fn stray_chunk_does_not_mark_clusters_as_zero() {
+    let zeros = status_payload(ALLOCATION_ID, &[(CLUSTER, STATE_ZERO)]);
+    let allocated = status(MORE, ALLOCATION_ID, &[(CLUSTER, 0)]);
+    for (case, reply) in [
+        ("another cookie", chunk(DONE, TYPE_BLOCK_STATUS, 1, &zeros)),
+        ("payload in an empty type", chunk(DONE, TYPE_NONE, 0, &zeros)),
+        ("repeated context", [allocated, chunk(DONE, TYPE_BLOCK_STATUS, 0, &zeros)].concat()),
+    ] {
+        assert_invalid(states(None, &[reply]), case);
+    }
+}
