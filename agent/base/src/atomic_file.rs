@@ -9,7 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
@@ -24,7 +24,8 @@ use rustix::io::Errno;
 pub enum Durability {
     /// The file and its directory.
     Full,
-    /// The file, and its directory if possible. Some network file systems cannot sync a directory.
+    /// The file, and its directory unless that is write-only or its file system cannot sync a
+    /// directory. Any other failure is an error.
     BestEffort,
     /// Nothing. For files that need not survive a reboot, such as those in `/run`.
     Volatile,
@@ -136,12 +137,18 @@ impl<'a> Replacement<'a> {
     /// Renames the temporary file to the destination, and syncs the destination's directory.
     ///
     /// # Errors
-    /// Any I/O error. The temporary file is then removed.
+    /// Any I/O error. The temporary file is then removed. If only the sync failed, the new file is
+    /// in place, but may not survive a power failure.
     pub fn commit(&self) -> io::Result<()> {
         self.rename().inspect_err(|_| drop(self.discard()))?;
         match self.durability {
             Durability::Full => sync_parent_dir_at(self.dir, &self.path),
-            Durability::BestEffort => sync_parent_dir_at(self.dir, &self.path).or(Ok(())),
+            Durability::BestEffort => match open_parent_dir(self.dir, &self.path) {
+                Ok(parent) => sync_dir(parent),
+                // A sync needs read access, which a drop directory for backups does not give.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+                Err(error) => Err(error),
+            },
             Durability::Volatile => Ok(()),
         }
     }
@@ -202,11 +209,29 @@ pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
     sync_parent_dir_at(CWD, path)
 }
 
+/// Syncs an open directory, so that the changes to its entries survive a power failure. Also
+/// succeeds if the file system does not support that, as some network file systems do not.
+///
+/// # Errors
+/// Any other I/O error. A descriptor that was opened with `O_PATH` cannot be synced.
+pub fn sync_dir(dir: impl AsFd) -> io::Result<()> {
+    match fsync(dir) {
+        // Linux returns `EINVAL` if the file system lacks the operation. A file server or a FUSE
+        // daemon can return the others.
+        Ok(()) | Err(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn sync_parent_dir_at(dir: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+    Ok(fsync(open_parent_dir(dir, path)?)?)
+}
+
+fn open_parent_dir(dir: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
     let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(fsync(openat(dir, parent, flags, Mode::empty())?)?)
+    Ok(openat(dir, parent, flags, Mode::empty())?)
 }
 
 #[cfg(test)]

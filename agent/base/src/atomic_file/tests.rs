@@ -4,9 +4,11 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Mode, OFlags, fsync};
+use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::{Durability, Replacement, rename_durably};
+use super::{Durability, Replacement, rename_durably, sync_dir};
 
 /// Returns a directory with the file `state`, which contains "old".
 fn dir_with_old_file() -> (TempDir, PathBuf) {
@@ -146,4 +148,40 @@ fn failed_durable_rename_keeps_its_source() {
     assert_eq!(names(&dir), ["state"]);
     rename_durably(&path, &dir.path().join("moved")).unwrap();
     assert_eq!(names(&dir), ["moved"]);
+}
+
+#[test]
+fn best_effort_commit_reports_a_failure_after_the_rename() {
+    let dir = tempfile::tempdir().unwrap();
+    let staged = dir.path().join("staged");
+    fs::create_dir(&staged).unwrap();
+    // The rename itself breaks the path of the directory that is to be synced.
+    let replacement = Replacement::new(staged.join("../state")).temp_path(staged);
+    let error = replacement.durability(Durability::BestEffort).commit().unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    assert_eq!(names(&dir), ["state"]);
+}
+
+#[test]
+fn best_effort_write_succeeds_in_a_write_only_directory() {
+    let (dir, path) = dir_with_old_file();
+    fs::set_permissions(&dir, Permissions::from_mode(0o300)).unwrap();
+    let written = Replacement::new(&path).durability(Durability::BestEffort).write(b"new");
+    fs::set_permissions(&dir, Permissions::from_mode(0o700)).unwrap();
+    written.unwrap();
+    assert_eq!(text(&path), "new");
+}
+
+#[test]
+fn directory_sync_ignores_only_a_lack_of_support() {
+    let dir = tempfile::tempdir().unwrap();
+    sync_dir(File::open(&dir).unwrap()).unwrap();
+
+    // A pipe has no sync operation, like a directory on some network file systems.
+    let (pipe, _) = io::pipe().unwrap();
+    assert_eq!(fsync(&pipe), Err(Errno::INVAL));
+    sync_dir(&pipe).unwrap();
+
+    let path_only = rustix::fs::open(dir.path(), OFlags::PATH, Mode::empty()).unwrap();
+    assert_eq!(Errno::from_io_error(&sync_dir(path_only).unwrap_err()), Some(Errno::BADF));
 }
