@@ -30,15 +30,21 @@ impl Claims<'_> {
 
     /// Returns a text. An e-mail address does not count if the provider says that it is unverified.
     fn text(&self, name: &str) -> Option<&str> {
-        let is_unverified = name == "email"
-            && self
-                .get("email_verified")
-                .is_some_and(|verified| verified == false || verified == "false");
+        let is_unverified = name == "email" && self.is_email_unverified();
         let text = self.get(name)?.as_str()?;
         if text.is_empty() || is_unverified {
             return None;
         }
         Some(text)
+    }
+
+    fn is_email_unverified(&self) -> bool {
+        let is_false = |flag: &Value| flag == false || flag == "false";
+        // The token's flag cannot vouch for an address that only the UserInfo endpoint has sent.
+        if self.id_token["email"].is_null() && is_false(&self.user_info["email_verified"]) {
+            return true;
+        }
+        self.get("email_verified").is_some_and(is_false)
     }
 
     /// Describes the lack of the claim after which a new user is named.
@@ -162,3 +168,6 @@ pub(super) fn strings(value: &Value) -> Vec<&str> {
         _ => Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests;
