@@ -1,14 +1,26 @@
 //! Helpers shared by the fuzz targets.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use peerage_proto::id::DataCenterId;
 use peerage_proto::identity::Keypair;
 use peerage_proto::replica::{Actor, Edit, Limits, Replica, SignedChange};
 use peerage_proto::time::Now;
+use peerage_vm::backup::Manifest;
+use peerage_vm::spec::VmSpec;
 
 /// The cluster ID used by all targets.
 pub const DATACENTER: DataCenterId = DataCenterId([7; 16]);
+
+/// The golden manifest of a VM's backup.
+pub const MANIFEST: &str = include_str!("../../../proto/vm/src/backup/manifest-1.json");
+
+/// The VM in [`MANIFEST`].
+pub static VM_SPEC: LazyLock<VmSpec> = LazyLock::new(|| {
+    let manifest: Manifest = serde_json::from_str(MANIFEST).expect("the golden file is valid");
+    manifest.spec
+});
 
 /// Returns the time `ms` milliseconds after a fixed start.
 pub fn now(ms: u64) -> Now {
