@@ -20,14 +20,14 @@ use serde::{Deserialize, Serialize};
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
 use crate::error::{AtPath as _, optional};
 use crate::freeze::while_frozen;
+use crate::hypervisor::BACKUP_JOB_TIMEOUT;
 use crate::sockets::Sockets;
 use crate::state::{EXPORT, FORMAT, LOCK_TIMEOUT, LockMode};
 use crate::storage::chain::open_verified;
 use crate::storage::qemu_img::{CacheMode, QemuImg};
 use crate::worker::Worker;
 
-/// How long libvirt may take to begin or to end its job, and how often the end is looked for.
-const JOB_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the end of libvirt's job is looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The scratch file system's size is divided by this to get the space that must stay free.
@@ -118,7 +118,7 @@ impl<'a> Export<'a> {
         }
         if let Some(name) = since {
             let xml = checkpoint_xml(name, &open_disks);
-            worker.libvirt.call(async |admin| admin.record_checkpoint(id, &xml).await)?;
+            worker.hypervisor.backup_jobs().record_checkpoint(id, &xml)?;
         }
 
         let socket = &sockets.path(DataChannel::Mirror);
@@ -126,11 +126,8 @@ impl<'a> Export<'a> {
             PullBackup { disks: &open_disks, socket, scratch_dir: &journal.scratch, since: *since };
         let job_xml = job.to_xml();
         let checkpoint = bitmap.map(|name| checkpoint_xml(name, &open_disks));
-        let begin_job = || {
-            worker.libvirt.call_within(JOB_TIMEOUT, async |admin| {
-                admin.begin_backup(id, &job_xml, checkpoint.as_deref()).await
-            })
-        };
+        let begin_job =
+            || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
         if freeze == Freeze::IfPossible {
             while_frozen(worker, id, &self.spec.name, begin_job)
         } else {
@@ -243,7 +240,7 @@ fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
 }
 
 fn remove_export(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    if worker.libvirt.state(id)?.is_some() {
+    if worker.hypervisor.state(id)?.is_some() {
         end_job(worker, id, journal)?;
     }
     for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
@@ -255,10 +252,10 @@ fn remove_export(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
 
 /// Aborts the export's backup job, and removes libvirt's records of peerage's checkpoints.
 fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    let libvirt = &worker.libvirt;
-    let deadline = Instant::now() + JOB_TIMEOUT;
+    let hypervisor = &worker.hypervisor;
+    let deadline = Instant::now() + BACKUP_JOB_TIMEOUT;
     while is_job_running(worker, id, journal)? {
-        let aborted = libvirt.call(async |admin| admin.abort_job(id).await);
+        let aborted = hypervisor.abort_job(id);
         if Instant::now() > deadline {
             aborted?;
             fail!(Busy, "libvirt is still working on the VM");
@@ -266,10 +263,10 @@ fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
         thread::sleep(POLL_INTERVAL);
     }
 
-    let checkpoints = libvirt.call(async |admin| admin.checkpoints(id).await)?;
+    let checkpoints = hypervisor.backup_jobs().checkpoints(id)?;
     for name in &checkpoints {
         if name.starts_with(BITMAP_PREFIX) {
-            libvirt.call(async |admin| admin.forget_checkpoint(id, name).await)?;
+            hypervisor.backup_jobs().forget_checkpoint(id, name)?;
         }
     }
     Ok(())
@@ -278,6 +275,6 @@ fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
 /// Returns whether libvirt runs the job of this export. The socket's directory distinguishes that
 /// job from the backup job of another program.
 fn is_job_running(worker: &Worker, id: &VmId, journal: &Journal) -> Result<bool> {
-    let job_xml = worker.libvirt.call(async |admin| admin.backup_xml(id).await)?;
+    let job_xml = worker.hypervisor.backup_jobs().backup_xml(id)?;
     Ok(job_xml.is_some_and(|xml| xml.contains(&journal.qemu_sockets)))
 }

@@ -4,7 +4,7 @@
 //! start.
 
 use peerage_model::network::{HOST_GROUP, VNET_GROUP};
-use peerage_vm::{Result, fail};
+use peerage_vm::Result;
 use serde_json::Value;
 
 use crate::error::{AtPath as _, run};
@@ -16,7 +16,7 @@ pub(crate) struct HostBridge {
     /// Whether peerage has created it.
     pub(crate) is_ours: bool,
     /// The VLAN of a new port, or 0.
-    default_vlan: u64,
+    pub(crate) default_vlan: u64,
 }
 
 pub(crate) fn list_bridges() -> Result<Vec<HostBridge>> {
@@ -35,16 +35,6 @@ fn parse_bridge(device: &Value) -> Option<HostBridge> {
         is_ours: matches!(device["group"].as_str()?.parse(), Ok(HOST_GROUP | VNET_GROUP)),
         default_vlan: parameters["vlan_default_pvid"].as_u64().unwrap_or(1),
     })
-}
-
-pub(crate) fn find_bridge(name: &str) -> Result<HostBridge> {
-    match list_bridges()?.into_iter().find(|bridge| bridge.name == name) {
-        Some(bridge) => Ok(bridge),
-        None => fail!(
-            Refused,
-            "the bridge {name:?} does not exist on this node: see `peerage network list`"
-        ),
-    }
 }
 
 /// Returns whether a bridge has a port that is not a guest's tap device.

@@ -34,6 +34,11 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
+    /// Returns a channel that only sends.
+    pub(crate) fn new(socket: UnixStream) -> Self {
+        Self { socket, is_cancelled: false.into(), next_progress: Instant::now().into() }
+    }
+
     /// Starts reading, and returns the frames. After a cancellation the process has `grace` to end,
     /// which it exceeds only if a storage or libvirt hangs.
     pub(crate) fn start(
@@ -42,11 +47,7 @@ impl Channel {
     ) -> io::Result<(Arc<Self>, Receiver<Vec<u8>>)> {
         socket.set_nonblocking(false)?;
         socket.set_write_timeout(Some(WRITE_TIMEOUT))?;
-        let channel = Arc::new(Self {
-            socket,
-            is_cancelled: false.into(),
-            next_progress: Instant::now().into(),
-        });
+        let channel = Arc::new(Self::new(socket));
         let reader = channel.clone();
         let (sender, frames) = sync_channel(FRAMES_MAX);
         thread::spawn(move || {

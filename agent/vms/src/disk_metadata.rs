@@ -2,7 +2,6 @@
 //! while QEMU has a disk open, and with qemu-img otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use peerage_guest::vm::{ImageFormat, VmId};
 use peerage_vm::backup::{OpenDisk, open_disks};
@@ -17,9 +16,6 @@ use crate::worker::Worker;
 
 /// How the names of peerage's bitmaps and checkpoints begin.
 pub(crate) const BITMAP_PREFIX: &str = "peerage-";
-
-/// A backstop for a snapshot, whose time grows with the disk and the memory.
-pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// The disks of one VM. The caller holds the VM's lock, so the VM cannot start meanwhile.
 pub(crate) struct DiskEditor<'a> {
@@ -43,7 +39,7 @@ pub(crate) struct DiskMetadata {
 
 impl<'a> DiskEditor<'a> {
     pub(crate) fn new(worker: &'a Worker, id: &'a VmId) -> Result<Self> {
-        let live_xml = worker.libvirt.state(id)?.and_then(|state| state.live_xml);
+        let live_xml = worker.hypervisor.state(id)?.and_then(|state| state.live_xml);
         let open = match live_xml {
             Some(xml) => open_disks(&xml)?,
             None => BTreeMap::new(),
@@ -175,17 +171,8 @@ impl<'a> DiskEditor<'a> {
         self.find_open(disk).map(|open_disk| &open_disk.node)
     }
 
-    /// Runs a QMP command. Anything but a query gets the long timeout of a snapshot.
     fn run_qmp(&self, command: &str, arguments: Value) -> Result<Value> {
-        let libvirt = &self.worker.libvirt;
-        let id = self.id;
-        if command.starts_with("query") {
-            libvirt.call(async |admin| admin.run_qmp(id, command, arguments).await)
-        } else {
-            libvirt.call_within(SNAPSHOT_TIMEOUT, async |admin| {
-                admin.run_qmp(id, command, arguments).await
-            })
-        }
+        self.worker.hypervisor.run_qmp(self.id, command, arguments)
     }
 
     /// Runs qemu-img on a disk that is not open, with these arguments before and after the image.

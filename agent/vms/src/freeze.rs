@@ -12,7 +12,6 @@ use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::libvirt::qemu_pid;
 use crate::migration_journal::boot_id;
 use crate::state::{FORMAT, FREEZE, LOCK_TIMEOUT, LockMode};
 use crate::worker::Worker;
@@ -35,12 +34,12 @@ struct FreezeMark {
 }
 
 impl FreezeMark {
-    fn new(name: &str) -> Self {
+    fn new(worker: &Worker, name: &str) -> Self {
         Self {
             format: FORMAT,
             name: name.to_owned(),
             boot: boot_id(),
-            pid: qemu_pid(name).map(|pid| pid.as_raw_nonzero().get()),
+            pid: worker.system.qemu_pid(name).map(|pid| pid.as_raw_nonzero().get()),
         }
     }
 }
@@ -60,7 +59,7 @@ pub(crate) fn while_frozen(
         return Ok(Consistency::Crash);
     }
 
-    worker.state.write_json(id, FREEZE, &FreezeMark::new(name))?;
+    worker.state.write_json(id, FREEZE, &FreezeMark::new(worker, name))?;
     // No error may skip the thaw. Even a freeze that has timed out can still take effect.
     let freeze_result = ask_guest(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
     let work_result = work();
@@ -102,7 +101,9 @@ pub(crate) fn recover(worker: &Worker, id: &VmId) -> Result<()> {
         worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, Duration::ZERO)?;
     // The mark applies only while the same QEMU process runs.
     match worker.state.read_json::<FreezeMark>(id, FREEZE)? {
-        Some(mark) if mark == FreezeMark::new(&mark.name) => thaw(worker, id, &mark.name).map(drop),
+        Some(mark) if mark == FreezeMark::new(worker, &mark.name) => {
+            thaw(worker, id, &mark.name).map(drop)
+        }
         _ => worker.state.remove_file(id, FREEZE),
     }
 }
@@ -114,7 +115,7 @@ fn thaw(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
         let thaw_result = ask_guest(worker, id, "guest-fsfreeze-thaw", FREEZE_TIMEOUT_S);
         let status = ask_guest(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S);
         if status.is_ok_and(|status| status == "thawed")
-            || worker.libvirt.call(async |admin| admin.run_state(id).await) == Ok(RunState::Off)
+            || worker.hypervisor.run_state(id) == Ok(RunState::Off)
         {
             worker.state.remove_file(id, FREEZE)?;
             return Ok(thaw_result.is_ok_and(|count| is_positive(&count)));
@@ -134,5 +135,5 @@ fn is_positive(count: &Value) -> bool {
 }
 
 fn ask_guest(worker: &Worker, id: &VmId, command: &str, timeout_s: u32) -> Result<Value> {
-    worker.libvirt.call(async |admin| admin.run_in_guest(id, command, timeout_s).await)
+    worker.hypervisor.run_in_guest(id, command, timeout_s)
 }

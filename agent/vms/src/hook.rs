@@ -13,10 +13,10 @@ use peerage_vm::domain::{Domain, Port};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
+use rustix::process::Pid;
 
-use crate::bridges::find_bridge;
 use crate::error::AtPath as _;
-use crate::libvirt::qemu_pid;
+use crate::host_system::{HostSystem, LocalSystem};
 use crate::migration_journal::find_lock;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
@@ -64,7 +64,7 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
         return prepare(&spec, &domain, qemu_user);
     }
 
-    check_open_files(&spec, &domain)?;
+    check_open_files(&LocalSystem, &spec, &domain)?;
     for port in &domain.ports {
         set_vlan(port)?;
     }
@@ -131,7 +131,10 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     for Port { nic, .. } in &domain.ports {
         let is_on_bridge =
             spec.nics.iter().any(|card| !card.is_libvirt_network && card.network == nic.network);
-        if is_on_bridge && !find_bridge(&nic.network)?.is_vlan_aware && nic.tag.is_some() {
+        if is_on_bridge
+            && !LocalSystem.find_bridge(&nic.network)?.is_vlan_aware
+            && nic.tag.is_some()
+        {
             fail!(
                 Refused,
                 "{} has a VLAN tag, but {} is no longer VLAN-aware",
@@ -146,8 +149,13 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
 /// Checks that QEMU has opened the files that were inspected, which another host could have
 /// replaced since. A symbolic link shows as a missing file, and a data file as an additional one
 /// with the direct I/O of its disk. It reads only /proc, so a file server cannot delay it.
-pub(crate) fn check_open_files(spec: &VmSpec, domain: &Domain) -> Result<()> {
-    let Some(open_files) = read_open_files(&domain.name) else { return Ok(()) };
+pub(crate) fn check_open_files(
+    system: &dyn HostSystem,
+    spec: &VmSpec,
+    domain: &Domain,
+) -> Result<()> {
+    let Some(qemu) = system.qemu_pid(&domain.name) else { return Ok(()) };
+    let Some(open_files) = read_open_files(qemu) else { return Ok(()) };
     match find_replaced_file(spec, domain, open_files) {
         Some(path) => fail!(
             Refused,
@@ -201,8 +209,8 @@ fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
 }
 
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
-fn read_open_files(name: &str) -> Option<BTreeMap<PathBuf, bool>> {
-    let process_dir = Path::new("/proc").join(qemu_pid(name)?.as_raw_nonzero().to_string());
+fn read_open_files(qemu: Pid) -> Option<BTreeMap<PathBuf, bool>> {
+    let process_dir = Path::new("/proc").join(qemu.as_raw_nonzero().to_string());
     let mut files = BTreeMap::new();
     for descriptor in fs::read_dir(process_dir.join("fd")).ok()?.flatten() {
         let fdinfo = process_dir.join("fdinfo").join(descriptor.file_name());
@@ -224,5 +232,5 @@ fn read_open_flags(fdinfo: &Path) -> Option<u32> {
 /// Makes a tagged card's port an access port. libvirt has no earlier hook at which the port exists.
 fn set_vlan(Port { nic, tap, .. }: &Port) -> Result<()> {
     let Some(tag) = nic.tag else { return Ok(()) };
-    find_bridge(&nic.network)?.set_vlan(tap.as_deref().unwrap_or_default(), tag)
+    LocalSystem.find_bridge(&nic.network)?.set_vlan(tap.as_deref().unwrap_or_default(), tag)
 }

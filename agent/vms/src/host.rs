@@ -12,7 +12,7 @@ use peerage_vm::spec::{Chain, FileRef, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
-use crate::bridges::{HostBridge, find_bridge, list_bridges};
+use crate::bridges::HostBridge;
 use crate::storage::cleanup_marks::check_unmarked;
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::{chain, files, image_files, locations, lvm};
@@ -33,9 +33,8 @@ pub(crate) struct Host<'w> {
 
 impl<'w> Host<'w> {
     pub(crate) fn new(worker: &'w Worker) -> Result<Self> {
-        let xml = worker.libvirt.call(async |admin| admin.capabilities().await)?;
-        let domain_capabilities =
-            |kind: &str| worker.libvirt.call(async |admin| admin.domain_capabilities(kind).await);
+        let xml = worker.hypervisor.capabilities()?;
+        let domain_capabilities = |kind: &str| worker.hypervisor.domain_capabilities(kind);
         Ok(Self {
             worker,
             replaced: Vec::new(),
@@ -55,7 +54,7 @@ impl<'w> Host<'w> {
     /// Returns the limits, processors, storages and networks that a VM can have here.
     pub(crate) fn describe(&self) -> Result<VmHost> {
         let mut networks = Vec::new();
-        for bridge in list_bridges()? {
+        for bridge in self.worker.system.bridges()? {
             if self.check_bridge(&bridge).is_ok() {
                 networks.push(bridge.name);
             }
@@ -121,8 +120,12 @@ impl PlanHost for Host<'_> {
         self.worker.context.mac_prefix.as_deref()
     }
 
+    fn nvram_dir(&self) -> &str {
+        self.worker.system.nvram_dir()
+    }
+
     fn bridge(&self, name: &str) -> Result<Bridge> {
-        let bridge = find_bridge(name)?;
+        let bridge = self.worker.system.find_bridge(name)?;
         self.check_bridge(&bridge)?;
         Ok(Bridge { mtu: bridge.mtu, is_vlan_aware: bridge.is_vlan_aware })
     }

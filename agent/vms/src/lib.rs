@@ -15,6 +15,8 @@ mod freeze;
 mod hook;
 mod hook_script;
 mod host;
+mod host_system;
+mod hypervisor;
 mod libvirt;
 mod migration;
 mod migration_journal;

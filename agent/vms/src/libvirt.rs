@@ -3,23 +3,32 @@
 //! The client in `peerage_engines` is asynchronous, so each call runs on a private runtime.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use peerage_engines::{DomainState, EngineError, EngineSite, LibvirtAdmin};
+use peerage_engines::{
+    DomainState, EngineError, EngineSite, LibvirtAdmin, MigrationParameters, RunState,
+};
 use peerage_guest::vm::VmId;
 use peerage_model::guests::{Engine, Health, Source};
-use peerage_vm::domain::Domain;
 use peerage_vm::{Result, fail};
 use rustix::process::Pid;
+use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use crate::error::AtPath as _;
+use crate::hypervisor::{
+    BACKUP_JOB_TIMEOUT, BackupJobs, Hypervisor, LiveMigration, SNAPSHOT_TIMEOUT,
+};
 
 /// The first start of a VM with a TPM generates keys, which can take a minute.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A backstop for libvirt's Perform phase, which the agent ends if it stalls.
+const PERFORM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(crate) struct Libvirt {
     connection: Cell<Option<LibvirtAdmin>>,
@@ -36,12 +45,8 @@ impl Libvirt {
         })
     }
 
-    pub(crate) fn is_installed(&self) -> bool {
-        self.site.is_some()
-    }
-
     /// Runs `call` on the connection, with the default timeout.
-    pub(crate) fn call<T>(
+    fn call<T>(
         &self,
         call: impl AsyncFnOnce(&mut LibvirtAdmin) -> std::result::Result<T, EngineError>,
     ) -> Result<T> {
@@ -50,7 +55,7 @@ impl Libvirt {
 
     /// Runs `call` on the connection. If the call times out or libvirt is gone, the connection is
     /// dropped, and the next call opens a new one.
-    pub(crate) fn call_within<T>(
+    fn call_within<T>(
         &self,
         limit: Duration,
         call: impl AsyncFnOnce(&mut LibvirtAdmin) -> std::result::Result<T, EngineError>,
@@ -89,14 +94,14 @@ impl Libvirt {
             Err(_) => fail!(Failed, "libvirt did not answer within {} s", limit.as_secs()),
         }
     }
+}
 
-    /// Returns a domain's state, or `None` if libvirt does not know the domain.
-    pub(crate) fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
-        self.call(async |admin| admin.state(id).await)
+impl Hypervisor for Libvirt {
+    fn is_accessible(&self) -> bool {
+        self.site.is_some() && rustix::process::geteuid().is_root()
     }
 
-    /// Closes the connection. libvirt may restart during a long copy.
-    pub(crate) fn disconnect(&self) {
+    fn disconnect(&self) {
         if let Some(mut connection) = self.connection.take() {
             // The connection is dropped either way. Closing it only keeps an error out of libvirt's
             // log.
@@ -104,13 +109,180 @@ impl Libvirt {
                 self.runtime.block_on(async { timeout(CLOSE_TIMEOUT, connection.close()).await });
         }
     }
+
+    fn capabilities(&self) -> Result<String> {
+        self.call(async |admin| admin.capabilities().await)
+    }
+
+    fn domain_capabilities(&self, kind: &str) -> Result<String> {
+        self.call(async |admin| admin.domain_capabilities(kind).await)
+    }
+
+    fn list(&self) -> Result<Vec<(VmId, String)>> {
+        self.call(async |admin| admin.list().await)
+    }
+
+    fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
+        self.call(async |admin| admin.state(id).await)
+    }
+
+    fn define(&self, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.define(xml).await)
+    }
+
+    fn undefine(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.undefine(id).await)
+    }
+
+    fn set_autostart(&self, id: &VmId, is_on: bool) -> Result<()> {
+        self.call(async |admin| admin.set_autostart(id, is_on).await)
+    }
+
+    fn start(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.start(id).await)
+    }
+
+    fn update_device(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.update_device(id, xml).await)
+    }
+
+    fn resize_disk(&self, id: &VmId, path: &str, bytes: u64) -> Result<()> {
+        self.call(async |admin| admin.resize_disk(id, path, bytes).await)
+    }
+
+    fn snapshots(&self, id: &VmId) -> Result<Vec<String>> {
+        self.call(async |admin| admin.snapshots(id).await)
+    }
+
+    fn snapshot_xml(&self, id: &VmId, name: &str) -> Result<String> {
+        self.call(async |admin| admin.snapshot_xml(id, name).await)
+    }
+
+    fn current_snapshot(&self, id: &VmId) -> Result<Option<String>> {
+        self.call(async |admin| admin.current_snapshot(id).await)
+    }
+
+    fn create_snapshot(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call_within(SNAPSHOT_TIMEOUT, async |admin| admin.create_snapshot(id, xml).await)
+    }
+
+    fn record_snapshot(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.record_snapshot(id, xml).await)
+    }
+
+    fn forget_snapshot(&self, id: &VmId, name: &str) -> Result<()> {
+        self.call(async |admin| admin.forget_snapshot(id, name).await)
+    }
+
+    fn revert_to_snapshot(&self, id: &VmId, name: &str) -> Result<()> {
+        self.call_within(SNAPSHOT_TIMEOUT, async |admin| admin.revert_to_snapshot(id, name).await)
+    }
+
+    fn take_console(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.take_console(id).await)
+    }
+
+    fn run_qmp(&self, id: &VmId, command: &str, arguments: Value) -> Result<Value> {
+        // Anything but a query gets the long timeout of a snapshot.
+        let limit = if command.starts_with("query") { CALL_TIMEOUT } else { SNAPSHOT_TIMEOUT };
+        self.call_within(limit, async |admin| admin.run_qmp(id, command, arguments).await)
+    }
+
+    fn run_in_guest(&self, id: &VmId, command: &str, timeout_s: u32) -> Result<Value> {
+        self.call(async |admin| admin.run_in_guest(id, command, timeout_s).await)
+    }
+
+    fn job_statistics(&self, id: &VmId) -> Result<Option<BTreeMap<String, u64>>> {
+        self.call(async |admin| admin.job_statistics(id).await)
+    }
+
+    fn abort_job(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.abort_job(id).await)
+    }
+
+    fn run_state(&self, id: &VmId) -> Result<RunState> {
+        self.call(async |admin| admin.run_state(id).await)
+    }
+
+    fn destroy(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.destroy(id).await)
+    }
+
+    fn backup_jobs(&self) -> &dyn BackupJobs {
+        self
+    }
+
+    fn migration(&self) -> &dyn LiveMigration {
+        self
+    }
 }
 
-/// Parses the XML of a running domain. Returns `None` if the domain is stopped or unknown.
-pub(crate) fn parse_live_domain(state: Option<&DomainState>) -> Result<Option<Domain>> {
-    let Some(state) = state else { return Ok(None) };
-    let Some(xml) = &state.live_xml else { return Ok(None) };
-    Domain::parse(xml).map(Some)
+impl BackupJobs for Libvirt {
+    fn checkpoints(&self, id: &VmId) -> Result<Vec<String>> {
+        self.call(async |admin| admin.checkpoints(id).await)
+    }
+
+    fn record_checkpoint(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.record_checkpoint(id, xml).await)
+    }
+
+    fn forget_checkpoint(&self, id: &VmId, name: &str) -> Result<()> {
+        self.call(async |admin| admin.forget_checkpoint(id, name).await)
+    }
+
+    fn begin_backup(&self, id: &VmId, xml: &str, checkpoint: Option<&str>) -> Result<()> {
+        self.call_within(BACKUP_JOB_TIMEOUT, async |admin| {
+            admin.begin_backup(id, xml, checkpoint).await
+        })
+    }
+
+    fn backup_xml(&self, id: &VmId) -> Result<Option<String>> {
+        self.call(async |admin| admin.backup_xml(id).await)
+    }
+}
+
+impl LiveMigration for Libvirt {
+    fn begin_migration(&self, parameters: &MigrationParameters) -> Result<String> {
+        self.call(async |admin| admin.begin_migration(parameters).await)
+    }
+
+    fn prepare_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String> {
+        self.call(async |admin| admin.prepare_migration(parameters, cookie).await)
+    }
+
+    fn perform_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String> {
+        self.call_within(PERFORM_TIMEOUT, async |admin| {
+            admin.perform_migration(parameters, cookie).await
+        })
+    }
+
+    fn finish_migration(
+        &self,
+        parameters: &MigrationParameters,
+        cookie: Option<&str>,
+    ) -> Result<()> {
+        self.call(async |admin| admin.finish_migration(parameters, cookie).await)
+    }
+
+    fn confirm_migration(&self, parameters: &MigrationParameters) -> Result<()> {
+        self.call(async |admin| admin.confirm_migration(parameters).await)
+    }
+
+    fn set_max_downtime(&self, id: &VmId, milliseconds: u64) -> Result<()> {
+        self.call(async |admin| admin.set_max_downtime(id, milliseconds).await)
+    }
+
+    fn resume(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.resume(id).await)
+    }
+
+    fn announce(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.announce(id).await)
+    }
+
+    fn qemu_version(&self) -> Result<u64> {
+        self.call(async |admin| admin.qemu_version().await)
+    }
 }
 
 /// Returns the process of a running domain.

@@ -12,9 +12,10 @@ use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir}
 use peerage_vm::Result;
 
 use crate::channel::Channel;
-use crate::disk_metadata::SNAPSHOT_TIMEOUT;
 use crate::error::AtPath as _;
 use crate::host::Host;
+use crate::host_system::LocalSystem;
+use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
 use crate::operations::remove::Disks;
 use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload};
@@ -69,8 +70,23 @@ fn serve(
     if !request.is_read_only() && request != VmRequest::Recover {
         create_state_dir(&allowlist_path).at(state.0.display())?;
     }
-    let worker = &Worker { policy, context, channel, state, libvirt: Libvirt::new()? };
+    let worker = Worker {
+        policy,
+        context,
+        state,
+        hypervisor: Box::new(Libvirt::new()?),
+        system: Box::new(LocalSystem),
+        channel,
+    };
+    dispatch(&worker, request, frames)
+}
 
+/// Carries out a request that the allowlist permits.
+pub(crate) fn dispatch(
+    worker: &Worker,
+    request: VmRequest,
+    frames: Receiver<Vec<u8>>,
+) -> Result<VmOutcome> {
     // Requests with an outcome of their own return early. The others yield a VM's details.
     let details = match request {
         VmRequest::DescribeHost => return Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),

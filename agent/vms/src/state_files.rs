@@ -16,12 +16,10 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, optional};
-use crate::state::{FORMAT, SEED, STAGED_FIRMWARE, StateDir};
+use crate::state::{FORMAT, SEED, STAGED_FIRMWARE};
 use crate::storage::files;
 use crate::storage::files::IfMissing;
-
-/// Where libvirt keeps the state of TPMs (its `qemu_tpm.c`).
-const TPM_DIR: &str = "/var/lib/libvirt/swtpm";
+use crate::worker::Worker;
 
 /// Maximum size of a file, in bytes. OVMF's variables have 528 KiB.
 pub(crate) const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -56,9 +54,9 @@ pub(crate) struct SentFiles(BTreeMap<Kind, Vec<u8>>);
 
 impl SentFiles {
     /// Returns the files that have changed since the last call.
-    pub(crate) fn read_changes(&mut self, state: &StateDir, spec: &VmSpec) -> Result<StateFiles> {
+    pub(crate) fn read_changes(&mut self, worker: &Worker, spec: &VmSpec) -> Result<StateFiles> {
         let mut changes = StateFiles::default();
-        for (kind, file) in locations(state, spec) {
+        for (kind, file) in locations(worker, spec) {
             let Some(opened) = open_existing(&file)? else { continue };
             let mut bytes = Vec::new();
             let path = file.path();
@@ -77,14 +75,14 @@ impl SentFiles {
 
 impl StateFiles {
     /// Reads the UEFI variables and the TPM's state.
-    pub(crate) fn read_firmware(state: &StateDir, spec: &VmSpec) -> Result<Self> {
-        SentFiles::default().read_changes(state, &without_seed(spec))
+    pub(crate) fn read_firmware(worker: &Worker, spec: &VmSpec) -> Result<Self> {
+        SentFiles::default().read_changes(worker, &without_seed(spec))
     }
 
     /// Makes these the only firmware state of a stopped VM.
-    pub(crate) fn replace_firmware(&self, state: &StateDir, spec: &VmSpec) -> Result<()> {
-        remove(state, &without_seed(spec))?;
-        self.write(state, &without_seed(spec))
+    pub(crate) fn replace_firmware(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
+        remove(worker, &without_seed(spec))?;
+        self.write(worker, &without_seed(spec))
     }
 
     /// Returns the firmware files, each with its name in a backup.
@@ -123,9 +121,9 @@ impl StateFiles {
     }
 
     /// Stores the files for [`apply_staged`].
-    pub(crate) fn stage(self, state: &StateDir, spec: &VmSpec) -> Result<()> {
+    pub(crate) fn stage(self, worker: &Worker, spec: &VmSpec) -> Result<()> {
         let staged = StagedFirmware { format: FORMAT, disks: spec.disks.clone(), files: self };
-        state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
+        worker.state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
     }
 
     fn decode(&self, kind: Kind) -> Option<Vec<u8>> {
@@ -134,8 +132,8 @@ impl StateFiles {
 
     /// Writes the files in place, since QEMU may have them open, and makes them and the TPM's state
     /// durable.
-    pub(crate) fn write(&self, state: &StateDir, spec: &VmSpec) -> Result<()> {
-        for (kind, file) in locations(state, spec) {
+    pub(crate) fn write(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
+        for (kind, file) in locations(worker, spec) {
             let path = file.path();
             if let Some(text) = self.0.get(&kind) {
                 let bytes = match BASE64.decode(text.as_bytes()) {
@@ -175,15 +173,16 @@ fn sync_existing(file: &FileRef) -> Result<()> {
 
 /// Writes the staged firmware state if it belongs to the committed `spec`, and discards it
 /// otherwise.
-pub(crate) fn apply_staged(state: &StateDir, spec: &VmSpec) -> Result<()> {
-    let Some(StagedFirmware { disks, files, .. }) = state.read_json(&spec.id, STAGED_FIRMWARE)?
+pub(crate) fn apply_staged(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    let Some(StagedFirmware { disks, files, .. }) =
+        worker.state.read_json(&spec.id, STAGED_FIRMWARE)?
     else {
         return Ok(());
     };
     if disks == spec.disks {
-        files.replace_firmware(state, spec)?;
+        files.replace_firmware(worker, spec)?;
     }
-    state.remove_file(&spec.id, STAGED_FIRMWARE)
+    worker.state.remove_file(&spec.id, STAGED_FIRMWARE)
 }
 
 /// Checks the image header of UEFI variables that are in the qcow2 format.
@@ -202,19 +201,19 @@ fn without_seed(spec: &VmSpec) -> VmSpec {
 }
 
 /// Returns a file of the VM that this host already has.
-pub(crate) fn find_existing(state: &StateDir, spec: &VmSpec) -> Option<String> {
-    locations(state, spec)
+pub(crate) fn find_existing(worker: &Worker, spec: &VmSpec) -> Option<String> {
+    locations(worker, spec)
         .into_iter()
         .map(|(_, file)| file.path())
         .find(|path| fs::symlink_metadata(path).is_ok())
 }
 
 /// Removes the files. libvirt does so only for a domain that it has defined.
-pub(crate) fn remove(state: &StateDir, spec: &VmSpec) -> Result<()> {
-    for (_, file) in locations(state, spec) {
+pub(crate) fn remove(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    for (_, file) in locations(worker, spec) {
         optional(fs::remove_file(file.path()).at(file.path()))?;
     }
-    let tpm = format!("{TPM_DIR}/{}", spec.id);
+    let tpm = format!("{}/{}", worker.system.tpm_dir(), spec.id);
     optional(fs::remove_dir_all(&tpm).at(&tpm)).map(drop)
 }
 
@@ -226,11 +225,12 @@ fn open_existing(file: &FileRef) -> Result<Option<fs::File>> {
 }
 
 /// Returns the files that a VM with this spec can have. They need not exist yet.
-fn locations(state: &StateDir, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
+fn locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
     let id = &spec.id;
     let mut files = Vec::new();
     if spec.cloud_init.is_some() {
-        files.push((Kind::Seed, local_file(&state.0.to_string_lossy(), &format!("{id}.{SEED}"))));
+        let state_dir = worker.state.0.to_string_lossy();
+        files.push((Kind::Seed, local_file(&state_dir, &format!("{id}.{SEED}"))));
     }
     if let Some(nvram) = &spec.platform.nvram
         && let Some((dir, name)) = nvram.path.rsplit_once('/')
@@ -238,7 +238,8 @@ fn locations(state: &StateDir, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
         files.push((Kind::Nvram, local_file(dir, name)));
     }
     if spec.platform.tpm {
-        files.push((Kind::Tpm, local_file(TPM_DIR, &format!("{id}/tpm2/tpm2-00.permall"))));
+        let name = format!("{id}/tpm2/tpm2-00.permall");
+        files.push((Kind::Tpm, local_file(worker.system.tpm_dir(), &name)));
     }
     files
 }

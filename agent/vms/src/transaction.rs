@@ -51,11 +51,11 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
 use crate::error::{AtPath as _, optional};
-use crate::libvirt::parse_live_domain;
+use crate::hypervisor::parse_live_domain;
 use crate::state::{FORMAT, Record, SEED};
+use crate::state_files;
 use crate::storage::{dependents, spec_copies, volumes};
 use crate::worker::Worker;
-use crate::{hook_script, state_files};
 
 /// A transaction whose intent is on disk. The caller holds the VM's lock.
 pub(crate) struct Transaction<'w> {
@@ -74,7 +74,7 @@ impl<'w> Transaction<'w> {
         plan: Plan,
         qemu_user: QemuUser,
     ) -> Result<Self> {
-        hook_script::install(&worker.state)?;
+        worker.system.install_hook(&worker.state)?;
         let record = Record {
             format: FORMAT,
             qemu_user,
@@ -135,7 +135,7 @@ impl<'w> Transaction<'w> {
         dependents::claim(&specs, &worker.context.node)?;
 
         // Filling a volume can take long, and libvirt may restart meanwhile.
-        worker.libvirt.disconnect();
+        worker.hypervisor.disconnect();
         for disk in &mut spec.disks {
             if let Some((_, fill)) = fills.iter().find(|(index, _)| *index == disk.index) {
                 worker.channel.check_cancelled()?;
@@ -159,7 +159,7 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     else {
         return Ok(());
     };
-    let state = worker.libvirt.state(id)?;
+    let state = worker.hypervisor.state(id)?;
     let garbage = garbage_disks(&other, spec.as_ref());
     if let Some(live) = parse_live_domain(state.as_ref())?
         && (spec.is_none() || uses_any(&live, &garbage))
@@ -169,10 +169,10 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
 
     // The definition changes first, so that it never names a deleted volume.
     if let Some(spec) = &spec {
-        state_files::apply_staged(&worker.state, spec)?;
+        state_files::apply_staged(worker, spec)?;
         redefine(worker, spec, &garbage)?;
     } else if state.is_some() {
-        worker.libvirt.call(async |admin| admin.undefine(id).await)?;
+        worker.hypervisor.undefine(id)?;
     }
     for disk in garbage {
         worker.channel.report(format_args!("deleting the volume {}", disk.path()));
@@ -230,7 +230,7 @@ fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
     let Err(second_error) = define(worker, spec) else { return Ok(()) };
     let is_permanent = first_error == second_error;
 
-    let uses_garbage = match worker.libvirt.state(&spec.id)? {
+    let uses_garbage = match worker.hypervisor.state(&spec.id)? {
         Some(state) => uses_any(&Domain::parse(&state.xml)?, garbage),
         None => false,
     };
@@ -246,7 +246,7 @@ fn update_seed(worker: &Worker, spec: &VmSpec, path: &str) -> Result<()> {
         if settings.is_seed_current(&old_image, &macs) {
             return Ok(());
         }
-        let state = worker.libvirt.state(&spec.id)?;
+        let state = worker.hypervisor.state(&spec.id)?;
         let is_running = state.is_some_and(|state| state.live_xml.is_some());
         if is_running {
             return Ok(());
@@ -262,22 +262,21 @@ pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let seed = worker.state.path(&spec.id, SEED);
     update_seed(worker, spec, &seed)?;
     let xml = domain_xml(spec, &seed);
-    worker.libvirt.call(async |libvirt| {
-        libvirt.define(&xml).await?;
-        if libvirt.state(&spec.id).await?.is_some_and(|state| state.autostart != spec.onboot) {
-            libvirt.set_autostart(&spec.id, spec.onboot).await?;
-            // A change of autostart causes no libvirt event. Defining the same XML a second time
-            // does, and that event makes the agent list its guests again.
-            libvirt.define(&xml).await?;
-        }
-        Ok(())
-    })
+    let hypervisor = &worker.hypervisor;
+    hypervisor.define(&xml)?;
+    if hypervisor.state(&spec.id)?.is_some_and(|state| state.autostart != spec.onboot) {
+        hypervisor.set_autostart(&spec.id, spec.onboot)?;
+        // A change of autostart causes no libvirt event. Defining the same XML a second time
+        // does, and that event makes the agent list its guests again.
+        hypervisor.define(&xml)?;
+    }
+    Ok(())
 }
 
 /// Records the firmware that libvirt has chosen, which it does at the definition since 9.2.
 fn pin_firmware(worker: &Worker, spec: &mut VmSpec) -> Result<()> {
     if spec.platform.nvram.is_some()
-        && let Some(state) = worker.libvirt.state(&spec.id)?
+        && let Some(state) = worker.hypervisor.state(&spec.id)?
     {
         spec.platform.pin_firmware(&Domain::parse(&state.xml)?.platform);
     }

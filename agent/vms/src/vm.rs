@@ -6,8 +6,7 @@ use peerage_vm::plan::{EMULATION_WARNING, Plan};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
-use crate::bridges::find_bridge;
-use crate::libvirt::parse_live_domain;
+use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::storage::chain::observed_size;
 use crate::worker::Worker;
@@ -37,7 +36,7 @@ impl Vm {
     /// Reads a VM's record and its state in libvirt, without taking its lock.
     pub(crate) fn load(worker: &Worker, id: &VmId) -> Result<Self> {
         let record = worker.state.read(id)?;
-        let state = worker.libvirt.state(id)?;
+        let state = worker.hypervisor.state(id)?;
         let defined = match &state {
             Some(state) => Some(Domain::parse(&state.xml)?),
             None => None,
@@ -183,7 +182,7 @@ impl Vm {
         }
 
         for nic in self.spec.nics.iter().filter(|nic| !nic.is_libvirt_network) {
-            match find_bridge(&nic.network) {
+            match worker.system.find_bridge(&nic.network) {
                 Ok(bridge) if nic.mtu.is_none_or(|mtu| mtu == bridge.mtu) => {}
                 Ok(bridge) => warnings.push(format!(
                     "the MTU of {} has changed to {}: set the network of {} again",

@@ -1,5 +1,5 @@
 //! The context that every operation gets: the host's policy, the channel to the agent, the state
-//! directory and libvirt.
+//! directory, and the interfaces through which an operation changes the host.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -9,7 +9,8 @@ use peerage_helper::vms::VmPolicy;
 use wildmatch::WildMatch;
 
 use crate::channel::Channel;
-use crate::libvirt::Libvirt;
+use crate::host_system::HostSystem;
+use crate::hypervisor::Hypervisor;
 use crate::state::StateDir;
 
 /// The default of `max_disk`.
@@ -27,7 +28,8 @@ pub(crate) struct Worker {
     pub(crate) context: VmContext,
     pub(crate) channel: Arc<Channel>,
     pub(crate) state: StateDir,
-    pub(crate) libvirt: Libvirt,
+    pub(crate) hypervisor: Box<dyn Hypervisor>,
+    pub(crate) system: Box<dyn HostSystem>,
 }
 
 impl Worker {

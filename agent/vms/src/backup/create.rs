@@ -151,7 +151,7 @@ fn back_up(
             // A VM with a saved memory state has not flushed its caches.
             manifest.origin.consistency =
                 if vm.is_saved { Consistency::Crash } else { consistency };
-            worker.libvirt.disconnect();
+            worker.hypervisor.disconnect();
             copy_files(worker, &export, storage, &name, &manifest)
         }
         Err(why) => Err(why),
@@ -320,7 +320,7 @@ fn copy_files(
     name: &BackupName,
     manifest: &Manifest,
 ) -> Result<BTreeMap<String, BackupFile>> {
-    let firmware = StateFiles::read_firmware(&worker.state, &manifest.spec)?.into_named();
+    let firmware = StateFiles::read_firmware(worker, &manifest.spec)?.into_named();
     let check_space = || export.check_scratch_space();
     let backup = name.clone();
     let mut files = storage.run_while(check_space, move |repository| {

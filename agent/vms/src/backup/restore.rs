@@ -47,7 +47,7 @@ pub(super) fn restore(
 
     let name = id.backup.clone();
     let mode = worker.run_mode();
-    worker.libvirt.disconnect();
+    worker.hypervisor.disconnect();
     let Contents { spec, chains, mut firmware } =
         storage.run(move |repository| read_contents(repository, &name, mode))?;
 
@@ -65,7 +65,7 @@ pub(super) fn restore(
             worker,
             &host,
             plan,
-            |spec| firmware.replace_firmware(&worker.state, spec),
+            |spec| firmware.replace_firmware(worker, spec),
             final_state,
         );
     };
@@ -74,7 +74,7 @@ pub(super) fn restore(
     // libvirt's hook takes the VM's lock at the start.
     drop(locked_vm);
     if options.start && !worker.context.is_dry_run {
-        let started = worker.libvirt.call(async |libvirt| libvirt.start(&id.uuid).await);
+        let started = worker.hypervisor.start(&id.uuid);
         if let Err(why) = started {
             fail!(Failed, "{} was restored, but it did not start: {why}", details.name);
         }
@@ -150,7 +150,7 @@ fn replace(
     let mut transaction =
         Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
     transaction.kept_volumes = kept_volumes;
-    let restored_spec = transaction.run(|spec| firmware.stage(&worker.state, spec))?;
+    let restored_spec = transaction.run(|spec| firmware.stage(worker, spec))?;
     Ok(restored_spec.to_details())
 }
 

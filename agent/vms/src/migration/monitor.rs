@@ -11,6 +11,7 @@ use peerage_vm::Result;
 use peerage_vm::migration::{Convergence, Sample};
 
 use crate::channel::Channel;
+use crate::hypervisor::Hypervisor;
 use crate::libvirt::Libvirt;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,7 +46,7 @@ pub(super) fn watch<T>(
 
 /// Samples libvirt's job until `ended` is closed. Returns why the job was aborted, if it was.
 fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) -> Option<VmError> {
-    let libvirt = Libvirt::new().ok()?;
+    let hypervisor = Libvirt::new().ok()?;
     let start = Instant::now();
     let mut convergence = Convergence::default();
     let mut abort_reason: Option<VmError> = None;
@@ -57,18 +58,18 @@ fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) ->
         }
         if abort_reason.is_some() {
             // A failed abort is repeated at each interval, until the job ends.
-            let _ = libvirt.call(async |connection| connection.abort_job(id).await);
+            let _ = hypervisor.abort_job(id);
             continue;
         }
 
         if guest == GuestState::Running {
-            let run_state = libvirt.call(async |connection| connection.run_state(id).await);
+            let run_state = hypervisor.run_state(id);
             if run_state == Ok(RunState::PausedByMigration) {
                 channel.send(&VmEvent::Paused);
             }
         }
 
-        let statistics = libvirt.call(async |connection| connection.job_statistics(id).await);
+        let statistics = hypervisor.job_statistics(id);
         let Ok(Some(statistics)) = statistics else { continue };
         let statistic = |name: &str| statistics.get(name).copied().unwrap_or_default();
         let sample = Sample {
@@ -83,16 +84,16 @@ fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) ->
             abort_reason = Some(VmErrorKind::Failed.error(why));
         }
         if convergence.downtime() != old_downtime {
-            set_max_downtime(&libvirt, channel, id, convergence.downtime());
+            set_max_downtime(&hypervisor, channel, id, convergence.downtime());
         }
     }
     abort_reason
 }
 
 /// Lets QEMU pause the guest for up to `limit`, and reports the limit if libvirt accepts it.
-fn set_max_downtime(libvirt: &Libvirt, channel: &Channel, id: &VmId, limit: Duration) {
+fn set_max_downtime(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId, limit: Duration) {
     let downtime = limit.as_millis() as u64;
-    if libvirt.call(async |connection| connection.set_max_downtime(id, downtime).await).is_ok() {
+    if hypervisor.migration().set_max_downtime(id, downtime).is_ok() {
         channel.report(format_args!(
             "the guest is busy, so it may now be paused for up to {downtime} ms"
         ));

@@ -163,7 +163,7 @@ impl<'a> Side<'a> {
     }
 
     fn run_state(&self) -> Result<RunState> {
-        self.worker.libvirt.call(async |libvirt| libvirt.run_state(self.vm()).await)
+        self.worker.hypervisor.run_state(self.vm())
     }
 
     /// Reads the VM's committed spec, if this host has one.
@@ -254,21 +254,19 @@ impl<'a> Side<'a> {
 
     /// Ends libvirt's migration job on the source, and waits until it is gone.
     fn end_job(&mut self) -> Result<()> {
-        let libvirt = &self.worker.libvirt;
+        let hypervisor = &self.worker.hypervisor;
         let id = &self.journal.state.vm;
         // libvirt ends a job between its phases when their connection closes.
         self.performed = None;
-        libvirt.disconnect();
+        hypervisor.disconnect();
 
         let deadline = Instant::now() + JOB_END_TIMEOUT;
-        while self.run_state()? != RunState::Off
-            && libvirt.call(async |connection| connection.job_statistics(id).await) != Ok(None)
-        {
+        while self.run_state()? != RunState::Off && hypervisor.job_statistics(id) != Ok(None) {
             if Instant::now() >= deadline {
                 fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
             }
             // A failed abort is repeated until the deadline.
-            let _ = libvirt.call(async |connection| connection.abort_job(id).await);
+            let _ = hypervisor.abort_job(id);
             thread::sleep(JOB_INTERVAL);
         }
         Ok(())
@@ -278,20 +276,20 @@ impl<'a> Side<'a> {
     fn restore(&mut self) -> Result<()> {
         self.end_job()?;
 
-        let libvirt = &self.worker.libvirt;
+        let hypervisor = &self.worker.hypervisor;
         let id = self.vm();
         match self.run_state()? {
             RunState::PausedByMigration if self.journal.was_running => {
-                libvirt.call(async |connection| connection.resume(id).await)?;
+                hypervisor.migration().resume(id)?;
                 // The target's QEMU has announced the MAC addresses when it had loaded the memory.
                 // If this announcement fails, the switches relearn them when the guest next sends.
-                let _ = libvirt.call(async |connection| connection.announce(id).await);
+                let _ = hypervisor.migration().announce(id);
             }
             // The source has ended its QEMU when it released the VM.
             RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
             // The host has rebooted, and the hook has refused to start the VM at boot.
             RunState::Off if self.journal.boot != boot_id() => {
-                let starts_at_boot = libvirt.state(id)?.is_some_and(|domain| domain.autostart);
+                let starts_at_boot = hypervisor.state(id)?.is_some_and(|domain| domain.autostart);
                 if starts_at_boot {
                     self.start()?;
                 }
@@ -312,7 +310,7 @@ impl<'a> Side<'a> {
 
         let name = &self.journal.state.name;
         let channel = &self.worker.channel;
-        match self.worker.libvirt.call(async |libvirt| libvirt.start(self.vm()).await) {
+        match self.worker.hypervisor.start(self.vm()) {
             Ok(()) => {
                 channel.warn(format_args!(
                     "{name} has lost its memory, and was started from its disks"
@@ -327,15 +325,14 @@ impl<'a> Side<'a> {
 
     /// Ends this side's QEMU. Fails if its guest is running.
     fn stop(&mut self) -> Result<()> {
-        let libvirt = &self.worker.libvirt;
+        let hypervisor = &self.worker.hypervisor;
         if let Some(parameters) = self.performed.take() {
             // If Confirm fails to end QEMU, it is destroyed below.
-            let _ =
-                libvirt.call(async |connection| connection.confirm_migration(&parameters).await);
+            let _ = hypervisor.migration().confirm_migration(&parameters);
         }
         if self.run_state()? != RunState::Off {
             self.check_not_running()?;
-            libvirt.call(async |connection| connection.destroy(self.vm()).await)?;
+            hypervisor.destroy(self.vm())?;
         }
         Ok(())
     }
@@ -345,7 +342,7 @@ impl<'a> Side<'a> {
         if !self.journal.was_running {
             return;
         }
-        let resumed = self.worker.libvirt.call(async |libvirt| libvirt.resume(self.vm()).await);
+        let resumed = self.worker.hypervisor.migration().resume(self.vm());
         if resumed.is_ok() {
             self.send_to_peer(&Message::Resumed(Instant::now()));
         }
@@ -376,7 +373,7 @@ impl<'a> Side<'a> {
         }
         match self.run_state()? {
             RunState::PausedByMigration | RunState::PausedByUser if self.journal.was_running => {
-                self.worker.libvirt.call(async |libvirt| libvirt.resume(self.vm()).await)
+                self.worker.hypervisor.migration().resume(self.vm())
             }
             RunState::Off if self.journal.was_running => self.start(),
             _ => Ok(()),
@@ -389,14 +386,14 @@ impl<'a> Side<'a> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
 
         // libvirt ends an incoming QEMU that is between its phases when their connection closes.
-        self.worker.libvirt.disconnect();
+        self.worker.hypervisor.disconnect();
         // That can race with `stop`, which therefore gets a second attempt.
         if self.stop().is_err() {
             self.stop()?;
         }
         let worker = self.worker;
-        if worker.libvirt.state(&spec.id)?.is_some() {
-            worker.libvirt.call(async |libvirt| libvirt.undefine(&spec.id).await)?;
+        if worker.hypervisor.state(&spec.id)?.is_some() {
+            worker.hypervisor.undefine(&spec.id)?;
         }
 
         match self.delete_files(&spec) {
@@ -453,7 +450,7 @@ impl<'a> Side<'a> {
         for disk in self.copied_disks(spec) {
             self.mark(spec, disk).remove()?;
         }
-        state_files::remove(&worker.state, spec)
+        state_files::remove(worker, spec)
     }
 }
 

@@ -22,7 +22,6 @@ use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
 use super::side::{REPORT_TIMEOUT, Side};
 use crate::error::AtPath as _;
-use crate::hook_script;
 use crate::host::Host;
 use crate::libvirt::qemu_pid;
 use crate::migration_journal::{self as journal, Journal, boot_id};
@@ -35,9 +34,6 @@ use crate::storage::{chain, dependents, files, lvm, spec_copies};
 use crate::vm::{ExternalEdits, Vm};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
-
-/// A backstop for libvirt's Perform phase, which the agent ends if it stalls.
-const PERFORM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The unit of `st_blocks` (stat(2)).
 const STAT_BLOCK_BYTES: u64 = 512;
@@ -85,7 +81,7 @@ pub(crate) fn send(
     }
 
     // Store the journal, which then protects the VM in place of its lock.
-    hook_script::install(&worker.state)?;
+    worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let state = MigrationState {
         id: offer.id.clone(),
@@ -172,7 +168,7 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
         );
     }
 
-    match worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)? {
+    match worker.hypervisor.run_state(&spec.id)? {
         RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
         RunState::PausedByUser | RunState::PausedByMigration => {
             check_disks_are_active(name)?;
@@ -235,7 +231,7 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         allocated.insert(disk.index, allocated_bytes(&disk.chain)?);
     }
 
-    let run_state = worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)?;
+    let run_state = worker.hypervisor.run_state(&spec.id)?;
     let mut cd_sizes = BTreeMap::new();
     if let Some(cd) = &spec.cd
         && let Ok(file) = files::open(cd, OFlags::RDONLY)
@@ -253,7 +249,7 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         allocated,
         cd_sizes,
         qemu_user,
-        qemu_version: worker.libvirt.call(async |libvirt| libvirt.qemu_version().await)?,
+        qemu_version: worker.hypervisor.migration().qemu_version()?,
         spec,
     })
 }
@@ -286,7 +282,7 @@ fn transfer(
     let mut sent_files = SentFiles::default();
     let copied = side.journal.copied.clone();
     side.write_marks(spec)?;
-    link.send(&Message::Start(sent_files.read_changes(&worker.state, spec)?));
+    link.send(&Message::Start(sent_files.read_changes(worker, spec)?));
     expect_report(link.receive()?, MigrationPhase::Receiving)?;
 
     for disk in idle_disks(spec, offer.running.as_ref(), &copied) {
@@ -309,7 +305,7 @@ fn transfer(
         side.performed = Some(parameters);
     }
 
-    let files = sent_files.read_changes(&worker.state, spec)?;
+    let files = sent_files.read_changes(worker, spec)?;
     link.send(&Message::Complete { cookie, files });
     // A stopped VM can wait while the target writes its disks out.
     let vote =
@@ -318,7 +314,7 @@ fn transfer(
 
     worker.channel.check_cancelled()?;
     // A VM that has been resumed or started with virsh is ahead of the target's copy.
-    let run_state = worker.libvirt.call(async |libvirt| libvirt.run_state(&spec.id).await)?;
+    let run_state = worker.hypervisor.run_state(&spec.id)?;
     if run_state == RunState::Running {
         fail!(Failed, "{} was resumed on its source during the migration", spec.name);
     }
@@ -340,8 +336,7 @@ fn migrate_live(
     offer: &Offer,
     parameters: &MigrationParameters,
 ) -> Result<PerformOutcome> {
-    let begin_cookie =
-        worker.libvirt.call(async |libvirt| libvirt.begin_migration(parameters).await)?;
+    let begin_cookie = worker.hypervisor.migration().begin_migration(parameters)?;
     link.send(&Message::Cookie(begin_cookie));
     let prepare_cookie = match link.receive()? {
         Message::Cookie(cookie) => sanitize_cookie(&cookie, &offer.spec, &offer.id)?,
@@ -355,9 +350,8 @@ fn migrate_live(
     }
     let guest = if offer.is_paused { GuestState::Paused } else { GuestState::Running };
     let (cookie, ended_at) = monitor::watch(&worker.channel, &offer.spec.id, guest, || {
-        let cookie = worker.libvirt.call_within(PERFORM_TIMEOUT, async |libvirt| {
-            libvirt.perform_migration(parameters, &prepare_cookie).await
-        })?;
+        let cookie =
+            worker.hypervisor.migration().perform_migration(parameters, &prepare_cookie)?;
         Ok((cookie, Instant::now()))
     })?;
     if guest == GuestState::Running {

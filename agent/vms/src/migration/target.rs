@@ -24,7 +24,6 @@ use super::side::Side;
 use super::source::idle_disks;
 use super::target_host::TargetHost;
 use crate::error::AtPath as _;
-use crate::hook_script;
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::operations::create::{NAMES_TIMEOUT, check_room};
 use crate::sockets::Sockets;
@@ -71,7 +70,7 @@ pub(crate) fn receive(
     };
 
     // Reserve the VM's name and UUID. The first check of them was made without the locks.
-    hook_script::install(&worker.state)?;
+    worker.system.install_hook(&worker.state)?;
     let spec = &arrival.spec;
     let qemu_user = host.qemu_user();
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
@@ -159,7 +158,7 @@ fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<(
 
 /// Checks that this host has nothing of the VM, and no other VM with its name.
 fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let domains = worker.libvirt.call(async |libvirt| libvirt.list().await)?;
+    let domains = worker.hypervisor.list()?;
     let name = &spec.name;
     if domains.iter().any(|(id, _)| *id == spec.id)
         || worker.state.read(&spec.id)?.is_some()
@@ -171,7 +170,7 @@ fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
              list`"
         );
     }
-    if let Some(path) = state_files::find_existing(&worker.state, spec) {
+    if let Some(path) = state_files::find_existing(worker, spec) {
         fail!(
             Exists,
             "the target already has {path}, which the migration would replace: move it away"
@@ -232,16 +231,14 @@ impl Transfer<'_> {
             && let Some(cookie) = cookie
         {
             let cookie = sanitize_cookie(&cookie, spec, &self.offer.id)?;
-            self.worker
-                .libvirt
-                .call(async |libvirt| libvirt.finish_migration(&parameters, Some(&cookie)).await)?;
+            self.worker.hypervisor.migration().finish_migration(&parameters, Some(&cookie))?;
         }
 
         // The source's QEMU has flushed each mirror before it closed it.
         for layer in &mirrored_layers {
             layer.file.sync_all().at(&layer.path)?;
         }
-        changed_files.write(&self.worker.state, spec)
+        changed_files.write(self.worker, spec)
     }
 
     /// Receives an idle disk through qemu-nbd, and syncs it.
@@ -264,9 +261,8 @@ impl Transfer<'_> {
             self.sockets.parameters(&worker.state, running, |index| copied.contains(&index));
         self.sockets.give_to_qemu(self.qemu_user)?;
 
-        let prepare_cookie = worker
-            .libvirt
-            .call(async |libvirt| libvirt.prepare_migration(&parameters, &begin_cookie).await)?;
+        let prepare_cookie =
+            worker.hypervisor.migration().prepare_migration(&parameters, &begin_cookie)?;
         self.link.send(&Message::Cookie(prepare_cookie));
         Ok(parameters)
     }
@@ -283,7 +279,7 @@ impl Transfer<'_> {
     fn create_vm(&mut self, files: &StateFiles) -> Result<()> {
         let worker = self.worker;
         let Arrival { spec, running, copied, .. } = &mut self.arrival;
-        worker.libvirt.disconnect();
+        worker.hypervisor.disconnect();
         for disk in spec.disks.iter_mut().filter(|disk| copied.contains(&disk.index)) {
             volumes::create(worker, disk, &Fill::Empty, self.qemu_user)?;
         }
@@ -296,7 +292,7 @@ impl Transfer<'_> {
         }
 
         write_record(worker, spec, self.qemu_user)?;
-        files.write(&worker.state, spec)?;
+        files.write(worker, spec)?;
         define(worker, &VmSpec { onboot: false, ..spec.clone() })
     }
 
@@ -304,12 +300,11 @@ impl Transfer<'_> {
     /// the output, since the source sees only a broken connection.
     fn end_qemu(&mut self) {
         let Some(parameters) = self.prepared.take() else { return };
-        let libvirt = &self.worker.libvirt;
-        let run_state = libvirt.call(async |connection| connection.run_state(&parameters.id).await);
+        let hypervisor = &self.worker.hypervisor;
+        let run_state = hypervisor.run_state(&parameters.id);
         let has_exited = run_state == Ok(RunState::Off);
 
-        let finished =
-            libvirt.call(async |connection| connection.finish_migration(&parameters, None).await);
+        let finished = hypervisor.migration().finish_migration(&parameters, None);
         if has_exited && let Err(why) = finished {
             self.worker.channel.report(format_args!("the target's QEMU has exited: {why}"));
         }

@@ -44,7 +44,7 @@ impl<'a> TargetHost<'a> {
         }
 
         let host = Host::new(worker)?;
-        let qemu_version = worker.libvirt.call(async |libvirt| libvirt.qemu_version().await)?;
+        let qemu_version = worker.hypervisor.migration().qemu_version()?;
         Ok(Self { worker, host, offer, qemu_version, free_memory })
     }
 

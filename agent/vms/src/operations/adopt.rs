@@ -10,13 +10,12 @@ use peerage_guest::vm::{
 use peerage_helper::vms::PERMIT_EXTENSION;
 use peerage_vm::domain::{Domain, Drive};
 use peerage_vm::mounts::Mount;
-use peerage_vm::plan::{DISKS_MAX, NICS_MAX, NVRAM_DIR, Plan};
+use peerage_vm::plan::{DISKS_MAX, NICS_MAX, Plan};
 use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
-use crate::hook_script;
 use crate::host::Host;
-use crate::libvirt::parse_live_domain;
+use crate::hypervisor::parse_live_domain;
 use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record, SEED};
 use crate::storage::chain::observed_size;
 use crate::storage::{dependents, files, locations, lvm, spec_copies, volumes};
@@ -44,7 +43,7 @@ pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 }
 
 fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
-    let Some(state) = worker.libvirt.state(id)? else {
+    let Some(state) = worker.hypervisor.state(id)? else {
         fail!(NotFound, "this node has no VM {id}")
     };
     let old_record = worker.state.read(id)?;
@@ -63,7 +62,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 
     worker.channel.warn(warning);
     let qemu_user = Host::new(worker)?.capabilities.qemu_user;
-    hook_script::install(&worker.state)?;
+    worker.system.install_hook(&worker.state)?;
     worker.channel.check_cancelled()?;
     if !worker.state.has(id, ORIGINAL_XML) {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
@@ -75,7 +74,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     worker.state.write(id, &record)?;
     // The adoption is undone only if libvirt certainly still has the former definition.
     if let Err(error) = define(worker, &spec)
-        && let Ok(Some(current)) = worker.libvirt.state(id)
+        && let Ok(Some(current)) = worker.hypervisor.state(id)
         && current.xml == state.xml
     {
         match &old_record {
@@ -192,7 +191,7 @@ fn read_spec(
     }
     if spec.platform.firmware != Firmware::Bios {
         // This is where libvirt 9.0 keeps the UEFI variables without saying so.
-        let path = format!("{NVRAM_DIR}/{}_VARS.fd", spec.name);
+        let path = format!("{}/{}_VARS.fd", worker.system.nvram_dir(), spec.name);
         spec.platform.nvram.get_or_insert(FirmwareFile { path, format: None });
     }
     Ok(spec)

@@ -149,7 +149,7 @@ fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>)
 }
 
 fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
-    worker.libvirt.call(async |admin| admin.resize_disk(id, &disk.path(), disk.chain.size.0).await)
+    worker.hypervisor.resize_disk(id, &disk.path(), disk.chain.size.0)
 }
 
 /// Gives the running VM the spec's CD. Ejects it again if QEMU has opened an unexpected file.
@@ -161,7 +161,7 @@ fn change_medium(worker: &Worker, spec: &VmSpec, live: &Domain) -> Result<()> {
     if let Some(cd) = &spec.cd {
         expected.sources.insert(cd.path());
     }
-    if let Err(error) = check_open_files(spec, &expected) {
+    if let Err(error) = check_open_files(worker.system.as_ref(), spec, &expected) {
         set_medium(worker, &spec.id, drive, None)?;
         return Err(error);
     }
@@ -170,5 +170,5 @@ fn change_medium(worker: &Worker, spec: &VmSpec, live: &Domain) -> Result<()> {
 
 fn set_medium(worker: &Worker, id: &VmId, drive: &Drive, file: Option<&FileRef>) -> Result<()> {
     let xml = medium_xml(file, &drive.target, &drive.bus, drive.boot_order);
-    worker.libvirt.call(async |admin| admin.update_device(id, &xml).await)
+    worker.hypervisor.update_device(id, &xml)
 }

@@ -73,7 +73,7 @@ pub(crate) fn build(
 ) -> Result<VmDetails> {
     let id = plan.spec.id.clone();
     let name = plan.spec.name.clone();
-    let domains = worker.libvirt.call(async |admin| admin.list().await)?;
+    let domains = worker.hypervisor.list()?;
     check_room(worker, &name, &domains)?;
     space::check_plan(worker, &mut plan, None)?;
     if plan.spec.platform.memory > free_memory() {
@@ -101,7 +101,7 @@ pub(crate) fn build(
 
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));
     let starts = final_state == FinalState::Running;
-    if starts && let Err(why) = worker.libvirt.call(async |admin| admin.start(&id).await) {
+    if starts && let Err(why) = worker.hypervisor.start(&id) {
         fail!(Failed, "{name} was created, but it did not start: {why}");
     }
     Ok(VmDetails { running: starts, ..spec.to_details() })

@@ -11,7 +11,7 @@ use peerage_vm::snapshot::{record_xml, request_xml, rolled_back_spec};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
-use crate::disk_metadata::{DiskEditor, SNAPSHOT_TIMEOUT};
+use crate::disk_metadata::DiskEditor;
 use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::snapshots::intent::{self, Action};
@@ -125,9 +125,7 @@ fn take(
     editor.snapshot_closed(&spec.disks, name)?;
     if snapshot.memory {
         worker.channel.report("saving the memory; the VM is paused meanwhile");
-        worker.libvirt.call_within(SNAPSHOT_TIMEOUT, async |admin| {
-            admin.create_snapshot(id, &request_xml(snapshot)).await
-        })?;
+        worker.hypervisor.create_snapshot(id, &request_xml(snapshot))?;
     } else {
         if vm.live.is_some() {
             let consistency =
@@ -136,12 +134,12 @@ fn take(
                 worker.channel.report("the file systems were frozen");
             }
         }
-        let definition = worker.libvirt.state(id)?.map(|state| state.xml).unwrap_or_default();
+        let definition = worker.hypervisor.state(id)?.map(|state| state.xml).unwrap_or_default();
         let xml = record_xml(snapshot, &definition)?;
-        worker.libvirt.call(async |admin| admin.record_snapshot(id, &xml).await)?;
+        worker.hypervisor.record_snapshot(id, &xml)?;
     }
 
-    let files = StateFiles::read_firmware(&worker.state, spec)?;
+    let files = StateFiles::read_firmware(worker, spec)?;
     let saved = SavedVm { format: FORMAT, files, spec: spec.clone() };
     let record = read_record(worker, id, name)?;
     worker.state.write_json(id, &SavedVm::extension(&record), &saved)?;
@@ -180,11 +178,9 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
     drop(lock);
     let has_memory = read_record(worker, id, name)?.memory;
     let started = if has_memory {
-        worker
-            .libvirt
-            .call_within(SNAPSHOT_TIMEOUT, async |admin| admin.revert_to_snapshot(id, name).await)
+        worker.hypervisor.revert_to_snapshot(id, name)
     } else if vm.live.is_some() {
-        worker.libvirt.call(async |admin| admin.start(id).await)
+        worker.hypervisor.start(id)
     } else {
         Ok(())
     };

@@ -72,15 +72,13 @@ fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<(
 fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
     // libvirt goes on saving the memory for a worker that has died.
-    if vm.live.is_some()
-        && worker.libvirt.call(async |admin| admin.job_statistics(id).await)?.is_some()
-    {
+    if vm.live.is_some() && worker.hypervisor.job_statistics(id)?.is_some() {
         fail!(Busy, "libvirt is still working on the VM");
     }
 
     let records = read_records(worker, id)?;
     if records.iter().any(|(snapshot, _)| snapshot.name == name) {
-        worker.libvirt.call(async |admin| admin.forget_snapshot(id, name).await)?;
+        worker.hypervisor.forget_snapshot(id, name)?;
     }
     let editor = DiskEditor::new(worker, id)?;
     for disk in &vm.spec.disks {
@@ -109,16 +107,16 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
         // libvirtd 11.3 dies if a console that was open during a revert gets input. So take the
         // console from its user, and close it by disconnecting. This is only a precaution, whose
         // failure must not block the rollback.
-        let _ = worker.libvirt.call(async |admin| admin.take_console(id).await);
-        worker.libvirt.disconnect();
-        worker.libvirt.call(async |admin| admin.destroy(id).await)?;
+        let _ = worker.hypervisor.take_console(id);
+        worker.hypervisor.disconnect();
+        worker.hypervisor.destroy(id)?;
     }
 
     let editor = DiskEditor::new(worker, id)?;
     for disk in &saved.spec.disks {
         editor.apply_snapshot(disk, name)?;
     }
-    saved.files.replace_firmware(&worker.state, &spec)?;
+    saved.files.replace_firmware(worker, &spec)?;
 
     // Commit the snapshot's hardware as a transaction, for which `settle` defines the domain.
     if let Some(record) = worker.state.read(id)? {
@@ -127,10 +125,10 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     }
     settle(worker, id)?;
 
-    let xml = worker.libvirt.call(async |admin| admin.snapshot_xml(id, name).await)?;
+    let xml = worker.hypervisor.snapshot_xml(id, name)?;
     // Recording the snapshot again only moves the VM's place in the tree of snapshots. A failure
     // must not keep the VM from starting.
-    if let Err(why) = worker.libvirt.call(async |admin| admin.record_snapshot(id, &xml).await) {
+    if let Err(why) = worker.hypervisor.record_snapshot(id, &xml) {
         worker.channel.warn(why);
     }
     Ok(())

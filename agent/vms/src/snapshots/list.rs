@@ -46,14 +46,14 @@ const FOREIGN: &str =
 
 /// Returns libvirt's record of one snapshot.
 pub(crate) fn read_record(worker: &Worker, id: &VmId, name: &str) -> Result<Snapshot> {
-    let xml = worker.libvirt.call(async |admin| admin.snapshot_xml(id, name).await)?;
+    let xml = worker.hypervisor.snapshot_xml(id, name)?;
     let (snapshot, _is_external) = parse_snapshot(&xml)?;
     Ok(snapshot)
 }
 
 /// Returns libvirt's records, each with whether it is external.
 pub(crate) fn read_records(worker: &Worker, id: &VmId) -> Result<Vec<(Snapshot, bool)>> {
-    let documents = worker.libvirt.call(async |admin| admin.snapshots(id).await)?;
+    let documents = worker.hypervisor.snapshots(id)?;
     documents.iter().map(|xml| parse_snapshot(xml)).collect()
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
         snapshots.push(Snapshot { problem, ..snapshot });
     }
     Ok(SnapshotList {
-        current: worker.libvirt.call(async |admin| admin.current_snapshot(id).await)?,
+        current: worker.hypervisor.current_snapshot(id)?,
         unavailable: check_available(vm, snapshots.len()).err().map(|error| error.message),
         memory_unavailable: memory_obstacle(vm),
         snapshots,

@@ -139,8 +139,7 @@ pub(crate) fn check_other_vms(
     volumes: &[&Volume],
     owner: Option<&VmId>,
 ) -> Result<()> {
-    if volumes.is_empty() || !worker.libvirt.is_installed() || !rustix::process::geteuid().is_root()
-    {
+    if volumes.is_empty() || !worker.hypervisor.is_accessible() {
         return Ok(());
     }
     check_other_records(worker, volumes, owner)?;
@@ -171,8 +170,8 @@ fn check_other_records(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
 
 /// Checks libvirt's domains, including the foreign ones, which peerage does not manage.
 fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
-    for (id, _) in worker.libvirt.call(async |libvirt| libvirt.list().await)? {
-        let Some(state) = worker.libvirt.state(&id)? else { continue };
+    for (id, _) in worker.hypervisor.list()? {
+        let Some(state) = worker.hypervisor.state(&id)? else { continue };
         if Some(&id) == owner {
             continue;
         }

@@ -13,7 +13,7 @@ use peerage_model::guests::mac;
 use serde::{Deserialize, Serialize};
 
 use crate::paths::{is_firmware_path, is_plain_path};
-use crate::plan::{DISKS_MAX, NICS_MAX, NVRAM_DIR, PlanHost};
+use crate::plan::{DISKS_MAX, NICS_MAX, PlanHost};
 use crate::spec::{
     Base, Chain, DEFAULT_MTU, DISK_BUSES, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS,
     VmSpec, Volume,
@@ -323,8 +323,8 @@ impl Planner<'_> {
                 }
             }
             let format = platform.nvram.take().and_then(|nvram| nvram.format);
-            platform.nvram =
-                Some(FirmwareFile { path: format!("{NVRAM_DIR}/{id}_VARS.fd"), format });
+            let path = format!("{}/{id}_VARS.fd", self.host.plan_host().nvram_dir());
+            platform.nvram = Some(FirmwareFile { path, format });
         }
         if let Some(format) = platform.unsupported_firmware_format() {
             fail!(Refused, "the VM's firmware has the unsupported format {format:?}");

@@ -35,9 +35,6 @@ const MAC_BYTES: usize = 6;
 const MAC_PREFIX_BYTES_MAX: usize = 3;
 const DEFAULT_MAC_PREFIX: &str = "52:54:00";
 
-/// The directory of UEFI variables, where the security policies of distributions expect them.
-pub const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
-
 /// What planning needs to know of a host. Each lookup applies the allowlist.
 pub trait PlanHost {
     /// Returns what libvirt can run.
@@ -48,6 +45,8 @@ pub trait PlanHost {
     fn random(&self) -> u128;
     /// Returns the start of new MAC addresses.
     fn mac_prefix(&self) -> Option<&str>;
+    /// Returns the directory of UEFI variables.
+    fn nvram_dir(&self) -> &str;
     /// Looks up a bridge.
     fn bridge(&self, name: &str) -> Result<Bridge>;
     /// Returns the volume that a new disk would get. It does not exist yet.
@@ -175,7 +174,7 @@ impl<'h> Draft<'h> {
     /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
     pub(super) fn assign_nvram(&mut self) {
         let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
-        let path = format!("{NVRAM_DIR}/{}_VARS.fd", self.spec.id);
+        let path = format!("{}/{}_VARS.fd", self.host.nvram_dir(), self.spec.id);
         self.spec.platform.nvram = Some(FirmwareFile { path, format });
     }
 

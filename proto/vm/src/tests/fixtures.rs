@@ -75,6 +75,10 @@ impl PlanHost for TestHost {
         Some("BC:24:11")
     }
 
+    fn nvram_dir(&self) -> &str {
+        "/var/lib/libvirt/qemu/nvram"
+    }
+
     fn bridge(&self, name: &str) -> Result<Bridge> {
         match name {
             "lan" | "trunk" => Ok(Bridge { mtu: 1450, is_vlan_aware: name == "trunk" }),

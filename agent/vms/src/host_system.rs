@@ -1,0 +1,66 @@
+//! What the worker needs of the host besides libvirt and the storages. It is a trait so that a test
+//! needs no root, and touches no system directory.
+
+use peerage_vm::{Result, fail};
+use rustix::process::Pid;
+
+use crate::bridges::{HostBridge, list_bridges};
+use crate::state::StateDir;
+use crate::{hook_script, libvirt};
+
+/// The directory of UEFI variables, where the security policies of distributions expect them.
+const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
+
+/// Where libvirt keeps the state of TPMs (its `qemu_tpm.c`).
+const TPM_DIR: &str = "/var/lib/libvirt/swtpm";
+
+pub(crate) trait HostSystem {
+    /// Makes libvirt run the hook at each start of a VM.
+    fn install_hook(&self, state: &StateDir) -> Result<()>;
+
+    /// Returns the directory for the UEFI variables of new VMs.
+    fn nvram_dir(&self) -> &str;
+
+    /// Returns the directory that has a subdirectory for each TPM's state.
+    fn tpm_dir(&self) -> &str;
+
+    /// Returns the process of a running domain.
+    fn qemu_pid(&self, name: &str) -> Option<Pid>;
+
+    fn bridges(&self) -> Result<Vec<HostBridge>>;
+
+    fn find_bridge(&self, name: &str) -> Result<HostBridge> {
+        match self.bridges()?.into_iter().find(|bridge| bridge.name == name) {
+            Some(bridge) => Ok(bridge),
+            None => fail!(
+                Refused,
+                "the bridge {name:?} does not exist on this node: see `peerage network list`"
+            ),
+        }
+    }
+}
+
+/// The host on which this process runs.
+pub(crate) struct LocalSystem;
+
+impl HostSystem for LocalSystem {
+    fn install_hook(&self, state: &StateDir) -> Result<()> {
+        hook_script::install(state)
+    }
+
+    fn nvram_dir(&self) -> &str {
+        NVRAM_DIR
+    }
+
+    fn tpm_dir(&self) -> &str {
+        TPM_DIR
+    }
+
+    fn qemu_pid(&self, name: &str) -> Option<Pid> {
+        libvirt::qemu_pid(name)
+    }
+
+    fn bridges(&self) -> Result<Vec<HostBridge>> {
+        list_bridges()
+    }
+}

@@ -1,0 +1,166 @@
+//! What the worker asks of libvirt. It is a trait so that a test can fail any call.
+//!
+//! Every call blocks, and has a timeout. A call that has failed may still have taken effect.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use peerage_engines::{DomainState, MigrationParameters, RunState};
+use peerage_guest::vm::VmId;
+use peerage_vm::Result;
+use peerage_vm::domain::Domain;
+use serde_json::Value;
+
+/// A backstop for a snapshot, whose time grows with the disk and the memory.
+pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// How long libvirt may take to begin or to end a backup job.
+pub(crate) const BACKUP_JOB_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The domains of this host, and their snapshots.
+pub(crate) trait Hypervisor {
+    /// Returns whether libvirt is installed, and this process may manage its domains.
+    fn is_accessible(&self) -> bool;
+
+    /// Closes the connection until the next call. libvirt may restart during a long copy.
+    fn disconnect(&self);
+
+    /// Returns the XML of the host's capabilities.
+    fn capabilities(&self) -> Result<String>;
+
+    /// Returns the XML of what a q35 machine of this domain type can have.
+    fn domain_capabilities(&self, kind: &str) -> Result<String>;
+
+    /// Returns the UUID and the name of each domain.
+    fn list(&self) -> Result<Vec<(VmId, String)>>;
+
+    /// Returns the state of a domain, if it exists.
+    fn state(&self, id: &VmId) -> Result<Option<DomainState>>;
+
+    /// Creates or replaces a definition.
+    fn define(&self, xml: &str) -> Result<()>;
+
+    /// Removes a definition, with everything of it but its disks.
+    fn undefine(&self, id: &VmId) -> Result<()>;
+
+    /// Sets whether a domain starts at boot.
+    fn set_autostart(&self, id: &VmId, is_on: bool) -> Result<()>;
+
+    /// Starts a domain.
+    fn start(&self, id: &VmId) -> Result<()>;
+
+    /// Changes a device of a running domain.
+    fn update_device(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Sets the size of a running domain's disk. libvirt would also shrink it.
+    fn resize_disk(&self, id: &VmId, path: &str, bytes: u64) -> Result<()>;
+
+    /// Returns the XML of each snapshot of a domain.
+    fn snapshots(&self, id: &VmId) -> Result<Vec<String>>;
+
+    /// Returns the XML of one snapshot.
+    fn snapshot_xml(&self, id: &VmId, name: &str) -> Result<String>;
+
+    /// Returns the name of the snapshot that a domain descends from.
+    fn current_snapshot(&self, id: &VmId) -> Result<Option<String>>;
+
+    /// Takes a snapshot.
+    fn create_snapshot(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Stores the record of a snapshot as the current one, without touching a disk.
+    fn record_snapshot(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Deletes the record of a snapshot, without touching a disk.
+    fn forget_snapshot(&self, id: &VmId, name: &str) -> Result<()>;
+
+    /// Starts a stopped domain from the memory in a snapshot.
+    fn revert_to_snapshot(&self, id: &VmId, name: &str) -> Result<()>;
+
+    /// Ends the session of whoever has a domain's serial console. The caller must then disconnect.
+    fn take_console(&self, id: &VmId) -> Result<()>;
+
+    /// Runs a QMP command, which libvirt notes in the domain's log.
+    fn run_qmp(&self, id: &VmId, command: &str, arguments: Value) -> Result<Value>;
+
+    /// Runs a command of the guest agent. libvirt's own calls share one timeout among all clients.
+    fn run_in_guest(&self, id: &VmId, command: &str, timeout_s: u32) -> Result<Value>;
+
+    /// Returns the numbers that describe a domain's current job, or `None` if it has none.
+    fn job_statistics(&self, id: &VmId) -> Result<Option<BTreeMap<String, u64>>>;
+
+    /// Asks a domain's current job to end.
+    fn abort_job(&self, id: &VmId) -> Result<()>;
+
+    /// Returns whether a domain executes (`virDomainState` and `virDomainPausedReason`).
+    fn run_state(&self, id: &VmId) -> Result<RunState>;
+
+    /// Kills a domain's QEMU.
+    fn destroy(&self, id: &VmId) -> Result<()>;
+
+    fn backup_jobs(&self) -> &dyn BackupJobs;
+
+    fn migration(&self) -> &dyn LiveMigration;
+}
+
+/// The calls that only the making of a backup needs.
+pub(crate) trait BackupJobs {
+    /// Returns the names of a domain's checkpoints.
+    fn checkpoints(&self, id: &VmId) -> Result<Vec<String>>;
+
+    /// Stores the record of a checkpoint whose bitmaps exist.
+    fn record_checkpoint(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Deletes the record of a checkpoint, and leaves its bitmaps.
+    fn forget_checkpoint(&self, id: &VmId, name: &str) -> Result<()>;
+
+    /// Begins a backup job and, at the same instant, a checkpoint.
+    fn begin_backup(&self, id: &VmId, xml: &str, checkpoint: Option<&str>) -> Result<()>;
+
+    /// Returns the XML of a domain's backup job, if it has one.
+    fn backup_xml(&self, id: &VmId) -> Result<Option<String>>;
+}
+
+/// The calls that only a migration needs.
+pub(crate) trait LiveMigration {
+    /// Begins a migration on its source, and returns the cookie for Prepare.
+    fn begin_migration(&self, parameters: &MigrationParameters) -> Result<String>;
+
+    /// Starts the target's QEMU, and returns the cookie for Perform.
+    fn prepare_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String>;
+
+    /// Sends the disks and the memory, and returns the cookie for Finish. The source is then paused.
+    fn perform_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String>;
+
+    /// Waits until the target's QEMU has loaded everything, and leaves it paused.
+    ///
+    /// Without a cookie, ends the target's QEMU instead. If QEMU has already exited by itself, its
+    /// error is returned.
+    fn finish_migration(
+        &self,
+        parameters: &MigrationParameters,
+        cookie: Option<&str>,
+    ) -> Result<()>;
+
+    /// Ends the source's QEMU after a successful migration.
+    fn confirm_migration(&self, parameters: &MigrationParameters) -> Result<()>;
+
+    /// Sets the longest pause with which a migration may end.
+    fn set_max_downtime(&self, id: &VmId, milliseconds: u64) -> Result<()>;
+
+    /// Resumes a paused domain.
+    fn resume(&self, id: &VmId) -> Result<()>;
+
+    /// Has QEMU announce a domain's MAC addresses to the switches. libvirt has no call for that,
+    /// and notes the QMP command in the domain's log.
+    fn announce(&self, id: &VmId) -> Result<()>;
+
+    /// Returns the version of QEMU: major, minor and micro, with three digits each.
+    fn qemu_version(&self) -> Result<u64>;
+}
+
+/// Parses the XML of a running domain. Returns `None` if the domain is stopped or unknown.
+pub(crate) fn parse_live_domain(state: Option<&DomainState>) -> Result<Option<Domain>> {
+    let Some(state) = state else { return Ok(None) };
+    let Some(xml) = &state.live_xml else { return Ok(None) };
+    Domain::parse(xml).map(Some)
+}
