@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::{ImageFormat, VmId};
+use peerage_guest::vm::VmId;
 use peerage_vm::backup::{OpenDisk, open_disks};
 use peerage_vm::spec::Disk;
+use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ pub(crate) const BITMAP_PREFIX: &str = "peerage-";
 pub(crate) struct DiskEditor<'a> {
     worker: &'a Worker,
     id: &'a VmId,
-    /// The disks that QEMU has open, by path.
+    /// The disks that QEMU has open, by the names of their sources.
     open: BTreeMap<String, OpenDisk>,
 }
 
@@ -48,7 +49,7 @@ impl<'a> DiskEditor<'a> {
     }
 
     pub(crate) fn find_open(&self, disk: &Disk) -> Option<&OpenDisk> {
-        self.open.get(&disk.path())
+        self.open.get(&disk.source().name())
     }
 
     pub(crate) fn is_open(&self, disk: &Disk) -> bool {
@@ -57,8 +58,9 @@ impl<'a> DiskEditor<'a> {
 
     /// Reads a disk's snapshots and bitmaps. Only a qcow2 disk has any.
     pub(crate) fn inspect(&self, disk: &Disk) -> Result<DiskMetadata> {
-        if disk.chain.format != ImageFormat::Qcow2 {
-            return Ok(DiskMetadata::default());
+        match disk.capabilities().snapshots {
+            SnapshotMethod::None => return Ok(DiskMetadata::default()),
+            SnapshotMethod::Qcow2 => {}
         }
 
         match self.node(disk) {

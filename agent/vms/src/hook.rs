@@ -10,7 +10,8 @@ use std::{fs, io};
 use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{FileRef, VmSpec};
+use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use rustix::process::Pid;
@@ -84,10 +85,10 @@ fn migration_allows_start(phase: MigrationPhase, domain: &Domain) -> bool {
 /// growth, so the guest must not write to either.
 fn transaction_allows_start(spec: &VmSpec, other: Option<&VmSpec>, domain: &Domain) -> bool {
     let Some(other) = other else { return true };
-    let uses_uncommitted_disk = other.disks.iter().any(|disk| {
-        let path = disk.path();
-        spec.disk_at(&path).is_none() && domain.sources.contains(&path)
-    });
+    let uses_uncommitted_disk = other
+        .disks
+        .iter()
+        .any(|disk| spec.disk_on(&disk.volume_id()).is_none() && domain.uses(disk));
     volumes::unzeroed(spec, other).is_empty() && !uses_uncommitted_disk
 }
 
@@ -112,7 +113,7 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
         );
     }
 
-    for disk in spec.disks.iter().filter(|disk| domain.sources.contains(&disk.path())) {
+    for disk in spec.disks.iter().filter(|disk| domain.uses(disk)) {
         chain::open_verified(&disk.chain)?;
         if let Some(file) = disk.chain.volume.as_file() {
             files::check_locks(file)?;
@@ -203,9 +204,15 @@ fn find_replaced_file(
 
 /// Returns the paths of the VM's files that are on a storage: disks, base images and the CD.
 fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
-    let disk_files = spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file());
-    let all_files = disk_files.chain(spec.bases()).chain(&spec.cd);
-    all_files.filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()
+    let mut files: Vec<FileRef> = spec.bases().chain(&spec.cd).cloned().collect();
+    for disk in &spec.disks {
+        match disk.source() {
+            DiskSource::File(file) => files.push(file),
+            // No other host can replace a device.
+            DiskSource::Block(_) => {}
+        }
+    }
+    files.iter().filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()
 }
 
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.

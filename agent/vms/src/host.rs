@@ -7,8 +7,9 @@ use std::fs;
 
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, StorageUse, VmHost, VmId};
 use peerage_vm::capabilities::{Capabilities, Limits};
-use peerage_vm::plan::{Bridge, PlanHost};
-use peerage_vm::spec::{Chain, FileRef, VmSpec, Volume};
+use peerage_vm::plan::{Bridge, ImageFile, PlanHost};
+use peerage_vm::spec::{Disk, FileRef, VmSpec, Volume};
+use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
@@ -27,7 +28,7 @@ const READ_PERMISSION: u32 = 0o4;
 pub(crate) struct Host<'w> {
     worker: &'w Worker,
     /// The volumes of the VM that is changed, or restored in place.
-    replaced: Vec<String>,
+    replaced: Vec<VolumeId>,
     pub(crate) capabilities: Capabilities,
 }
 
@@ -45,7 +46,7 @@ impl<'w> Host<'w> {
     /// Makes new volumes avoid the names of the volumes of `current`.
     pub(crate) fn replacing(self, current: Option<&VmSpec>) -> Self {
         let replaced = match current {
-            Some(spec) => spec.disks.iter().map(|disk| disk.path()).collect(),
+            Some(spec) => spec.disks.iter().map(Disk::volume_id).collect(),
             None => Vec::new(),
         };
         Self { replaced, ..self }
@@ -132,8 +133,7 @@ impl PlanHost for Host<'_> {
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
         let preferred = locations::disk_volume(self.worker, storage, vm, index)?;
-        let unused =
-            preferred.alternatives().find(|volume| !self.replaced.contains(&volume.path()));
+        let unused = preferred.alternatives().find(|volume| !self.replaced.contains(&volume.id()));
         let volume = unused.unwrap_or(preferred);
 
         // Fail while planning if qemu-img is not available.
@@ -153,7 +153,7 @@ impl PlanHost for Host<'_> {
         Ok(volume)
     }
 
-    fn image(&self, image: &ImageRef) -> Result<Chain> {
+    fn image(&self, image: &ImageRef) -> Result<ImageFile> {
         let (file, details) = image_files::find(self.worker, image)?;
         let Some(format) = details.format else {
             fail!(
@@ -170,12 +170,7 @@ impl PlanHost for Host<'_> {
                 file.path()
             );
         }
-        Ok(Chain {
-            volume: Volume::File(file),
-            format,
-            size: details.virtual_size,
-            bases: Vec::new(),
-        })
+        Ok(ImageFile { file, format, size: details.virtual_size })
     }
 
     fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64> {

@@ -9,6 +9,7 @@ use peerage_engines::{DomainState, MigrationParameters, RunState};
 use peerage_guest::vm::VmId;
 use peerage_vm::Result;
 use peerage_vm::domain::Domain;
+use peerage_vm::storage::DiskSource;
 use serde_json::Value;
 
 /// A backstop for a snapshot, whose time grows with the disk and the memory.
@@ -53,7 +54,7 @@ pub(crate) trait Hypervisor {
     fn update_device(&self, id: &VmId, xml: &str) -> Result<()>;
 
     /// Sets the size of a running domain's disk. libvirt would also shrink it.
-    fn resize_disk(&self, id: &VmId, path: &str, bytes: u64) -> Result<()>;
+    fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()>;
 
     /// Returns the XML of each snapshot of a domain.
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>>;

@@ -12,6 +12,7 @@ use peerage_engines::{
 };
 use peerage_guest::vm::VmId;
 use peerage_model::guests::{Engine, Health, Source};
+use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::process::Pid;
 use serde_json::Value;
@@ -146,8 +147,8 @@ impl Hypervisor for Libvirt {
         self.call(async |admin| admin.update_device(id, xml).await)
     }
 
-    fn resize_disk(&self, id: &VmId, path: &str, bytes: u64) -> Result<()> {
-        self.call(async |admin| admin.resize_disk(id, path, bytes).await)
+    fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()> {
+        self.call(async |admin| admin.resize_disk(id, &source.name(), bytes).await)
     }
 
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>> {

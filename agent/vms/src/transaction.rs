@@ -48,6 +48,7 @@ use peerage_vm::domain::Domain;
 use peerage_vm::plan::Plan;
 use peerage_vm::render::domain_xml;
 use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 
 use crate::error::{AtPath as _, optional};
@@ -62,8 +63,8 @@ pub(crate) struct Transaction<'w> {
     worker: &'w Worker,
     record: Record,
     plan: Plan,
-    /// The paths of the removed disks whose volumes stay.
-    pub(crate) kept_volumes: Vec<String>,
+    /// The volumes that stay although their disks are removed.
+    pub(crate) kept_volumes: Vec<VolumeId>,
 }
 
 impl<'w> Transaction<'w> {
@@ -121,7 +122,7 @@ impl<'w> Transaction<'w> {
         let mut old = self.record.spec.clone();
         if let Some(old) = &mut old {
             // A volume that is in neither spec is not deleted.
-            old.disks.retain(|disk| !self.kept_volumes.contains(&disk.path()));
+            old.disks.retain(|disk| !self.kept_volumes.contains(&disk.volume_id()));
         }
         let record = Record { spec: Some(self.plan.spec.clone()), other: old, ..self.record };
         self.worker.state.write(&self.plan.spec.id, &record)
@@ -198,11 +199,11 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
 /// Returns the disks of `other` that the committed spec does not have.
 fn garbage_disks<'s>(other: &'s VmSpec, committed: Option<&VmSpec>) -> Vec<&'s Disk> {
     let Some(committed) = committed else { return other.disks.iter().collect() };
-    other.disks.iter().filter(|disk| committed.disk_at(&disk.path()).is_none()).collect()
+    other.disks.iter().filter(|disk| committed.disk_on(&disk.volume_id()).is_none()).collect()
 }
 
 fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {
-    disks.iter().any(|disk| domain.sources.contains(&disk.path()))
+    disks.iter().any(|disk| domain.uses(disk))
 }
 
 /// Updates the disks' permissions, the copies of the spec, and the claims. A failure is only a

@@ -84,7 +84,7 @@ impl Vm {
     }
 
     fn has_open(&self, disk: &Disk) -> bool {
-        self.live.as_ref().is_some_and(|live| live.sources.contains(&disk.path()))
+        self.live.as_ref().is_some_and(|live| live.uses(disk))
     }
 
     /// Returns the spec for a snapshot or a backup: with only the used disks, at their current
@@ -134,7 +134,7 @@ impl Vm {
         }
         let domains = self.defined.iter().chain(&self.live);
         let mut drives = domains.flat_map(|domain| &domain.disks);
-        match drives.find(|drive| self.spec.disk_at(&drive.path).is_none()) {
+        match drives.find(|drive| self.spec.disk_with_source(&drive.path).is_none()) {
             Some(drive) => fail!(
                 Refused,
                 "the disk {} of {} was added or replaced outside of peerage: undo that with \

@@ -8,7 +8,7 @@ use roxmltree::Node;
 use crate::Result;
 use crate::obstacles::find_obstacles;
 use crate::render::{SEED_ALIAS, VLAN_MARK, domain_xml};
-use crate::spec::{CDROM, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
+use crate::spec::{CDROM, Disk, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
 use crate::xml::{parse, select, value};
 
 /// The definition of a domain, or its state while it runs.
@@ -100,6 +100,11 @@ impl Domain {
         })
     }
 
+    /// Returns whether it has a disk's volume, in a drive or as a backing file.
+    pub fn uses(&self, disk: &Disk) -> bool {
+        self.sources.contains(&disk.source().name())
+    }
+
     /// Returns its boot order, with the names that the disks have in `spec`.
     pub fn boot(&self, spec: &VmSpec) -> Vec<String> {
         let mut devices = Vec::new();
@@ -161,7 +166,7 @@ impl Domain {
         let cpu = if spec.platform.cpu == "host-model" { spec.platform.cpu.clone() } else { cpu };
         let mut disks = spec.disks.clone();
         for disk in &mut disks {
-            disk.is_detached = !self.sources.contains(&disk.path());
+            disk.is_detached = !self.uses(disk);
         }
         let cd = match &spec.cd {
             Some(image) if self.sources.contains(&image.path()) => Some(image.clone()),
@@ -218,7 +223,7 @@ fn nic_summary(nic: &Nic) -> String {
 
 /// Returns the name of a drive in `spec`, or its name in libvirt if the spec lacks the drive.
 fn disk_name(spec: &VmSpec, drive: &Drive) -> String {
-    match spec.disk_at(&drive.path) {
+    match spec.disk_with_source(&drive.path) {
         Some(disk) => disk.name(),
         None => drive.target.clone(),
     }

@@ -17,6 +17,7 @@ pub mod plan;
 pub mod render;
 pub mod snapshot;
 pub mod spec;
+pub mod storage;
 #[cfg(test)]
 mod tests;
 mod xml;

@@ -2,7 +2,8 @@
 
 use peerage_guest::vm::{Firmware, OsType};
 
-use crate::spec::{CDROM, Disk, FileRef, FirmwareFile, Nic, PciAddress, Platform, VmSpec, Volume};
+use crate::spec::{CDROM, Disk, FileRef, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
+use crate::storage::DiskSource;
 use crate::xml::{Element, element};
 
 /// The alias of the cloud-init disk.
@@ -170,9 +171,9 @@ fn file_source(file: &FileRef) -> Element {
 }
 
 fn hard_disk(disk: &Disk) -> Element {
-    let (kind, source) = match &disk.chain.volume {
-        Volume::File(file) => ("file", file_source(file)),
-        Volume::Logical(_) => ("block", element("source").set("dev", disk.path())),
+    let (kind, source) = match disk.source() {
+        DiskSource::File(file) => ("file", file_source(&file)),
+        DiskSource::Block(path) => ("block", element("source").set("dev", path)),
     };
     let driver = element("driver")
         .set("name", "qemu")

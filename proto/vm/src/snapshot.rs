@@ -69,7 +69,7 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
 /// The VM no longer has a disk of the snapshot.
 pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
     for saved_disk in &saved.disks {
-        let is_present = current.disk_at(&saved_disk.path()).is_some_and(|disk| {
+        let is_present = current.disk_on(&saved_disk.volume_id()).is_some_and(|disk| {
             disk.index == saved_disk.index && disk.chain.bases == saved_disk.chain.bases
         });
         if !is_present {
@@ -81,7 +81,7 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
         }
     }
 
-    let disks = current.disks.iter().map(|disk| match saved.disk_at(&disk.path()) {
+    let disks = current.disks.iter().map(|disk| match saved.disk_on(&disk.volume_id()) {
         Some(saved_disk) => saved_disk.clone(),
         None => Disk { is_detached: true, ..disk.clone() },
     });

@@ -277,12 +277,19 @@ impl FileRef {
     }
 }
 
+impl LogicalVolume {
+    /// Returns the path of its device.
+    pub fn path(&self) -> String {
+        format!("/dev/{}/{}", self.group, self.name)
+    }
+}
+
 impl Volume {
-    /// Returns the path of the file or device.
+    /// Returns the path of the file or device, for users to read. Compare volumes by [`Self::id`].
     pub fn path(&self) -> String {
         match self {
             Self::File(file) => file.path(),
-            Self::Logical(volume) => format!("/dev/{}/{}", volume.group, volume.name),
+            Self::Logical(volume) => volume.path(),
         }
     }
 
@@ -333,7 +340,7 @@ impl Disk {
         format!("{prefix}{}", char::from(first_letter + self.index))
     }
 
-    /// Returns the path of its volume.
+    /// Returns the path of its volume, for users to read.
     pub fn path(&self) -> String {
         self.chain.volume.path()
     }
@@ -350,11 +357,6 @@ impl VmSpec {
     /// Returns the disks with which it starts.
     pub fn attached_disks(&self) -> impl Iterator<Item = &Disk> {
         self.disks.iter().filter(|disk| !disk.is_detached)
-    }
-
-    /// Returns the disk whose volume has this path.
-    pub fn disk_at(&self, path: &str) -> Option<&Disk> {
-        self.disks.iter().find(|disk| disk.path() == path)
     }
 
     /// Returns the backing files of its disks.

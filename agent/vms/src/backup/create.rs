@@ -219,7 +219,7 @@ fn draft_manifest(
 ) -> Result<(BackupName, Manifest)> {
     let spec = vm.used_spec()?;
     let context = worker.context.clone();
-    for disk in vm.spec.disks.iter().filter(|disk| spec.disk_at(&disk.path()).is_none()) {
+    for disk in vm.spec.disks.iter().filter(|disk| spec.disk_on(&disk.volume_id()).is_none()) {
         worker
             .channel
             .warn(format_args!("{} is detached, so it is not in the backup", disk.name()));
@@ -282,7 +282,7 @@ fn find_base<'c>(
         fail!(Refused, "the storage has no earlier one");
     };
 
-    let layout = |disk: &Disk| (disk.index, disk.path(), disk.chain.size);
+    let layout = |disk: &Disk| (disk.index, disk.volume_id(), disk.chain.size);
     let base_layout = base.spec.disks.iter().map(layout);
     let next_layout = next.spec.disks.iter().map(layout);
     if !base_layout.eq(next_layout) {

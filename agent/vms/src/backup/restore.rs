@@ -121,7 +121,7 @@ fn replace(
     let old_disks: Vec<&Disk> = current
         .disks
         .iter()
-        .filter(|disk| plan.spec.disk_at(&disk.path()).is_none() && !is_lost(disk))
+        .filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(disk))
         .collect();
 
     // The same goes for a lost storage. It may only be unmounted, so its volumes are left to the
@@ -133,7 +133,7 @@ fn replace(
             Ok(_) => disks_to_delete.push(disk),
             Err(why) => {
                 plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
-                kept_volumes.push(disk.path());
+                kept_volumes.push(disk.volume_id());
             }
         }
     }

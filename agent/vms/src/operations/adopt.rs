@@ -200,7 +200,7 @@ fn read_spec(
 /// Adds a drive to `disks` as an attached disk. A disk that is already there keeps its index and
 /// its instance.
 fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) -> Result<()> {
-    let position = disks.iter().position(|disk| disk.path() == drive.path);
+    let position = disks.iter().position(|disk| disk.source().name() == drive.path);
     let old_disk = position.map(|position| disks.remove(position));
     let index = match &old_disk {
         Some(disk) => disk.index,
@@ -302,8 +302,7 @@ fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileR
     Ok(StorageDir { storage: None, root, mount_point: None }.file(name))
 }
 
-/// Refuses an alias of a path. Disks are recognized by their paths, so each disk must have only one
-/// path.
+/// Refuses an alias of a path. It would give a volume a second identity.
 fn check_canonical(path: &str, canonical: &str) -> Result<()> {
     if path != canonical {
         fail!(Refused, "{path} is another name of {canonical}: use that in `virsh edit`");

@@ -5,6 +5,7 @@ use peerage_vm::domain::{Domain, Drive};
 use peerage_vm::plan::{Plan, plan_change};
 use peerage_vm::render::medium_xml;
 use peerage_vm::spec::{CDROM, Disk, FileRef, VmSpec};
+use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
 
 use super::remove::check_deletable;
@@ -40,7 +41,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     space::check_plan(worker, &mut plan, Some(&old))?;
 
     let removed: Vec<&Disk> =
-        old.disks.iter().filter(|disk| plan.spec.disk_at(&disk.path()).is_none()).collect();
+        old.disks.iter().filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none()).collect();
     let deleted = if changes.keep_disks { &[] } else { &removed[..] };
     let becomes_template = plan.spec.template && !old.template;
     // A revert would miss a deleted disk, and would change the data of a template's linked clones.
@@ -80,7 +81,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     let mut transaction =
         Transaction::begin(worker, Some(&old), plan, host.capabilities.qemu_user)?;
     if changes.keep_disks {
-        transaction.kept_volumes = removed.iter().map(|disk| disk.path()).collect();
+        transaction.kept_volumes = removed.iter().map(|disk| disk.volume_id()).collect();
     }
     let spec = transaction.run(|spec| {
         for disk in &mut spec.disks {
@@ -91,10 +92,10 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         Ok(())
     })?;
 
-    // A guest learns of a larger logical volume only now, since a rollback zeroes the new space.
+    // A guest learns of growth by the storage only now, since a rollback zeroes the new space.
     for disk in &spec.disks {
-        let is_logical = disk.chain.volume.as_file().is_none();
-        if is_logical && grows(&old, disk) && is_open(live, disk) {
+        let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
+        if is_grown_by_storage && grows(&old, disk) && is_open(live, disk) {
             warn_if_not_applied(worker, resize_live(worker, id, disk));
         }
     }
@@ -126,12 +127,12 @@ fn warn_if_not_applied(worker: &Worker, result: Result<()>) {
 
 /// Returns whether a disk is larger than it was in the old spec.
 fn grows(old: &VmSpec, disk: &Disk) -> bool {
-    old.disk_at(&disk.path()).is_some_and(|old_disk| old_disk.chain.size < disk.chain.size)
+    old.disk_on(&disk.volume_id()).is_some_and(|old_disk| old_disk.chain.size < disk.chain.size)
 }
 
 /// Returns whether the VM is running with this disk.
 fn is_open(live: Option<&Domain>, disk: &Disk) -> bool {
-    live.is_some_and(|live| live.sources.contains(&disk.path()))
+    live.is_some_and(|live| live.uses(disk))
 }
 
 /// Grows a disk to its planned size, and records the size that it has actually got.
@@ -139,7 +140,7 @@ fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>)
     worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
     // QEMU refuses to resize an image with a bitmap that a crash has invalidated.
     DiskEditor::new(worker, id)?.remove_bitmaps(disk, |_| true)?;
-    if disk.chain.volume.as_file().is_some() && is_open(live, disk) {
+    if disk.capabilities().live_growth == LiveGrowth::ByQemu && is_open(live, disk) {
         resize_live(worker, id, disk)?;
     } else {
         volumes::grow(worker, &disk.chain)?;
@@ -149,7 +150,7 @@ fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>)
 }
 
 fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
-    worker.hypervisor.resize_disk(id, &disk.path(), disk.chain.size.0)
+    worker.hypervisor.resize_disk(id, &disk.source(), disk.chain.size.0)
 }
 
 /// Gives the running VM the spec's CD. Ejects it again if QEMU has opened an unexpected file.

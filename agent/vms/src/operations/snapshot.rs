@@ -165,7 +165,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
         return Ok(spec.to_details());
     }
 
-    for disk in vm.used_disks().filter(|disk| saved.disk_at(&disk.path()).is_none()) {
+    for disk in vm.used_disks().filter(|disk| saved.disk_on(&disk.volume_id()).is_none()) {
         worker.channel.warn(format_args!(
             "{} is not in the snapshot, so it is detached and keeps its data",
             disk.name()

@@ -1,9 +1,10 @@
 //! The snapshots that a VM has, what peerage has saved with each, and which kinds it can get.
 
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
-use peerage_guest::vm::{Firmware, ImageFormat, SnapshotName, VmId};
+use peerage_guest::vm::{Firmware, SnapshotName, VmId};
 use peerage_vm::snapshot::parse_snapshot;
 use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +101,8 @@ fn check_available(vm: &Vm, count: usize) -> Result<()> {
              VM first"
         );
     }
-    if let Some(disk) = vm.used_disks().find(|disk| !is_qcow2_file(disk)) {
+    let lacks_snapshots = |disk: &&Disk| disk.capabilities().snapshots == SnapshotMethod::None;
+    if let Some(disk) = vm.used_disks().find(lacks_snapshots) {
         fail!(
             Refused,
             "{} is not a qcow2 file, so it cannot have snapshots: make a backup instead",
@@ -117,8 +119,4 @@ fn check_available(vm: &Vm, count: usize) -> Result<()> {
         );
     }
     Ok(())
-}
-
-fn is_qcow2_file(disk: &Disk) -> bool {
-    disk.chain.format == ImageFormat::Qcow2 && disk.chain.volume.as_file().is_some()
 }

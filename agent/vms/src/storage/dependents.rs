@@ -154,7 +154,7 @@ fn check_other_records(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
         }
         let Some(record) = worker.state.read(&id)? else { continue };
         for spec in record.specs() {
-            if let Some(disk) = volumes.iter().find_map(|volume| spec.disk_at(&volume.path())) {
+            if let Some(disk) = volumes.iter().find_map(|volume| spec.disk_on(&volume.id())) {
                 fail!(
                     Refused,
                     "{} is {} of the VM {}: release it there with --remove-disk and --keep-disks",
@@ -181,7 +181,7 @@ fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
             let domain = Domain::parse(xml)?;
             let real_sources = if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
             for volume in volumes {
-                let path = volume.path();
+                let path = volume.source().name();
                 let is_used = domain.sources.contains(&path)
                     || fs::canonicalize(&path).is_ok_and(|real| real_sources.contains(&real));
                 if is_used {

@@ -83,16 +83,10 @@ pub(crate) fn create(volume: &LogicalVolume, size: ByteSize) -> Result<()> {
 }
 
 /// Creates a thin snapshot, which does not depend on its origin.
-pub(crate) fn snapshot(volume: &LogicalVolume, origin: &LogicalVolume) -> Result<()> {
-    run(&[
-        "lvcreate",
-        "--snapshot",
-        "--setactivationskip=n",
-        "--name",
-        &volume.name,
-        &full_name(origin),
-    ])
-    .map(drop)
+pub(crate) fn snapshot(volume: &LogicalVolume, origin_name: &str) -> Result<()> {
+    let origin = format!("{}/{origin_name}", volume.group);
+    run(&["lvcreate", "--snapshot", "--setactivationskip=n", "--name", &volume.name, &origin])
+        .map(drop)
 }
 
 pub(crate) fn extend(volume: &LogicalVolume, size: ByteSize) -> Result<()> {

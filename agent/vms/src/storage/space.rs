@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use peerage_guest::vm::ByteSize;
 use peerage_vm::plan::{Fill, Plan};
 use peerage_vm::spec::{Chain, StorageDir, VmSpec, Volume};
+use peerage_vm::storage::Allocation;
 use peerage_vm::{Result, fail};
 
 use super::qemu_img::QemuImg;
@@ -47,7 +48,7 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
     for disk in &plan.spec.disks {
         let Chain { volume, size, .. } = &disk.chain;
         let growth = if let Some(old) = old
-            && let Some(old_disk) = old.disk_at(&disk.path())
+            && let Some(old_disk) = old.disk_on(&disk.volume_id())
         {
             size.0 - old_disk.chain.size.0
         } else {
@@ -58,7 +59,7 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
         }
 
         // Only a thick volume takes all of its space at once.
-        let is_thick = matches!(volume, Volume::Logical(logical) if logical.pool.is_none());
+        let is_thick = volume.capabilities().allocation == Allocation::Thick;
         let fill = plan.fills.iter().find(|(index, _)| *index == disk.index);
         let needed = if is_thick {
             growth

@@ -56,7 +56,7 @@ pub(crate) fn create(
         }
         Volume::Logical(volume) => {
             if let Fill::Snapshot(origin) = fill {
-                lvm::snapshot(volume, origin)?;
+                lvm::snapshot(volume, &origin.name)?;
             } else {
                 lvm::create(volume, chain.size)?;
                 zero_from(worker, &chain.volume, 0, true)?;
@@ -101,8 +101,8 @@ pub(crate) fn remove(volume: &Volume) -> Result<()> {
 pub(crate) fn unzeroed<'s>(spec: &'s VmSpec, uncommitted: &VmSpec) -> Vec<&'s Disk> {
     let mut disks = Vec::new();
     for disk in &spec.disks {
-        if is_thick(&disk.chain.volume)
-            && let Some(planned) = uncommitted.disk_at(&disk.path())
+        if disk.capabilities().needs_zeroing
+            && let Some(planned) = uncommitted.disk_on(&disk.volume_id())
             && planned.chain.size > disk.chain.size
         {
             disks.push(disk);
@@ -118,7 +118,7 @@ pub(crate) fn zero_from(
     start: u64,
     is_cancellable: bool,
 ) -> Result<()> {
-    if !is_thick(volume) {
+    if !volume.capabilities().needs_zeroing {
         return Ok(());
     }
     let mut device = open_volume(volume, OFlags::RDWR)?;
@@ -159,10 +159,6 @@ fn disable_copy_on_write(empty: &File) {
 
 fn is_on_btrfs(file: &File) -> bool {
     fstatfs(file).is_ok_and(|file_system| file_system.f_type as u32 == BTRFS_MAGIC)
-}
-
-fn is_thick(volume: &Volume) -> bool {
-    matches!(volume, Volume::Logical(logical) if logical.pool.is_none())
 }
 
 /// Lets QEMU use a VM's disks. Those of a template become read-only.

@@ -6,18 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::{
-    ByteSize, CheckKind, Firmware, ImageFormat, ImageRef, MigrationCheck, MigrationChecks,
-    MigrationId, VmId,
+    ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck, MigrationChecks, MigrationId, VmId,
 };
 use peerage_model::guests::mac;
 use serde::{Deserialize, Serialize};
 
 use crate::paths::{is_firmware_path, is_plain_path};
-use crate::plan::{DISKS_MAX, NICS_MAX, PlanHost};
+use crate::plan::{DISKS_MAX, ImageFile, NICS_MAX, PlanHost};
 use crate::spec::{
-    Base, Chain, DEFAULT_MTU, DISK_BUSES, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS,
-    VmSpec, Volume,
+    Chain, DEFAULT_MTU, DISK_BUSES, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS, VmSpec,
+    Volume,
 };
+use crate::storage::Allocation;
 use crate::{Result, fail};
 
 /// A VM, as its source describes it.
@@ -132,20 +132,6 @@ fn running_spec(offered: &VmSpec, checked: &VmSpec) -> VmSpec {
 
 fn has_attached_disk(spec: &VmSpec, index: u8) -> bool {
     spec.attached_disks().any(|disk| disk.index == index)
-}
-
-/// Returns the file of a shared disk as the target sees it, given the disk's usual volume there.
-/// Returns `None` if the offered volume is not a file with one of the usual names.
-fn shared_file(usual: &Volume, offered: &Volume) -> Option<FileRef> {
-    let offered = offered.as_file()?;
-    for alternative in usual.alternatives() {
-        if let Volume::File(candidate) = alternative
-            && candidate.file == offered.file
-        {
-            return Some(candidate);
-        }
-    }
-    None
 }
 
 /// Formats an [`Offer::qemu_version`].
@@ -419,13 +405,13 @@ impl Planner<'_> {
                  it with `peerage guest set --iso none`"
             );
         };
-        *cd = image.volume.as_file().cloned();
+        *cd = Some(image.file);
         self.push(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
         Ok(())
     }
 
     /// Returns the target's CD image with this label, if it has the same size as the source's.
-    fn find_cd_image(&self, label: &str) -> Option<Chain> {
+    fn find_cd_image(&self, label: &str) -> Option<ImageFile> {
         let reference: ImageRef = label.parse().ok()?;
         if !reference.name().is_iso() {
             return None;
@@ -466,8 +452,9 @@ impl Planner<'_> {
         let volume = self.host.disk_volume(&storage, &spec.id, disk.index)?;
         if source_storage == Some(&storage) && self.host.sees_probe(&storage) {
             // An adopted disk has another name, and is copied to the usual one.
-            if let Some(file) = shared_file(&volume, &disk.chain.volume) {
-                return self.share_disk(disk, file, &storage);
+            let shared = volume.alternatives().find_map(|usual| usual.shared_chain(&disk.chain));
+            if let Some(chain) = shared {
+                return self.share_disk(disk, chain, &storage);
             }
         } else if self.offer.storage.is_none() && self.host.is_marked_shared(&storage) {
             fail!(
@@ -480,21 +467,14 @@ impl Planner<'_> {
         self.copy_disk(disk, &storage)
     }
 
-    /// Keeps a disk on a storage that both nodes share. `file` is its file on the target.
-    fn share_disk(&mut self, disk: &mut Disk, file: FileRef, storage: &str) -> Result<()> {
+    /// Keeps a disk on a storage that both nodes share. `chain` is its chain on the target.
+    fn share_disk(&mut self, disk: &mut Disk, chain: Chain, storage: &str) -> Result<()> {
         let name = disk.name();
         if !disk.chain.bases.iter().all(|base| is_plain_path(&base.file.file)) {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
 
-        let bases = disk
-            .chain
-            .bases
-            .iter()
-            .map(|base| Base { file: file.dir.file(&base.file.file), ..base.clone() })
-            .collect();
-        let volume = Volume::File(file);
-        disk.chain = Chain { volume, format: ImageFormat::Qcow2, size: disk.chain.size, bases };
+        disk.chain = chain;
         self.host.verify(&disk.chain)?;
 
         let source_user = self.offer.qemu_user;
@@ -546,10 +526,11 @@ impl Planner<'_> {
             );
         }
 
-        let is_fully_allocated = match &volume {
-            // A mirror writes the zeros too, which a thin pool allocates.
-            Volume::Logical(logical) => is_mirrored || logical.pool.is_none(),
-            Volume::File(_) => false,
+        let is_fully_allocated = match volume.capabilities().allocation {
+            Allocation::Sparse => false,
+            // A mirror writes the zeros too.
+            Allocation::Thin => is_mirrored,
+            Allocation::Thick => true,
         };
         let bytes = match allocated.get(&disk.index) {
             Some(&allocated_bytes) if !is_fully_allocated => size.0.min(allocated_bytes),
@@ -577,7 +558,7 @@ impl Planner<'_> {
             );
         }
 
-        let format = if volume.as_file().is_some() { ImageFormat::Qcow2 } else { ImageFormat::Raw };
+        let format = volume.capabilities().format;
         disk.chain = Chain { volume, format, size, bases: Vec::new() };
         self.copied.insert(disk.index);
         Ok(())

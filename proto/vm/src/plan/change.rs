@@ -109,7 +109,7 @@ fn change_disks(
     for disk in &changes.remove_disks {
         let removed = &old.disks[disk_position(old, disk)?];
         draft.spec.disks.retain(|other| other.index != removed.index);
-        if live.is_some_and(|live| live.sources.contains(&removed.path())) {
+        if live.is_some_and(|live| live.uses(removed)) {
             draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
             draft.warnings.push(format!(
                 "{disk} is in use, so it is detached and keeps its data: \

@@ -4,7 +4,7 @@ use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, Vm
 
 use super::draft::{DiskContent, Draft, Plan, PlanHost};
 use crate::cloud_init::CloudInit;
-use crate::spec::{Disk, Nic, VmSpec, Volume};
+use crate::spec::{Disk, Nic, VmSpec};
 use crate::{Result, fail};
 
 /// Plans a clone of a stopped VM.
@@ -17,8 +17,9 @@ pub fn plan_clone(
     name: &VmName,
     options: &CloneOptions,
 ) -> Result<Plan> {
-    let can_link =
-        source.template && options.storage.is_none() && !source.attached_disks().any(is_thick);
+    let can_link = source.template
+        && options.storage.is_none()
+        && source.attached_disks().all(|disk| disk.capabilities().has_linked_clones);
     let is_linked = options.linked.unwrap_or(can_link);
     if is_linked && !source.template {
         fail!(
@@ -67,11 +68,6 @@ pub fn plan_clone(
     }
     add_warnings(&mut draft, source, options);
     draft.finish()
-}
-
-/// Returns whether a disk is a logical volume outside a thin pool. Such a disk cannot be linked to.
-fn is_thick(disk: &Disk) -> bool {
-    matches!(&disk.chain.volume, Volume::Logical(volume) if volume.pool.is_none())
 }
 
 fn add_warnings(draft: &mut Draft<'_>, source: &VmSpec, options: &CloneOptions) {

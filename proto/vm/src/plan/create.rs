@@ -74,7 +74,7 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
         Some(image) if image.name().is_iso() => {
             fail!(Invalid, "{image} is a CD image: use it with --iso")
         }
-        Some(image) => Some(draft.host.image(image)?),
+        Some(image) => Some(draft.host.image(image)?.into_chain()),
         None if options.linked => {
             fail!(Invalid, "a linked disk needs an image: name one with --image")
         }

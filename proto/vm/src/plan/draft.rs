@@ -11,9 +11,10 @@ use peerage_model::guests::mac;
 use crate::capabilities::{Capabilities, Limits};
 use crate::cloud_init::CloudInit;
 use crate::spec::{
-    Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, LogicalVolume, Nic, PciAddress,
-    VLAN_TAGS, VmSpec, Volume,
+    Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VLAN_TAGS, VmSpec,
+    Volume,
 };
+use crate::storage::{CloneLink, VolumeId};
 use crate::{Result, fail};
 
 /// Maximum number of disks of a VM.
@@ -52,7 +53,7 @@ pub trait PlanHost {
     /// Returns the volume that a new disk would get. It does not exist yet.
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
     /// Looks up an image, and inspects it.
-    fn image(&self, image: &ImageRef) -> Result<Chain>;
+    fn image(&self, image: &ImageRef) -> Result<ImageFile>;
     /// Returns the [fingerprint](Base::fingerprint) of a file.
     fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64>;
 }
@@ -66,6 +67,24 @@ pub struct Bridge {
     pub is_vlan_aware: bool,
 }
 
+/// A disk image or a CD image.
+#[derive(Debug, Clone)]
+pub struct ImageFile {
+    /// Its file.
+    pub file: FileRef,
+    /// Its format.
+    pub format: ImageFormat,
+    /// The size that a guest sees.
+    pub size: ByteSize,
+}
+
+impl ImageFile {
+    pub(super) fn into_chain(self) -> Chain {
+        let Self { file, format, size } = self;
+        Chain { volume: Volume::File(file), format, size, bases: Vec::new() }
+    }
+}
+
 /// What a new volume starts with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fill {
@@ -73,8 +92,8 @@ pub enum Fill {
     Empty,
     /// A copy of this data.
     Copy(Chain),
-    /// A snapshot of this thin volume.
-    Snapshot(LogicalVolume),
+    /// A snapshot of this volume, which has the new volume's location.
+    Snapshot(VolumeId),
 }
 
 /// The spec that an operation leads to.
@@ -185,7 +204,7 @@ impl<'h> Draft<'h> {
                 "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
             );
         }
-        self.spec.cd = self.host.image(image)?.volume.as_file().cloned();
+        self.spec.cd = Some(self.host.image(image)?.file);
         Ok(())
     }
 
@@ -314,7 +333,7 @@ impl<'h> Draft<'h> {
             DiskContent::CopyOf(source) => (Fill::Copy(source.clone()), Vec::new()),
         };
         self.fills.push((index, fill));
-        let format = if volume.as_file().is_some() { ImageFormat::Qcow2 } else { ImageFormat::Raw };
+        let format = volume.capabilities().format;
         Ok(Chain { volume, format, size, bases })
     }
 
@@ -323,8 +342,8 @@ impl<'h> Draft<'h> {
         if source.bases.len() >= BASES_MAX {
             fail!(Refused, "a disk can have at most {BASES_MAX} backing files: make a full clone");
         }
-        match (volume, &source.volume) {
-            (Volume::File(overlay), Volume::File(file)) if overlay.dir.root == file.dir.root => {
+        match volume.link_to(&source.volume) {
+            Some(CloneLink::Overlay(file)) => {
                 let base = Base {
                     file: file.clone(),
                     format: source.format,
@@ -334,12 +353,8 @@ impl<'h> Draft<'h> {
                 bases.extend_from_slice(&source.bases);
                 Ok((Fill::Empty, bases))
             }
-            (Volume::Logical(snapshot), Volume::Logical(origin))
-                if share_thin_pool(snapshot, origin) =>
-            {
-                Ok((Fill::Snapshot(origin.clone()), Vec::new()))
-            }
-            _ => fail!(
+            Some(CloneLink::Native) => Ok((Fill::Snapshot(source.volume.id()), Vec::new())),
+            None => fail!(
                 Refused,
                 "a linked disk must be on the storage of its source, which cannot have the type \
                  lvm: make a full copy instead"
@@ -429,10 +444,6 @@ impl<'h> Draft<'h> {
         let slots = SLOTS.skip(position.into()).chain(SLOTS);
         slots.map(|slot| [0, slot, 0]).find(|address| !used.contains(address))
     }
-}
-
-fn share_thin_pool(a: &LogicalVolume, b: &LogicalVolume) -> bool {
-    a.pool.is_some() && a.group == b.group && a.pool == b.pool
 }
 
 /// Returns whether a MAC address or prefix is unicast, and does not start with `fe`. libvirt gives

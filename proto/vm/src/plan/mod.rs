@@ -10,5 +10,5 @@ mod restore;
 pub use change::plan_change;
 pub use clone::plan_clone;
 pub use create::plan_creation;
-pub use draft::{Bridge, DISKS_MAX, EMULATION_WARNING, Fill, NICS_MAX, Plan, PlanHost};
+pub use draft::{Bridge, DISKS_MAX, EMULATION_WARNING, Fill, ImageFile, NICS_MAX, Plan, PlanHost};
 pub use restore::{RestoreSource, plan_restore};

@@ -91,7 +91,7 @@ impl ArrivalHost for Target {
     }
 
     fn capacity(&self, volume: &Volume) -> Result<Capacity> {
-        let granularity = if volume.as_file().is_some() { 512 } else { 4 << 20 };
+        let granularity = if matches!(volume, Volume::File(_)) { 512 } else { 4 << 20 };
         Ok(Capacity { free: self.free_space.0, granularity })
     }
 

@@ -8,9 +8,9 @@ use serde_json::{Value, from_value, json};
 
 use crate::capabilities::{Capabilities, Limits, QemuUser};
 use crate::domain::Domain;
-use crate::plan::{Bridge, Plan, PlanHost, plan_change, plan_clone, plan_creation};
+use crate::plan::{Bridge, ImageFile, Plan, PlanHost, plan_change, plan_clone, plan_creation};
 use crate::render::domain_xml;
-use crate::spec::{Chain, FileRef, LogicalVolume, StorageDir, VmSpec, Volume};
+use crate::spec::{FileRef, LogicalVolume, StorageDir, VmSpec, Volume};
 use crate::{Result, fail};
 
 pub(super) struct TestHost(pub(super) Capabilities, Cell<u128>);
@@ -96,13 +96,13 @@ impl PlanHost for TestHost {
                 pool,
                 name,
             }),
-            _ => file(storage, &format!("images/{vm}/disk{index}.qcow2")),
+            _ => Volume::File(file(storage, &format!("images/{vm}/disk{index}.qcow2"))),
         })
     }
 
-    fn image(&self, image: &ImageRef) -> Result<Chain> {
-        let volume = file(image.storage(), &format!("import/{}", image.name()));
-        Ok(Chain { volume, format: ImageFormat::Qcow2, size: ByteSize::gib(40), bases: Vec::new() })
+    fn image(&self, image: &ImageRef) -> Result<ImageFile> {
+        let file = file(image.storage(), &format!("import/{}", image.name()));
+        Ok(ImageFile { file, format: ImageFormat::Qcow2, size: ByteSize::gib(40) })
     }
 
     fn fingerprint(&self, _: &FileRef, _: ImageFormat) -> Result<u64> {
@@ -110,15 +110,9 @@ impl PlanHost for TestHost {
     }
 }
 
-fn file(storage: &str, file: &str) -> Volume {
-    Volume::File(
-        StorageDir {
-            storage: Some(storage.into()),
-            root: format!("/mnt/{storage}"),
-            mount_point: None,
-        }
-        .file(file),
-    )
+fn file(storage: &str, file: &str) -> FileRef {
+    StorageDir { storage: Some(storage.into()), root: format!("/mnt/{storage}"), mount_point: None }
+        .file(file)
 }
 
 pub(super) fn domain(spec: &VmSpec) -> Domain {

@@ -1,0 +1,236 @@
+//! What differs between the kinds of volume, as far as it needs no I/O: their capabilities, their
+//! identity, and how QEMU reaches them. The worker's storage drivers have the rest.
+//!
+//! Every match on a volume is exhaustive, so that a new kind has to answer each question.
+
+use peerage_guest::vm::ImageFormat;
+
+use crate::spec::{Base, Chain, Disk, FileRef, LogicalVolume, VmSpec, Volume};
+
+/// What a storage can do with its volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StorageCapabilities {
+    /// The format of a new volume.
+    pub format: ImageFormat,
+    /// How a volume in that format holds snapshots.
+    pub snapshots: SnapshotMethod,
+    /// Whether a new volume can share its data with an existing one.
+    pub has_linked_clones: bool,
+    /// When a volume takes its space.
+    pub allocation: Allocation,
+    /// Whether new space can still hold the data of deleted volumes.
+    pub needs_zeroing: bool,
+    /// What grows a volume that QEMU has open.
+    pub live_growth: LiveGrowth,
+}
+
+/// How a volume holds snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotMethod {
+    /// It cannot have any.
+    None,
+    /// Inside its qcow2 image.
+    Qcow2,
+}
+
+/// When a volume takes its space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Allocation {
+    /// When data is written. The zeros that a mirror writes take none.
+    Sparse,
+    /// When anything is written, even zeros.
+    Thin,
+    /// When it is created or grown.
+    Thick,
+}
+
+/// What grows a volume that QEMU has open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LiveGrowth {
+    /// QEMU grows the volume.
+    ByQemu,
+    /// The storage grows the volume, and QEMU is notified afterwards.
+    ByStorage,
+}
+
+/// The identity of a volume on one host: two volumes have the same data if their IDs are equal.
+///
+/// It names the storage by its location, and never by its ID in the settings. Two storages can have
+/// one directory, a storage can be renamed or get another path, and an adopted disk may have no
+/// storage. A volume with two IDs would be deleted under one while a VM uses it under the other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeId {
+    /// What contains the volume.
+    pub location: VolumeLocation,
+    /// The volume's name there.
+    pub name: String,
+}
+
+/// A part of a storage in which the names of volumes are unique.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum VolumeLocation {
+    /// The directory that directly contains a file. It is not the storage's root, because one
+    /// storage can be inside another.
+    Directory(String),
+    /// A volume group, with all of its thin pools.
+    VolumeGroup(String),
+}
+
+/// How libvirt and QEMU's tools reach the data of a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DiskSource {
+    /// Through a regular file.
+    File(FileRef),
+    /// Through the block device with this path.
+    Block(String),
+}
+
+/// How a linked clone shares the data of its source.
+pub(crate) enum CloneLink<'v> {
+    /// It is a qcow2 overlay on this file.
+    Overlay(&'v FileRef),
+    /// It is a snapshot that the storage takes.
+    Native,
+}
+
+impl DiskSource {
+    /// Returns the name by which a domain's XML and libvirt's calls refer to it.
+    pub fn name(&self) -> String {
+        match self {
+            Self::File(file) => file.path(),
+            Self::Block(path) => path.clone(),
+        }
+    }
+}
+
+impl Volume {
+    /// Returns what its storage can do.
+    pub fn capabilities(&self) -> StorageCapabilities {
+        match self {
+            Self::File(_) => StorageCapabilities {
+                format: ImageFormat::Qcow2,
+                snapshots: SnapshotMethod::Qcow2,
+                has_linked_clones: true,
+                allocation: Allocation::Sparse,
+                needs_zeroing: false,
+                live_growth: LiveGrowth::ByQemu,
+            },
+            Self::Logical(volume) => volume.capabilities(),
+        }
+    }
+
+    /// Returns its identity.
+    pub fn id(&self) -> VolumeId {
+        match self {
+            Self::File(file) => {
+                let path = file.path();
+                let (directory, name) = path.rsplit_once('/').unwrap_or(("", &path));
+                let location = VolumeLocation::Directory(directory.to_owned());
+                VolumeId { location, name: name.to_owned() }
+            }
+            Self::Logical(volume) => {
+                let location = VolumeLocation::VolumeGroup(volume.group.clone());
+                VolumeId { location, name: volume.name.clone() }
+            }
+        }
+    }
+
+    /// Returns how QEMU reaches it.
+    pub fn source(&self) -> DiskSource {
+        match self {
+            Self::File(file) => DiskSource::File(file.clone()),
+            Self::Logical(volume) => DiskSource::Block(volume.path()),
+        }
+    }
+
+    /// Returns how messages name its storage: by its ID, or else by its location.
+    pub fn storage_label(&self) -> &str {
+        let location = match self {
+            Self::File(file) => &file.dir.root,
+            Self::Logical(volume) => &volume.group,
+        };
+        self.storage().unwrap_or(location)
+    }
+
+    /// Returns how this new volume can share the data of `source`, if it can.
+    pub(crate) fn link_to<'v>(&self, source: &'v Self) -> Option<CloneLink<'v>> {
+        if !self.capabilities().has_linked_clones {
+            return None;
+        }
+        match (self, source) {
+            (Self::File(overlay), Self::File(base)) if overlay.dir.root == base.dir.root => {
+                Some(CloneLink::Overlay(base))
+            }
+            (Self::Logical(clone), Self::Logical(origin))
+                if clone.group == origin.group && clone.pool == origin.pool =>
+            {
+                Some(CloneLink::Native)
+            }
+            (Self::File(_) | Self::Logical(_), _) => None,
+        }
+    }
+
+    /// Returns another host's chain on a shared storage as this host sees it, if this volume is on
+    /// top of it. The hosts may mount the storage at different paths.
+    pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
+        let bases = match (self, &offered.volume) {
+            (Self::File(here), Self::File(there)) if here.file == there.file => {
+                let localize =
+                    |base: &Base| Base { file: here.dir.file(&base.file.file), ..base.clone() };
+                offered.bases.iter().map(localize).collect()
+            }
+            (Self::File(_) | Self::Logical(_), _) => return None,
+        };
+        let format = self.capabilities().format;
+        Some(Chain { volume: self.clone(), format, size: offered.size, bases })
+    }
+}
+
+impl LogicalVolume {
+    /// Returns what its thin pool or its volume group can do.
+    pub fn capabilities(&self) -> StorageCapabilities {
+        let is_thin = self.pool.is_some();
+        StorageCapabilities {
+            format: ImageFormat::Raw,
+            snapshots: SnapshotMethod::None,
+            has_linked_clones: is_thin,
+            allocation: if is_thin { Allocation::Thin } else { Allocation::Thick },
+            needs_zeroing: !is_thin,
+            live_growth: LiveGrowth::ByStorage,
+        }
+    }
+}
+
+impl Disk {
+    /// Returns the identity of its volume.
+    pub fn volume_id(&self) -> VolumeId {
+        self.chain.volume.id()
+    }
+
+    /// Returns how QEMU reaches it.
+    pub fn source(&self) -> DiskSource {
+        self.chain.volume.source()
+    }
+
+    /// Returns what its storage can do with it.
+    pub fn capabilities(&self) -> StorageCapabilities {
+        let mut capabilities = self.chain.volume.capabilities();
+        // An adopted file can be raw.
+        if self.chain.format != capabilities.format {
+            capabilities.snapshots = SnapshotMethod::None;
+        }
+        capabilities
+    }
+}
+
+impl VmSpec {
+    /// Returns the disk on a volume.
+    pub fn disk_on(&self, volume: &VolumeId) -> Option<&Disk> {
+        self.disks.iter().find(|disk| disk.volume_id() == *volume)
+    }
+
+    /// Returns the disk whose source has this [name](DiskSource::name) in libvirt.
+    pub fn disk_with_source(&self, name: &str) -> Option<&Disk> {
+        self.disks.iter().find(|disk| disk.source().name() == name)
+    }
+}
