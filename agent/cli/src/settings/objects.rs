@@ -14,7 +14,7 @@ use crate::text::{format_value, or_unknown};
 
 /// A kind of object that has a command of its own.
 #[derive(Debug, Clone, Copy)]
-pub struct ObjectKind {
+pub(crate) struct ObjectKind {
     command: &'static str,
     section: &'static str,
     /// What the help calls one object.
