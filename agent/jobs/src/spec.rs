@@ -1,6 +1,6 @@
 //! The description of a job before it begins.
 
-use peerage_model::access::{AuthMethod, Caller, Verb};
+use peerage_model::access::{AuthMethod, Caller, Privilege};
 use peerage_model::tasks::{Checkpoint, JobState, TaskEntry, TaskRecord};
 
 /// What a job is, and who can cancel it.
@@ -21,7 +21,7 @@ pub(crate) struct CancelRules {
 impl JobSpec {
     /// Describes a job that a holder of `privilege` on the task's subject can cancel. `effect` says
     /// what that does, and what it cannot undo.
-    pub fn cancellable(task: TaskRecord, privilege: Verb, effect: &'static str) -> Self {
+    pub fn cancellable(task: TaskRecord, privilege: Privilege, effect: &'static str) -> Self {
         let mut job = JobState::default();
         job.privilege = privilege.to_string();
         let rules = CancelRules { is_cancellable: true, explanation: effect, owner: None };
@@ -29,7 +29,7 @@ impl JobSpec {
     }
 
     /// Describes a job that cannot be cancelled. `remedy` says what to do instead.
-    pub fn uncancellable(task: TaskRecord, privilege: Verb, remedy: &'static str) -> Self {
+    pub fn uncancellable(task: TaskRecord, privilege: Privilege, remedy: &'static str) -> Self {
         let mut spec = Self::cancellable(task, privilege, remedy);
         spec.rules.is_cancellable = false;
         spec

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::Clock;
-use peerage_model::access::{AuthMethod, Caller, User, Verb};
+use peerage_model::access::{AuthMethod, Caller, Privilege, User};
 use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
 use peerage_node::feed::{Feed, FeedEvent};
 use peerage_node::tasks::{Retention, TaskLog};
@@ -29,7 +29,7 @@ async fn open(folder: &Path) -> (Jobs, TaskLog) {
 
 fn spec() -> JobSpec {
     let task = TaskRecord::new("guest.stop", "web", "guest/lxc/web".to_owned());
-    JobSpec::cancellable(task, Verb::POWER, "it stops")
+    JobSpec::cancellable(task, Privilege::GuestPower, "it stops")
 }
 
 async fn wait_for_end(jobs: &Jobs, id: &str) -> TaskEntry {

@@ -1,15 +1,24 @@
-//! The released names of methods that have been renamed. See `docs/compatibility.md`.
+//! The released forms of functions and methods. See `docs/compatibility.md`.
 
 use peerage_api::guests::Branch;
 use peerage_api::{Item, Operation};
-use peerage_model::access::Caller;
+use peerage_model::access::compat::{Right, decide};
+use peerage_model::access::{Caller, Policy};
 use tokio::sync::watch::Receiver;
 
 use crate::api::{
     Agent, ApiResult, ChangeWatcher, Lazy, List, MetricsSnapshot, Reply, ReplyShape, Serve, Target,
-    VisibilityFilter,
+    VisibilityFilter, require_allowed,
 };
 use crate::http::Socket;
+
+/// Checks that the caller has a privilege.
+///
+/// # Errors
+/// [`peerage_api::ErrorCode::Forbidden`], naming the missing privilege and how to get it.
+pub fn authorize(policy: &Policy, caller: &Caller, right: Right<'_>) -> ApiResult<()> {
+    require_allowed(decide(policy, caller, right))
+}
 
 #[doc(hidden)]
 impl Agent {

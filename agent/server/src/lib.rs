@@ -2,6 +2,6 @@
 //! health and metrics endpoints ([`monitoring`]).
 
 pub mod api;
-mod compat;
+pub mod compat;
 pub mod http;
 pub mod monitoring;

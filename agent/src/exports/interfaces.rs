@@ -5,20 +5,23 @@ pub mod api {
     pub use peerage_server::api::{
         Agent, AgentServices, ApiResult, Calls, ChangeWatcher, FeedEvent, FileDownload, ItemStream,
         Lazy, List, MetricsSnapshot, NodeOutline, NotReadyError, OtherNode, Reply, ReplyShape,
-        Serve, StreamLimits, StreamStep, Target, VisibilityFilter, WebStatus, authorize,
-        authorize_operation, backup_error, describe_section, inspect_backup, list_missing_secrets,
-        node_error, query_backup,
+        Serve, StreamLimits, StreamStep, Target, VisibilityFilter, WebStatus, authorize_operation,
+        backup_error, describe_section, inspect_backup, list_missing_secrets, node_error,
+        query_backup,
     };
+    pub use peerage_server::compat::authorize;
 
     #[doc(hidden)]
     pub use peerage_server::api::{
         ApiResult as Answer, ChangeWatcher as News, FeedEvent as Happening,
         FileDownload as FileSent, ItemStream as Items, Lazy as Due, MetricsSnapshot as Figures,
         NotReadyError as Unready, ReplyShape as Form, StreamLimits as End, StreamStep as Step,
-        VisibilityFilter as Sight, WebStatus as WebStanding, authorize as admit,
+        VisibilityFilter as Sight, WebStatus as WebStanding,
         authorize_operation as admit_operation, backup_error as not_read,
         inspect_backup as look_at_kept, node_error as not_turned, query_backup as ask_kept,
     };
+    #[doc(hidden)]
+    pub use peerage_server::compat::authorize as admit;
 }
 
 /// The command-line interface: parses arguments, calls the agent and prints the result.

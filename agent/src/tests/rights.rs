@@ -4,7 +4,7 @@
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use peerage_proto::access::{Resource, Verb};
+use peerage_proto::access::Resource;
 use peerage_proto::api::{Kind, Operation, Shape, operations};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -233,20 +233,20 @@ enum CallerKind {
 
 impl CallerKind {
     /// Returns whether this caller has a privilege on a path.
-    fn has_privilege(self, verb: &str, path: &str) -> bool {
-        let audits = verb.ends_with(".audit");
-        let is_key = verb == "access.keys" || verb == "access.audit";
+    fn has_privilege(self, privilege: &str, path: &str) -> bool {
+        let audits = privilege.ends_with(".audit");
+        let is_key = privilege == "access.keys" || privilege == "access.audit";
         let own = path == "own" || (path == "any" && is_key);
         match self {
             Self::Administrator => true,
             // SettingsEditor does not grant this privilege, but denies it.
-            _ if verb == "settings.images" => false,
-            Self::SettingsDenied => !verb.starts_with("settings."),
+            _ if privilege == "settings.images" => false,
+            Self::SettingsDenied => !privilege.starts_with("settings."),
             Self::Auditor | Self::UnprivilegedProcess => audits || (own && is_key),
             Self::Reader => audits,
             Self::Editor => {
                 let part = path == "any" || path.starts_with("/settings/storages");
-                (verb.starts_with("settings.") && part) || (own && is_key)
+                (privilege.starts_with("settings.") && part) || (own && is_key)
             }
             Self::WithoutGrants => own && is_key,
         }
@@ -262,10 +262,11 @@ fn each_operation_requires_its_documented_privilege() {
             let path = <$operation>::PATH;
             let row = rows.iter().position(|row| (row.0, row.1) == (method, path));
             let row = row.unwrap_or_else(|| panic!("{method} {path} has no row in REQUIRED_PRIVILEGES"));
-            let (_, _, verb, on) = rows.remove(row);
+            let (_, _, privilege, on) = rows.remove(row);
             let operation = example_request::<$operation>(&Examples::default());
-            assert_eq!(<$operation>::VERB.to_string(), verb, "{method} {path}");
-            assert_eq!(operation.right().verb, <$operation>::VERB);
+            assert_eq!(<$operation>::PRIVILEGE.to_string(), privilege, "{method} {path}");
+            assert_eq!(operation.requirement().privilege, <$operation>::PRIVILEGE);
+            assert_eq!(operation.right().verb, <$operation>::PRIVILEGE.to_verb());
             let is = match operation.resource() {
                 Resource::Anywhere => on == "any",
                 Resource::Own => on == "own",
@@ -354,7 +355,7 @@ async fn check_permission_matrix(with_local_user: bool) {
     }
     second.wait_for_access_sync(&first).await;
     let mut request_count = 0;
-    for (method, path, verb, on) in REQUIRED_PRIVILEGES {
+    for (method, path, privilege, on) in REQUIRED_PRIVILEGES {
         // Streaming operations get an invalid query, so that they return right after the permission
         // check instead of staying open.
         let query = match *path {
@@ -372,7 +373,7 @@ async fn check_permission_matrix(with_local_user: bool) {
         let expect = |who: CallerKind, reply: &Reply, way: &str| {
             // Any status other than 403 counts as allowed. Most allowed requests fail with 400, but
             // the request for a sign-in link has no field that could be malformed.
-            let may = who.has_privilege(verb, on);
+            let may = who.has_privilege(privilege, on);
             // This needs every privilege, and has no body that could be rejected first.
             if who == CallerKind::SettingsDenied
                 && (*method, &*path) == ("DELETE", "backup-schedule")
@@ -384,7 +385,7 @@ async fn check_permission_matrix(with_local_user: bool) {
                 let error = reply.json();
                 assert_eq!(error["code"], "forbidden");
                 let message = error["message"].as_str().unwrap();
-                assert!(message.contains(verb), "{message}");
+                assert!(message.contains(privilege), "{message}");
                 assert!(error["hint"].as_str().unwrap().len() > 5, "{error}");
             }
         };
@@ -456,14 +457,6 @@ async fn encrypted_backup_needs_every_privilege() {
     assert_eq!(status("backup/encrypted?passphrase=violet", &whole, "{}").await, 400);
     agent.run_cli_ok("grant add --to user:ada --role Operator --path /nodes --forbid").await;
     assert_eq!(status("backup/encrypted", &whole, body).await, 403);
-}
-
-/// Every privilege that an operation requires can be granted.
-#[test]
-fn required_privileges_are_grantable() {
-    for (_, path, verb, _) in REQUIRED_PRIVILEGES {
-        assert!(verb.parse::<Verb>().is_ok(), "{path}");
-    }
 }
 
 /// Returns the path with a value in place of each parameter.

@@ -7,7 +7,7 @@ use peerage_api::ApiError;
 use peerage_api::access::{
     CallerInfo, ChangePassword, EndSession, GetSelf, ListSessions, ListTokens, Session,
 };
-use peerage_model::access::{RealmType, Verb};
+use peerage_model::access::{Privilege, RealmType};
 use serde::Deserialize;
 
 use super::page::{Width, render_field, render_panel, with_error_status};
@@ -133,7 +133,7 @@ fn privileges_table(view: &View, myself: &CallerInfo) -> Markup {
     html! {
         @if myself.rights.is_empty() {
             p { (labels.nothing) }
-        } @else if all && myself.rights.len() == Verb::all().count() {
+        } @else if all && myself.rights.len() == Privilege::all().count() {
             p { (labels.all_everywhere) span { (view.render_phrase(first)) } (view.messages().shell.stop) }
         } @else {
             table.cards {

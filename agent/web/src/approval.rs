@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::approvals::{ApproveDestination, ListPendingApprovals};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::settings::document_url;
@@ -22,9 +22,9 @@ pub(super) async fn render_approval_notice(view: &View, path: &str) -> Markup {
     };
     let labels = &view.messages().settings;
     let can_write =
-        view.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none();
-    let can_approve = can_write
-        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Anywhere)).is_none();
+        view.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none();
+    let can_approve =
+        can_write && view.denial_reason(Privilege::SecretsAudit.on(Resource::Anywhere)).is_none();
     html! {
         div.notice.warned {
             i.g.conflict aria-hidden="true" {}

@@ -72,7 +72,7 @@ fn render_download_panel(view: &View, error: Option<&ApiError>) -> Markup {
         form.panel #backup method="post" action=(PATH) {
             header { h2 { (labels.backup_save) } }
             @if let Some(error) = error { div.body { (view.render_error(error)) } }
-            @match view.render_denied_notice(MakeBackup::default().right()) {
+            @match view.render_denied_notice(MakeBackup::default().requirement()) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body { p.soft { (labels.backup_means) (view.messages().forms.space) (with_inline_code(labels.backup_restores)) } }

@@ -110,7 +110,7 @@ pub(super) async fn render_panels(
     html! {
         @if let Some(error) = error { (view.render_error(error)) }
         (render_status(view, scheduled.as_ref(), error.is_none()))
-        @match view.render_denied_notice(ConfigureBackups::default().right()) {
+        @match view.render_denied_notice(ConfigureBackups::default().requirement()) {
             Some(denied) => (denied),
             None => (render_form(view, &form, scheduled.is_some()).await),
         }

@@ -7,7 +7,7 @@ use peerage_api::Operation;
 use peerage_api::invites::ListInvites;
 use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::node::RenameDataCenter;
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::menu::{JOIN_INFORMATION, Page};
 use super::nodes::{NodeListQuery, render_node_list};
@@ -42,7 +42,7 @@ pub(super) async fn show_cluster(view: View, Query(query): Query<NodeListQuery>)
 
 async fn render_information_panel(view: &View) -> Markup {
     let labels = &view.messages().cluster;
-    let may_invite = view.denial_reason(Verb::INVITE.on(Resource::Root)).is_none();
+    let may_invite = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
     let invites = view.call(ListInvites {}).await.ok();
     let active =
         invites.map(|invites| invites.all().iter().filter(|invite| invite.state == "open").count());
@@ -55,7 +55,7 @@ async fn render_information_panel(view: &View) -> Markup {
                     dt { (labels.name) }
                     dd {
                         b { (view.cluster_name()) }
-                        @if view.denial_reason(RenameDataCenter::VERB.on(Resource::Root)).is_none() { " " a.aside href="/rename" { (view.messages().nodes.rename) } }
+                        @if view.denial_reason(RenameDataCenter::PRIVILEGE.on(Resource::Root)).is_none() { " " a.aside href="/rename" { (view.messages().nodes.rename) } }
                     }
                     @if let Some(datacenter) = view.status().and_then(|status| status.datacenter.as_ref()) {
                         dt { (labels.id) } dd { code { (short_id(&datacenter.id)) } }

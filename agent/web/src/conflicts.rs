@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
 use peerage_api::{ApiError, ErrorCode, values};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
@@ -99,8 +99,7 @@ async fn render_conflicts_page(
 fn render_conflict_panel(view: &View, conflict: &Conflict, choice: &ConflictForm) -> Markup {
     let labels = &view.messages().settings;
     let Conflict { path, field, winner, losers } = conflict;
-    let may_not =
-        view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let may_not = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
     let id = format!("{path} {field}");
     let typed = (choice.path == *path && choice.field == *field).then_some(&choice.value);
     html! {

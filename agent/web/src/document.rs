@@ -12,7 +12,7 @@ use peerage_api::settings::{Fields, SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span};
 use peerage_crdt::Field;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::{Section, TYPE, is_secret};
 use peerage_server::api::ApiResult;
 use peerage_types::sealing::is_sealed;
@@ -196,8 +196,7 @@ async fn render_document_page(
     notice: &Markup,
 ) -> Response {
     let labels = &view.messages().settings;
-    let may_not =
-        view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path)));
+    let may_not = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path)));
     let contested = view.conflicting_fields(path).await;
     let facts = html! {
         @match document {
@@ -241,7 +240,7 @@ pub(super) fn render_document_buttons(
     let labels = &view.messages().settings;
     let encoded = url_encoded(path, true);
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
-        && view.denial_reason(Verb::audit(Area::Secrets).on(Resource::Setting(path))).is_none();
+        && view.denial_reason(Privilege::SecretsAudit.on(Resource::Setting(path))).is_none();
     html! {
         @if document.is_some() { a.btn href={ "/apply-status/" (encoded) } { (labels.effects) } }
         @if can_reveal { form method="post" action={ "/reveal/" (encoded) } { button.btn { (labels.reveal) } } }

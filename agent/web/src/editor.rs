@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::settings::{SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::{Section, TYPE};
 
 use super::change::{TRY_SECONDS, fetch_document, home_url, redirect_after_write};
@@ -97,9 +97,7 @@ async fn render_new_form(
             render_changes_in_progress(view, load_documents(view, section).await.iter().collect())
                 .await;
     }
-    if let Some(why) =
-        view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere))
-    {
+    if let Some(why) = view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
         return page.render_around(view, &draft, false, &why);
     }
     if draft.type_name.is_none() && !section.types.is_empty() {

@@ -5,7 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::settings::{Fields, GetDocument, GetHistory, HistoryEntry};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
 use peerage_server::api::Lazy;
 use serde::Deserialize;
@@ -153,12 +153,12 @@ async fn render_revert_preview(view: &View, path: &str, entry: &HistoryEntry) ->
             header { h2 { (labels.as_then) } }
             div.body {
                 (render_field_diff(view, path, &current, &restored))
-                @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Setting(path))) {
+                @match view.render_denied_notice(Privilege::SettingsModify.on(Resource::Setting(path))) {
                     Some(why) => (why),
                     None => p.small.soft { (labels.revert_means) },
                 }
             }
-            @if view.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none() {
+            @if view.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none() {
                 form.foot method="post" action={ "/revert/" (url_encoded(path, true)) } {
                     input type="hidden" name="stamp" value=(entry.stamp);
                     button.btn.primary { (labels.revert) }

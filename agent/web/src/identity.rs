@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use peerage_api::ApiError;
 use peerage_api::node::{IdentityReset, ResetIdentity};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::page::{Width, with_error_status};
 use super::view::View;
@@ -34,7 +34,7 @@ fn render_reset_confirmation(view: &View, error: Option<&ApiError>) -> Response 
     let content = html! {
         div.stack {
             @if let Some(error) = error { (view.render_error(error)) }
-            @match view.render_denied_notice(Verb::modify(Area::Node).on(Resource::ThisNode)) {
+            @match view.render_denied_notice(Privilege::NodeModify.on(Resource::ThisNode)) {
                 Some(why) => (why),
                 None => {
                     form.panel method="post" action=(PATH) {

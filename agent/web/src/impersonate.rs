@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, HeaderValue};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{AuthMethod, Caller, Policy, User, Verb, is_allowed_everywhere};
+use peerage_model::access::{AuthMethod, Caller, Policy, Privilege, User, is_allowed_everywhere};
 use peerage_server::api::Agent;
 use peerage_server::http::cookie_value;
 use peerage_services::access::RequestContext;
@@ -45,7 +45,7 @@ pub(super) fn resolve_user_id(policy: &Policy, caller: &Caller, user: &str) -> O
 
 /// Returns whether the caller may impersonate users.
 fn can_impersonate(policy: &Policy, caller: &Caller) -> bool {
-    Verb::ALL.into_iter().all(|verb| is_allowed_everywhere(policy, caller, verb))
+    Privilege::BASE.iter().all(|&privilege| is_allowed_everywhere(policy, caller, privilege))
 }
 
 fn impersonated_caller(policy: &Policy, id: &str) -> Option<Caller> {

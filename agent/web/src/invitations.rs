@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::invites::{CreateInvite, CreatedInvite, Invite, ListInvites, RevokeInvite};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::input::{FieldError, Input};
@@ -168,7 +168,7 @@ async fn render_invitations_page(
                     }
                 }
             }
-            @match view.render_denied_notice(Verb::INVITE.on(Resource::Root)) {
+            @match view.render_denied_notice(Privilege::MemberInvite.on(Resource::Root)) {
                 Some(why) => (why),
                 None if followed.is_some() => (render_dialog(view)),
                 None => form.panel method="post" action=(PATH) {
@@ -292,7 +292,7 @@ fn render_invite_fields(
 
 fn render_open_invites_panel(view: &View, invites: &[Invite]) -> Markup {
     let labels = &view.messages().invitations;
-    let revokes = view.denial_reason(Verb::INVITE.on(Resource::Root)).is_none();
+    let revokes = view.denial_reason(Privilege::MemberInvite.on(Resource::Root)).is_none();
     let open: Vec<&Invite> = invites.iter().filter(|invite| invite.state == "open").collect();
     html! {
         section.panel {

@@ -15,7 +15,7 @@ use peerage_api::members::{ListMembers, MemberState};
 use peerage_api::settings::ListDocuments;
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::updates::ListUpdates;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
 use peerage_types::notice::NoticeKind;
 
@@ -200,29 +200,30 @@ struct Entry {
 impl View {
     /// Returns whether the user may open a page.
     pub(super) fn can_open(&self, page: Page) -> bool {
-        let verb = match page {
-            Page::Summary | Page::Cluster => ListMembers::VERB,
-            Page::Settings | Page::Conflicts => ListDocuments::VERB,
-            Page::Guests => GetTree::VERB,
-            Page::Certs => ListCerts::VERB,
-            Page::Reachability => ListReach::VERB,
-            Page::Updates => ListUpdates::VERB,
+        let privilege = match page {
+            Page::Summary | Page::Cluster => ListMembers::PRIVILEGE,
+            Page::Settings | Page::Conflicts => ListDocuments::PRIVILEGE,
+            Page::Guests => GetTree::PRIVILEGE,
+            Page::Certs => ListCerts::PRIVILEGE,
+            Page::Reachability => ListReach::PRIVILEGE,
+            Page::Updates => ListUpdates::PRIVILEGE,
             Page::Backup
-                if self.denial_reason(Verb::GUEST_BACKUP.on(Resource::Anywhere)).is_none() =>
+                if self.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none() =>
             {
-                Verb::GUEST_BACKUP
+                Privilege::GuestBackup
             }
-            Page::Backup => GetBackupSchedule::VERB,
-            Page::Permissions => ListGrants::VERB,
-            Page::Events | Page::Tasks => FollowEvents::VERB,
+            Page::Backup => GetBackupSchedule::PRIVILEGE,
+            Page::Permissions => ListGrants::PRIVILEGE,
+            Page::Events | Page::Tasks => FollowEvents::PRIVILEGE,
             _ => return page.sections().iter().any(|section| self.can_read_setting(section)),
         };
-        self.denial_reason(verb.on(Resource::Anywhere)).is_none()
+        self.denial_reason(privilege.on(Resource::Anywhere)).is_none()
     }
 
     /// Renders the menu of the Data Center.
     pub(super) fn render_datacenter_menu(&self) -> Markup {
-        let has_images = self.denial_reason(Verb::SETTINGS_IMAGES.on(Resource::Anywhere)).is_none();
+        let has_images =
+            self.denial_reason(Privilege::SettingsImages.on(Resource::Anywhere)).is_none();
         let is_shown = |page| self.can_open(page) || (page == Page::Storage && has_images);
         let current = Page::owning(self.current_path())
             .map(|page| if is_shown(page) { page } else { Page::Settings });
@@ -258,14 +259,15 @@ impl View {
                 "shell",
                 self.messages().console.shell,
                 Icon::CONSOLE,
-                is_current && self.denial_reason(Verb::NODE_SHELL.on(Resource::Node(id))).is_none(),
+                is_current
+                    && self.denial_reason(Privilege::NodeShell.on(Resource::Node(id))).is_none(),
             ),
             (
                 "disks",
                 self.messages().resources.disks,
                 Icon::STORAGE,
                 is_current
-                    && self.denial_reason(Verb::audit(Area::Node).on(Resource::Node(id))).is_none(),
+                    && self.denial_reason(Privilege::NodeAudit.on(Resource::Node(id))).is_none(),
             ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
             (
@@ -273,14 +275,15 @@ impl View {
                 self.messages().updates.updates,
                 Icon::UPDATES,
                 is_current
-                    && self.denial_reason(ListUpdates::VERB.on(Resource::Node(id))).is_none(),
+                    && self.denial_reason(ListUpdates::PRIVILEGE.on(Resource::Node(id))).is_none(),
             ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             (
                 "logs",
                 self.messages().tasks.logs,
                 Icon::EVENTS,
-                is_current && self.denial_reason(Verb::NODE_LOGS.on(Resource::Node(id))).is_none(),
+                is_current
+                    && self.denial_reason(Privilege::NodeLogs.on(Resource::Node(id))).is_none(),
             ),
             ("audit", self.messages().audit.link, Icon::AUDIT, member.is_some()),
         ];
@@ -292,14 +295,14 @@ impl View {
     pub(super) fn render_guest_menu(&self, guest: &Guest) -> Markup {
         let labels = &self.messages().shell;
         let may_see_grants =
-            self.denial_reason(Verb::audit(Area::Access).on(guest.resource())).is_none();
+            self.denial_reason(Privilege::AccessAudit.on(guest.resource())).is_none();
         let entries = [
             ("", labels.summary, Icon::SUMMARY, true),
             (
                 "console",
                 self.messages().console.console,
                 Icon::CONSOLE,
-                self.denial_reason(Verb::GUEST_CONSOLE.on(guest.resource())).is_none(),
+                self.denial_reason(Privilege::GuestConsole.on(guest.resource())).is_none(),
             ),
             (
                 "hardware",
@@ -318,13 +321,13 @@ impl View {
                 self.messages().vm_backups.backups,
                 Icon::BACKUP,
                 guest.engine == Engine::Libvirt
-                    && self.denial_reason(Verb::GUEST_BACKUP.on(guest.resource())).is_none(),
+                    && self.denial_reason(Privilege::GuestBackup.on(guest.resource())).is_none(),
             ),
             (
                 "logs",
                 self.messages().tasks.logs,
                 Icon::EVENTS,
-                self.denial_reason(Verb::GUEST_LOGS.on(guest.resource())).is_none(),
+                self.denial_reason(Privilege::GuestLogs.on(guest.resource())).is_none(),
             ),
             ("tasks", self.messages().tasks.tasks, Icon::TASKS, self.can_open(Page::Tasks)),
             ("permissions", labels.permissions, Icon::PERMISSIONS, may_see_grants),
@@ -373,7 +376,9 @@ impl View {
                 .filter(|member| member.state == MemberState::Down && member.maintenance.is_none())
                 .count(),
             Page::Settings => self.status().map_or(0, |status| status.settings.conflicts as usize),
-            Page::Certs if self.denial_reason(ListCerts::VERB.on(Resource::Cert(""))).is_none() => {
+            Page::Certs
+                if self.denial_reason(ListCerts::PRIVILEGE.on(Resource::Cert(""))).is_none() =>
+            {
                 of_kind(NoticeKind::Certificates).min(1)
             }
             Page::Notifications => of_kind(NoticeKind::Notify),

@@ -7,7 +7,7 @@ use peerage_api::ByteSize;
 use peerage_api::links::SetLinks;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::{HumanDuration, Operation as _};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::events::render_event_row;
 use super::icons::Icon;
@@ -104,10 +104,10 @@ pub(super) fn render_member_header(
 fn render_action_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().nodes;
     let to = |what: &str| format!("/nodes/{}/{what}", member.id);
-    let modifies = Verb::modify(Area::Member).on(Resource::Node(&member.name));
+    let modifies = Privilege::MemberModify.on(Resource::Node(&member.name));
     let may_modify = view.denial_reason(modifies).is_none() && member.state != MemberState::Removed;
     let may_leave = member.is_self
-        && view.denial_reason(Verb::modify(Area::Node).on(Resource::ThisNode)).is_none();
+        && view.denial_reason(Privilege::NodeModify.on(Resource::ThisNode)).is_none();
     html! {
         @if let Some(web) = member.web.as_ref().filter(|_| !member.is_self && member.state == MemberState::Alive) {
             a.btn href=(web) { (Icon::OUT) ((labels.open_on)(&member.name)) }
@@ -191,7 +191,7 @@ fn render_addresses_panel(view: &View, member: &Member) -> Markup {
         section.panel.w7 {
             header {
                 h2 { (labels.links) }
-                @if member.is_self && view.denial_reason(SetLinks::VERB.on(Resource::ThisNode)).is_none() {
+                @if member.is_self && view.denial_reason(SetLinks::PRIVILEGE.on(Resource::ThisNode)).is_none() {
                     a.btn.s-btn href=(own_links::PATH) { (labels.set_links) }
                 }
             }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::target::Target;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use super::filter::Filter;
@@ -78,7 +78,7 @@ pub(super) fn render_node_list(view: &View, query: &NodeListQuery) -> Markup {
 
 fn render_node_table(view: &View, members: &[&Member]) -> Markup {
     let labels = &view.messages().nodes;
-    let modifies = Verb::modify(Area::Member).on(Resource::Anywhere);
+    let modifies = Privilege::MemberModify.on(Resource::Anywhere);
     let may_not = view.render_denied_notice(modifies);
     let selectable = may_not.is_none();
     let columns = [

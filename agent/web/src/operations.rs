@@ -22,8 +22,8 @@ pub(super) async fn show_api_reference(view: View, request: Request) -> Response
     let operations = Descriptions::new().operations;
     let mut areas: Vec<&str> = Vec::new();
     for operation in &operations {
-        if !areas.contains(&operation.verb.named_area().as_str()) {
-            areas.push(operation.verb.named_area().as_str());
+        if !areas.contains(&operation.privilege.area().as_str()) {
+            areas.push(operation.privilege.area().as_str());
         }
     }
     let content = html! {
@@ -44,7 +44,7 @@ pub(super) async fn show_api_reference(view: View, request: Request) -> Response
         } }
         @for area in areas {
             (render_panel(area, &html! {
-                @for operation in operations.iter().filter(|o| o.verb.named_area().as_str() == area) {
+                @for operation in operations.iter().filter(|operation| operation.privilege.area().as_str() == area) {
                     (render_operation_details(operation, host))
                 }
             }))
@@ -63,7 +63,7 @@ fn render_operation_details(operation: &Description, host: &str) -> Markup {
                 span.soft { (with_inline_code(&operation.summary)) }
             }
             @for paragraph in operation.text.split("\n\n") { p { (with_inline_code(paragraph)) } }
-            p { "Requires the privilege " code { (operation.verb) } "." }
+            p { "Requires the privilege " code { (operation.privilege) } "." }
             @if !operation.fields.is_empty() {
                 div.scroll {
                     table {

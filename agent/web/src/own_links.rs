@@ -115,7 +115,7 @@ async fn render_links_page(view: &View, rejected: Option<(&str, &ApiError)>) -> 
                     }
                 }
             }
-            @match view.render_denied_notice(SetLinks::VERB.on(Resource::ThisNode)) {
+            @match view.render_denied_notice(SetLinks::PRIVILEGE.on(Resource::ThisNode)) {
                 Some(why) => {
                     section.panel { div.body { pre { (format_links(&links)) } (why) } }
                 }

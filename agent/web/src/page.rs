@@ -8,7 +8,7 @@ use peerage_api::ApiError;
 use peerage_api::guests::Phase;
 use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_guide::TOPICS;
-use peerage_model::access::Right;
+use peerage_model::access::Requirement;
 
 use super::assets::{ICON, SCRIPT, STYLE};
 use super::i18n::Language;
@@ -281,8 +281,8 @@ impl View {
 
     /// Renders a notice that explains why the user lacks a privilege, to be shown instead of a
     /// form. Returns `None` if the user has the privilege.
-    pub(super) fn render_denied_notice(&self, right: Right<'_>) -> Option<Markup> {
-        let reason = self.denial_reason(right)?;
+    pub(super) fn render_denied_notice(&self, requirement: Requirement<'_>) -> Option<Markup> {
+        let reason = self.denial_reason(requirement)?;
         Some(html! {
             div.why {
                 p { (self.messages().shell.may_not) }

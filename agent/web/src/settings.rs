@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use peerage_api::secrets::{BACKUP_SCHEDULE_PATH, ExposedSecret, ListExposed, USER_PATH_PREFIX};
 use peerage_api::settings::{Conflict, Document, ListConflicts, ListDocuments};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::certs::{ACCOUNTS, AUTHORITY};
 use peerage_server::api::Lazy;
 use serde::Deserialize;
@@ -134,10 +134,10 @@ pub(super) async fn show_settings_list(
     });
     let contested: BTreeSet<_> = view.list_conflicts().await.map(|(path, _)| path).collect();
     let sees_all =
-        view.denial_reason(Verb::audit(Area::Settings).on(Resource::Path("/settings"))).is_none();
+        view.denial_reason(Privilege::SettingsAudit.on(Resource::Path("/settings"))).is_none();
     let buttons = html! {
         a.btn href=(Page::Conflicts.path()) { (view.messages().shell.conflicts) @if !contested.is_empty() { span.n.rift { (contested.len()) } } }
-        @if (sees_all || all > 0) && view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
+        @if (sees_all || all > 0) && view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)).is_none() { a.btn.primary href="#path" { (view.messages().forms.add) } }
     };
     let facts = html! { li { ((labels.documents)(all)) } };
     let content = html! {
@@ -295,7 +295,7 @@ fn render_new_document_form(view: &View) -> Markup {
     html! {
         form.panel action=(Page::Settings.path()) {
             header { h2 { (labels.new) } }
-            @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+            @match view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body {

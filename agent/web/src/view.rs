@@ -13,7 +13,7 @@ use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Fields, SetFields};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation};
-use peerage_model::access::{Area, Caller, RealmType, Resource, Right, Verb, decide};
+use peerage_model::access::{Caller, Privilege, RealmType, Requirement, Resource, decide};
 use peerage_server::api::{
     Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
 };
@@ -177,21 +177,21 @@ impl View {
     }
 
     /// Returns why the user is denied `right`, or `None` if it is allowed.
-    pub(super) fn denial_reason(&self, right: Right<'_>) -> Option<String> {
+    pub(super) fn denial_reason(&self, requirement: Requirement<'_>) -> Option<String> {
         let policy = self.agent.sign_in().rights().policy();
         let caller = self.request_context.who.as_ref().ok()?;
-        let decision = decide(&policy, caller, right);
+        let decision = decide(&policy, caller, requirement);
         (!decision.allows()).then(|| decision.reason(&policy))
     }
 
     /// Returns whether the user may read the document or section at `path`.
     pub(super) fn can_read_setting(&self, path: &str) -> bool {
-        self.denial_reason(Verb::audit(Area::Settings).on(Resource::Setting(path))).is_none()
+        self.denial_reason(Privilege::SettingsAudit.on(Resource::Setting(path))).is_none()
     }
 
     /// Returns whether the user may change the document or section at `path`.
     pub(super) fn can_modify_setting(&self, path: &str) -> bool {
-        self.denial_reason(Verb::modify(Area::Settings).on(Resource::Setting(path))).is_none()
+        self.denial_reason(Privilege::SettingsModify.on(Resource::Setting(path))).is_none()
     }
 
     /// Returns the cluster members that the user may see, sorted by name, with former members last.

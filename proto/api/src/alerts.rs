@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 pub use peerage_model::resources::alerts::{Alert, AlertKind, AlertLevel, AlertState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ impl Operation for ListAlerts {
     type Answer = JsonResponse<Vec<Alert>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/alerts";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -51,7 +51,7 @@ impl Operation for AcknowledgeAlert {
     type Answer = JsonResponse<Vec<Alert>>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "hosts/{node}/alerts";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("node.acknowledge");
 
     fn resource(&self) -> Resource<'_> {

@@ -1,10 +1,10 @@
 //! Whether the nodes' privileged helpers would carry out a setting.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation, deserialize_flag};
+use super::{Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// Asks each online node whether the allowlist of its helper permits a document, before it is
 /// written. A node that does not respond within two seconds, or runs an older version, is left out.
@@ -31,7 +31,7 @@ impl Operation for CheckAllowlist {
     type Answer = Listed<AllowlistVerdict>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "allowlist/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -50,8 +50,8 @@ pub struct AllowlistVerdict {
     pub refusal: Option<String>,
 }
 
-impl Item for AllowlistVerdict {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for AllowlistVerdict {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ impl Operation for ApplyDocuments {
     type Answer = JsonResponse<Applied>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "apply";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.apply");
     const QUERY: &'static [&'static str] = &["prune", "dry_run", "wait", "timeout"];
     const BODY_BYTES_MAX: usize = APPLY_BYTES_MAX;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::{metrics, notify};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Recording};
+use super::{HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted};
 
 /// Queries each node for whether it has a document and whether it has applied it. A member that
 /// does not respond within two seconds is listed as such.
@@ -24,7 +24,7 @@ impl Operation for ListApplyStatus {
     type Answer = Listed<NodeApplyStatus>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "effects/{*path}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -49,8 +49,8 @@ pub struct NodeApplyStatus {
     pub uses: Vec<Use>,
 }
 
-impl Item for NodeApplyStatus {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for NodeApplyStatus {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -68,9 +68,9 @@ pub struct ApplyProgress {
     pub pending: Option<Vec<String>>,
 }
 
-impl Item for ApplyProgress {
-    fn right(&self) -> Option<Right<'_>> {
-        self.status.right()
+impl Restricted for ApplyProgress {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.status.requirement()
     }
 }
 
@@ -145,7 +145,7 @@ impl Operation for TestTarget {
     type Answer = JsonResponse<Tested>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "test/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.test");
 
     fn resource(&self) -> Resource<'_> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{Fields, WriteOutcome, write_timeout};
-use super::{Item, JsonResponse, Listed, Method, Operation, Recording, Span, Wait};
+use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span, Wait};
 
 /// Lists the documents whose secrets are withheld until their destination is approved.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -21,7 +21,7 @@ impl Operation for ListPendingApprovals {
     type Answer = Listed<PendingApproval>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "approvals";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -41,9 +41,9 @@ pub struct PendingApproval {
     pub etag: String,
 }
 
-impl Item for PendingApproval {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for PendingApproval {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 
@@ -67,7 +67,7 @@ impl Operation for ApproveDestination {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "approvals/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("secret.approve");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{WrittenChange, write_timeout};
 use super::{
-    Item, JsonResponse, Listed, Method, Named, Operation, Recording, Since, Span, Wait,
+    JsonResponse, Listed, Method, Named, Operation, Recording, Restricted, Since, Span, Wait,
     WaitOutcome, deserialize_flag,
 };
 
@@ -32,7 +32,7 @@ impl Operation for ListAuditEntries {
     type Answer = Listed<AuditEntry>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "deeds/{node}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -80,14 +80,12 @@ pub struct AuditEntry {
     pub command: Option<String>,
 }
 
-impl Item for AuditEntry {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for AuditEntry {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         Some(match self.kind {
-            AuditEntryKind::Settings => {
-                Verb::audit(Area::Settings).on(Resource::Setting(&self.path))
-            }
-            AuditEntryKind::Members => Verb::audit(Area::Member).on(Resource::Root),
-            AuditEntryKind::Access => Verb::audit(Area::Access).on(Resource::Access),
+            AuditEntryKind::Settings => Privilege::SettingsAudit.on(Resource::Setting(&self.path)),
+            AuditEntryKind::Members => Privilege::MemberAudit.on(Resource::Root),
+            AuditEntryKind::Access => Privilege::AccessAudit.on(Resource::Access),
         })
     }
 }
@@ -123,7 +121,7 @@ impl Operation for RevertNodeChanges {
     type Answer = JsonResponse<NodeRevertOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "deeds/{node}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&NodeRevertOutcome) -> bool> =

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use crate::{ApiError, ErrorCode};
-use peerage_model::access::{Area, Resource, Verb};
 use peerage_model::access::{PASSWORD_CHARS_MIN, PasswordError, check_password};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ impl Operation for MakeBackup {
     const PATH: &'static str = "backup";
     // A backup contains everything, including password hashes, so it requires the privilege to
     // manage access.
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("cluster.backup");
 
     fn resource(&self) -> Resource<'_> {
@@ -78,7 +78,7 @@ impl Operation for MakeEncryptedBackup {
     type Answer = Raw;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup/encrypted";
-    const VERB: Verb = MakeBackup::VERB;
+    const PRIVILEGE: Privilege = MakeBackup::PRIVILEGE;
     const TASK: Recording = Recording::As("cluster.backup");
 
     fn resource(&self) -> Resource<'_> {
@@ -105,7 +105,7 @@ impl Operation for SendBackup {
     type Answer = JsonResponse<BackupSent>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore/parts";
-    const VERB: Verb = Verb::modify(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterModify;
     const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
@@ -140,7 +140,7 @@ impl Operation for Restore {
     type Answer = JsonResponse<Restored>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "restore";
-    const VERB: Verb = Verb::modify(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterModify;
     const TASK: Recording = Recording::As("cluster.restore");
 
     fn resource(&self) -> Resource<'_> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ impl Operation for GetBackupSchedule {
     type Answer = JsonResponse<Option<ScheduledBackups>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "backup-schedule";
-    const VERB: Verb = Verb::audit(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -55,7 +55,7 @@ impl Operation for SetBackupSchedule {
     type Answer = JsonResponse<ScheduledBackups>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup-schedule";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("backup-schedule.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -98,7 +98,7 @@ impl Operation for ConfigureBackups {
     type Answer = JsonResponse<ScheduleDetails>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "backup-schedule";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("backup-schedule.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -122,7 +122,7 @@ impl Operation for RemoveBackupSchedule {
     type Answer = JsonResponse<Option<ScheduledBackups>>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "backup-schedule";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("backup-schedule.remove");
 
     fn resource(&self) -> Resource<'_> {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ impl Operation for ConfirmTrial {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "confirm/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.confirm");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);

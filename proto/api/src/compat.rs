@@ -1,16 +1,119 @@
-//! The released names of methods that have been renamed. See `docs/compatibility.md`.
+//! Released types that have an open successor, and the released names of methods.
+//! See `docs/compatibility.md`.
 
 use std::time::Duration;
 
-use serde_json::Value;
+use peerage_model::access::compat::{Right, Verb};
+use peerage_model::access::{self, Caller, Policy};
+use serde_json::{Map, Value};
 
 use crate::apply_status::TestTarget;
 use crate::certs::CertState;
+use crate::description::{self, Field};
 use crate::guests::{EngineStatus, Guest, GuestName, StepOutcome};
 use crate::invites::Uses;
 use crate::members::MemberState;
 use crate::target::{Subject, Target};
-use crate::{Method, Outline, ParamLocation};
+use crate::{ErrorCode, Kind, Method, Outline, ParamLocation, Part, Restricted};
+
+/// An item of a list or a stream.
+pub trait Item: Part {
+    /// Returns the privilege required to see the item, or `None` if the operation's own privilege
+    /// is enough.
+    fn right(&self) -> Option<Right<'_>>;
+
+    /// Returns whether a caller who may call the operation may also see this item.
+    #[doc(hidden)]
+    fn is_visible_to(&self, policy: &Policy, caller: &Caller) -> bool {
+        self.right().is_none_or(|right| access::compat::decide(policy, caller, right).allows())
+    }
+}
+
+impl<T: Restricted> Item for T {
+    fn right(&self) -> Option<Right<'_>> {
+        Some(self.requirement()?.to_right())
+    }
+
+    // A `Right` cannot express every privilege.
+    fn is_visible_to(&self, policy: &Policy, caller: &Caller) -> bool {
+        self.requirement().is_none_or(|needed| access::decide(policy, caller, needed).allows())
+    }
+}
+
+/// All operations, with the schemas that their responses refer to.
+#[derive(Debug)]
+pub struct Descriptions {
+    /// The operations, in the order in which the `operations!` macro lists them.
+    pub operations: Vec<Description>,
+    /// The schemas of the response types, by name.
+    pub schemas: Map<String, Value>,
+}
+
+impl Descriptions {
+    /// Describes all operations.
+    pub fn new() -> Self {
+        let description::Descriptions { operations, schemas } = description::Descriptions::new();
+        let operations = operations.into_iter().map(Description::from_internal).collect();
+        Self { operations, schemas }
+    }
+}
+
+impl Default for Descriptions {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The description of one operation.
+#[derive(Debug)]
+pub struct Description {
+    /// The operation's name, such as `ListMembers`.
+    pub name: String,
+    /// The HTTP method.
+    pub method: Method,
+    /// The absolute path, with `{field}` for each path parameter.
+    pub path: String,
+    /// The privilege that the caller must have, such as `settings.modify`.
+    pub verb: Verb,
+    /// A one-sentence summary.
+    pub summary: String,
+    /// The full description.
+    pub text: String,
+    /// The request fields: URL parameters first, body fields last.
+    pub fields: Vec<Field>,
+    /// The kind of response.
+    pub kind: Kind,
+    /// The schema of the response; for a stream, of one item.
+    pub output: Value,
+    /// Whether the operation can return HTTP 202, which means that the change has not yet reached
+    /// the other nodes.
+    pub may_be_on_its_way: bool,
+    /// Whether the response has an `ETag` header.
+    pub has_stamp: bool,
+}
+
+impl Description {
+    fn from_internal(internal: description::Description) -> Self {
+        Self {
+            name: internal.name,
+            method: internal.method,
+            path: internal.path,
+            verb: internal.privilege.to_verb(),
+            summary: internal.summary,
+            text: internal.text,
+            fields: internal.fields,
+            kind: internal.kind,
+            output: internal.output,
+            may_be_on_its_way: internal.may_be_on_its_way,
+            has_stamp: internal.has_stamp,
+        }
+    }
+
+    /// Returns the error codes that the agent may return for this operation.
+    pub fn errors(&self) -> Vec<ErrorCode> {
+        description::possible_errors(self.method, &self.fields)
+    }
+}
 
 #[doc(hidden)]
 impl Method {

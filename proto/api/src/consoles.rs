@@ -4,7 +4,7 @@ use peerage_guest::GuestError;
 pub use peerage_guest::console::{
     Channel, ConsoleKind, ConsoleRequest, ConsoleRequestError, TerminalSize, UnsupportedError,
 };
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ impl Operation for ListConsoles {
     type Answer = JsonResponse<Vec<GuestConsole>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/consoles";
-    const VERB: Verb = Verb::GUEST_CONSOLE;
+    const PRIVILEGE: Privilege = Privilege::GuestConsole;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -61,7 +61,7 @@ impl Operation for OpenGuestConsole {
     type Answer = Duplex;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/console";
-    const VERB: Verb = Verb::GUEST_CONSOLE;
+    const PRIVILEGE: Privilege = Privilege::GuestConsole;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -80,7 +80,7 @@ impl Operation for OpenNodeShell {
     type Answer = Duplex;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/shell";
-    const VERB: Verb = Verb::NODE_SHELL;
+    const PRIVILEGE: Privilege = Privilege::NodeShell;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)

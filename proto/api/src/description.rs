@@ -3,7 +3,7 @@
 //! They are derived from the request types and their doc comments, so they cannot drift from what
 //! the agent accepts and returns.
 
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
@@ -36,7 +36,7 @@ pub struct Description {
     /// The absolute path, with `{field}` for each path parameter.
     pub path: String,
     /// The privilege that the caller must have, such as `settings.modify`.
-    pub verb: Verb,
+    pub privilege: Privilege,
     /// A one-sentence summary.
     pub summary: String,
     /// The full description.
@@ -108,7 +108,7 @@ impl Description {
             name: O::schema_name().into_owned(),
             method: O::METHOD,
             path: format!("{ROOT}{}", O::PATH).replace("{*", "{"),
-            verb: O::VERB,
+            privilege: O::PRIVILEGE,
             summary: first_sentence(&text).to_owned(),
             text,
             fields: request_fields(&request, |name| Outline::of::<O>().param_location(name)),
@@ -121,17 +121,21 @@ impl Description {
 
     /// Returns the error codes that the agent may return for this operation.
     pub fn errors(&self) -> Vec<ErrorCode> {
-        let is_conditional = self.fields.iter().any(|field| field.name == IF_MATCH);
-        let is_possible = |code: &ErrorCode| match code {
-            ErrorCode::Changed => is_conditional,
-            ErrorCode::TooLarge => self.method.has_body(),
-            ErrorCode::Full | ErrorCode::NeedsForce => !self.method.is_read_only(),
-            // Only returned for requests with a method other than this operation's.
-            ErrorCode::MethodNotAllowed => false,
-            _ => true,
-        };
-        ErrorCode::OF_AGENTS.into_iter().filter(is_possible).collect()
+        possible_errors(self.method, &self.fields)
     }
+}
+
+pub(crate) fn possible_errors(method: Method, fields: &[Field]) -> Vec<ErrorCode> {
+    let is_conditional = fields.iter().any(|field| field.name == IF_MATCH);
+    let is_possible = |code: &ErrorCode| match code {
+        ErrorCode::Changed => is_conditional,
+        ErrorCode::TooLarge => method.has_body(),
+        ErrorCode::Full | ErrorCode::NeedsForce => !method.is_read_only(),
+        // Only returned for requests with a method other than this operation's.
+        ErrorCode::MethodNotAllowed => false,
+        _ => true,
+    };
+    ErrorCode::OF_AGENTS.into_iter().filter(is_possible).collect()
 }
 
 /// Returns the schema of an operation's request, with all subschemas inlined.

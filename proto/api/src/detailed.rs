@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ where
     type Answer = O::Details;
     const METHOD: Method = O::METHOD;
     const PATH: &'static str = O::PATH;
-    const VERB: Verb = O::VERB;
+    const PRIVILEGE: Privilege = O::PRIVILEGE;
     const TASK: Recording = O::TASK;
     const QUERY: &'static [&'static str] = O::QUERY;
     const BODY_BYTES_MAX: usize = O::BODY_BYTES_MAX;

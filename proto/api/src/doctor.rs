@@ -1,6 +1,6 @@
 //! The checks that `peerage doctor` asks a node to run.
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ impl Operation for CheckNode {
     type Answer = JsonResponse<Vec<Finding>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "doctor";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {

@@ -8,7 +8,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::ser::{SerializeMap, Serializer};
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::settings::Fields;
 use super::{
-    Item, Method, Operation, Span, Streamed, deserialize_flag, deserialize_positive_count,
+    Method, Operation, Restricted, Span, Streamed, deserialize_flag, deserialize_positive_count,
 };
 
 /// Interval between keep-alives on an idle stream.
@@ -118,7 +118,7 @@ impl Operation for FollowEvents {
     type Answer = Streamed<Event>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "events";
-    const VERB: Verb = Verb::audit(Area::Events);
+    const PRIVILEGE: Privilege = Privilege::EventsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -143,30 +143,30 @@ pub struct Event {
     pub data: Value,
 }
 
-impl Item for Event {
+impl Restricted for Event {
     /// An event about users, a document, a certificate or a guest requires the privilege to view
     /// that resource.
-    fn right(&self) -> Option<Right<'_>> {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         let document = self.data.get("path").and_then(Value::as_str);
         let text = |name: &str| self.data.get(name).and_then(Value::as_str);
         if let (Some(node), Some(engine), Some(key)) = (text("id"), text("engine"), text("key")) {
-            return Some(Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key }));
+            return Some(Privilege::GuestAudit.on(Resource::Guest { node, engine, key }));
         }
         Some(match (&*self.kind, document) {
             ("access" | "signed-in" | "sign-in-failed", _) => {
-                Verb::audit(Area::Access).on(Resource::Access)
+                Privilege::AccessAudit.on(Resource::Access)
             }
             ("settings" | "secrets", Some(path)) => {
-                Verb::audit(Area::Settings).on(Resource::Setting(path))
+                Privilege::SettingsAudit.on(Resource::Setting(path))
             }
             ("certificate", _) => {
-                Verb::audit(Area::Cert).on(Resource::Cert(text("name").unwrap_or_default()))
+                Privilege::CertAudit.on(Resource::Cert(text("name").unwrap_or_default()))
             }
             _ => {
                 // Prefer the id: the node may have been renamed since the event.
                 let id = self.data.get("id").and_then(Value::as_str);
                 let node = id.or(self.node.as_deref());
-                Verb::audit(Area::Events).on(node.map_or(Resource::Root, Resource::Node))
+                Privilege::EventsAudit.on(node.map_or(Resource::Root, Resource::Node))
             }
         })
     }
@@ -193,7 +193,7 @@ impl Operation for WatchSettings {
     type Answer = Streamed<WatchedChange>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "watch";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -225,9 +225,9 @@ pub struct WatchedChange {
     pub fields: Option<Fields>,
 }
 
-impl Item for WatchedChange {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for WatchedChange {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 

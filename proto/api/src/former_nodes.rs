@@ -1,10 +1,10 @@
 //! Documents whose `nodes` name hosts that are no longer members.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation};
+use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the documents that miss a node because they name a former member. A document names nodes by
 /// their IDs, and a host that was replaced or restored has a new one.
@@ -16,7 +16,7 @@ impl Operation for ListFormerNodes {
     type Answer = Listed<FormerNodes>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "former-nodes";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -48,8 +48,8 @@ impl FormerNodes {
     }
 }
 
-impl Item for FormerNodes {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(ListFormerNodes::VERB.on(Resource::Setting(&self.path)))
+impl Restricted for FormerNodes {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(ListFormerNodes::PRIVILEGE.on(Resource::Setting(&self.path)))
     }
 }

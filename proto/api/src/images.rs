@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 pub use peerage_guest::vm::{Image, ImageFormat, ImageName, ImageRef};
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::duplex::Duplex;
-use super::{Item, JsonResponse, Listed, Method, Operation, Recording, WRITE_TIMEOUT};
+use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, WRITE_TIMEOUT};
 
 /// How many bytes of an upload a client sends ahead of the acknowledgements.
 pub const UPLOAD_WINDOW_BYTES: usize = 2 * 1024 * 1024;
@@ -69,7 +69,7 @@ impl Operation for ListImageStorages {
     type Answer = Listed<ImageStorage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "images";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -90,8 +90,8 @@ pub struct ImageStorage {
     pub other_nodes: Vec<String>,
 }
 
-impl Item for ImageStorage {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for ImageStorage {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -112,7 +112,7 @@ impl Operation for ListImages {
     type Answer = JsonResponse<ImageList>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "images/{storage}";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -191,7 +191,7 @@ impl Operation for DownloadImage {
     type Answer = JsonResponse<ImageTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "images/{storage}";
-    const VERB: Verb = Verb::SETTINGS_IMAGES;
+    const PRIVILEGE: Privilege = Privilege::SettingsImages;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -222,7 +222,7 @@ impl Operation for UploadImage {
     type Answer = Duplex;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "images/{storage}/{name}/upload";
-    const VERB: Verb = Verb::SETTINGS_IMAGES;
+    const PRIVILEGE: Privilege = Privilege::SettingsImages;
 
     fn resource(&self) -> Resource<'_> {
         self.storage.resource()
@@ -246,7 +246,7 @@ impl Operation for RemoveImage {
     type Answer = JsonResponse<ImageTask>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "images/{storage}/{name}";
-    const VERB: Verb = Verb::SETTINGS_IMAGES;
+    const PRIVILEGE: Privilege = Privilege::SettingsImages;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {

@@ -6,13 +6,13 @@ use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    Item, JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Recording, Span,
+    JsonResponse, Listed, Method, Named, Operation, READ_TIMEOUT, Recording, Restricted, Span,
     deserialize_flag,
 };
 
@@ -156,7 +156,7 @@ impl Operation for CreateInvite {
     type Answer = JsonResponse<CreatedInvite>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "invites";
-    const VERB: Verb = Verb::INVITE;
+    const PRIVILEGE: Privilege = Privilege::MemberInvite;
     const TASK: Recording = Recording::As("invite.create");
 
     fn resource(&self) -> Resource<'_> {
@@ -196,7 +196,7 @@ impl Operation for ListInvites {
     type Answer = Listed<Invite>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "invites";
-    const VERB: Verb = Verb::audit(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -226,8 +226,8 @@ pub struct Invite {
     pub state: String,
 }
 
-impl Item for Invite {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for Invite {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         // The privilege to list invitations covers all of them, so no per-item check is needed.
         None
     }
@@ -245,7 +245,7 @@ impl Operation for RevokeInvite {
     type Answer = JsonResponse<Invite>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "invites/{id}";
-    const VERB: Verb = Verb::INVITE;
+    const PRIVILEGE: Privilege = Privilege::MemberInvite;
     const TASK: Recording = Recording::As("invite.revoke");
 
     fn resource(&self) -> Resource<'_> {
@@ -265,7 +265,7 @@ impl Operation for Inspect {
     type Answer = JsonResponse<Inspection>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "inspect";
-    const VERB: Verb = Verb::audit(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterAudit;
     const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {

@@ -6,7 +6,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 pub use peerage_model::tasks::{JobState, Progress};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -51,7 +51,7 @@ impl Operation for FollowTask {
     type Answer = JsonResponse<TaskDetails>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks/{id}/follow";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -72,7 +72,7 @@ impl Operation for CancelTask {
     type Answer = JsonResponse<TaskCancellation>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "tasks/{id}/cancel";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {

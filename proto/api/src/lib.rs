@@ -24,7 +24,7 @@ pub mod backup;
 pub mod backup_schedule;
 pub mod certs;
 pub mod commit_confirm;
-mod compat;
+pub mod compat;
 pub mod consoles;
 pub mod description;
 mod detailed;
@@ -77,11 +77,12 @@ use schemars::JsonSchema;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize};
 
+pub use compat::Item;
 pub use detailed::{Detailed, HasDetails};
 pub use error::{ApiError, ErrorCode, Exit};
 pub use operation::{
-    FiniteResponse, Item, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
-    Shape, Streamed,
+    FiniteResponse, JsonResponse, Kind, Large, Listed, Method, Operation, Output, Part, Raw,
+    Restricted, Shape, Streamed,
 };
 pub use params::{Outline, ParamLocation};
 pub use peerage_crdt::to_nfc;

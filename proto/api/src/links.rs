@@ -3,13 +3,13 @@
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
 use super::{
-    Item, JsonResponse, Listed, Method, Operation, Recording, Span, deserialize_flag,
+    JsonResponse, Listed, Method, Operation, Recording, Restricted, Span, deserialize_flag,
     deserialize_positive_count,
 };
 
@@ -22,7 +22,7 @@ impl Operation for GetLinks {
     type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "links";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -103,7 +103,7 @@ impl Operation for GetNodeLinks {
     type Answer = JsonResponse<PeerLinks>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "links/{node}";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Node(&self.node)
@@ -126,7 +126,7 @@ impl Operation for SetLinks {
     type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "links";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("links.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -143,7 +143,7 @@ impl Operation for ConfirmLinks {
     type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "links";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("links.confirm");
 
     fn resource(&self) -> Resource<'_> {
@@ -193,7 +193,7 @@ impl Operation for ResetLinks {
     type Answer = JsonResponse<Links>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "links";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("links.reset");
 
     fn resource(&self) -> Resource<'_> {
@@ -226,7 +226,7 @@ impl Operation for ListReach {
     type Answer = Listed<Reach>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "reachability";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -245,9 +245,9 @@ pub struct Reach {
     pub to: Vec<Reached>,
 }
 
-impl Item for Reach {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Node).on(Resource::Node(&self.id)))
+impl Restricted for Reach {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::NodeAudit.on(Resource::Node(&self.id)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The logs of guests and agents.
 
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
 pub use peerage_model::logs::{LINES_MAX, LogLine, LogPage};
 use schemars::JsonSchema;
@@ -35,7 +35,7 @@ impl Operation for GetGuestLog {
     type Answer = JsonResponse<LogPage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/log";
-    const VERB: Verb = Verb::GUEST_LOGS;
+    const PRIVILEGE: Privilege = Privilege::GuestLogs;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -65,7 +65,7 @@ impl Operation for GetAgentLog {
     type Answer = JsonResponse<LogPage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/log";
-    const VERB: Verb = Verb::NODE_LOGS;
+    const PRIVILEGE: Privilege = Privilege::NodeLogs;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {

@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::{Maintenance, Summary};
 use peerage_types::notice::SharedNotice;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{Item, JsonResponse, Listed, Method, Operation, Recording, deserialize_flag};
+use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag};
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -20,7 +20,7 @@ impl Operation for ListMembers {
     type Answer = Listed<Member>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "members";
-    const VERB: Verb = Verb::audit(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -203,9 +203,9 @@ impl Subject for Member {
     }
 }
 
-impl Item for Member {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Member).on(Resource::Node(&self.id)))
+impl Restricted for Member {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::MemberAudit.on(Resource::Node(&self.id)))
     }
 }
 
@@ -228,7 +228,7 @@ impl Operation for RenameMember {
     type Answer = JsonResponse<Renamed>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}";
-    const VERB: Verb = Verb::modify(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberModify;
     const TASK: Recording = Recording::As("node.rename");
 
     fn resource(&self) -> Resource<'_> {
@@ -260,7 +260,7 @@ impl Operation for AcceptMember {
     type Answer = JsonResponse<Accepted>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/accept";
-    const VERB: Verb = Verb::modify(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberModify;
     const TASK: Recording = Recording::As("node.accept");
     const IS_FORWARDABLE: bool = false;
 
@@ -301,7 +301,7 @@ impl Operation for RemoveMember {
     type Answer = JsonResponse<Removed>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "members/{node}";
-    const VERB: Verb = Verb::modify(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberModify;
     const TASK: Recording = Recording::As("node.remove");
     const IS_FORWARDABLE: bool = false;
 
@@ -332,7 +332,7 @@ impl Operation for ListLag {
     type Answer = Listed<Lag>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "lag";
-    const VERB: Verb = Verb::audit(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -364,9 +364,9 @@ pub struct Lag {
     pub message: Option<String>,
 }
 
-impl Item for Lag {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Member).on(Resource::Node(&self.id)))
+impl Restricted for Lag {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::MemberAudit.on(Resource::Node(&self.id)))
     }
 }
 

@@ -9,7 +9,7 @@ pub use peerage_guest::vm::{
     CheckKind, CheckResult, MigrationCheck, MigrationChecks, MigrationId, MigrationPhase,
     Resolution,
 };
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
 pub use peerage_model::guests::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use schemars::JsonSchema;
@@ -55,7 +55,7 @@ impl Operation for MigrateGuest {
     type Answer = JsonResponse<MigrationTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/migrate";
-    const VERB: Verb = Verb::GUEST_MIGRATE;
+    const PRIVILEGE: Privilege = Privilege::GuestMigrate;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -128,7 +128,7 @@ impl Operation for ListMigrations {
     type Answer = JsonResponse<MigrationList>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "migrations";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -187,7 +187,7 @@ impl Operation for ResolveMigration {
     type Answer = JsonResponse<ResolvedMigration>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms/{node}/{uuid}/resolve-migration";
-    const VERB: Verb = Verb::GUEST_MIGRATE;
+    const PRIVILEGE: Privilege = Privilege::GuestMigrate;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {

@@ -1,10 +1,10 @@
 //! The network interfaces of hosts, and the guests that are attached to them.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, JsonResponse, Listed, Method, Operation};
+use super::{JsonResponse, Listed, Method, Operation, Restricted};
 
 /// Lists the network interfaces that a node's host has now. The ports of guests are only counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,7 +18,7 @@ impl Operation for ListInterfaces {
     type Answer = JsonResponse<Vec<Interface>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "interfaces/{node}";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -76,7 +76,7 @@ impl Operation for ListAttachedGuests {
     type Answer = Listed<AttachedGuests>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "attached-guests/{*path}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -95,8 +95,8 @@ pub struct AttachedGuests {
     pub guests: Vec<String>,
 }
 
-impl Item for AttachedGuests {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for AttachedGuests {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }

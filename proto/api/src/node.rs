@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ impl Operation for GetStatus {
     type Answer = JsonResponse<Status>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "status";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::ThisNode
@@ -196,7 +196,7 @@ impl Operation for CreateDataCenter {
     type Answer = JsonResponse<Created>;
     const METHOD: Method = Create::METHOD;
     const PATH: &'static str = Create::PATH;
-    const VERB: Verb = Create::VERB;
+    const PRIVILEGE: Privilege = Create::PRIVILEGE;
     const TASK: Recording = Create::TASK;
 
     fn resource(&self) -> Resource<'_> {
@@ -216,7 +216,7 @@ impl Operation for Create {
     type Answer = JsonResponse<Created>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "create";
-    const VERB: Verb = Verb::modify(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterModify;
     const TASK: Recording = Recording::As("cluster.create");
 
     fn resource(&self) -> Resource<'_> {
@@ -245,7 +245,7 @@ impl Operation for RenameDataCenter {
     type Answer = JsonResponse<RenamedDataCenter>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "datacenter";
-    const VERB: Verb = Verb::modify(Area::DataCenter);
+    const PRIVILEGE: Privilege = Privilege::DataCenterModify;
     const TASK: Recording = Recording::As("cluster.rename");
 
     fn resource(&self) -> Resource<'_> {
@@ -288,7 +288,7 @@ impl Operation for Join {
     type Answer = JsonResponse<Joined>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("cluster.join");
 
     fn resource(&self) -> Resource<'_> {
@@ -326,7 +326,7 @@ impl Operation for CheckJoin {
     type Answer = JsonResponse<JoinChecks>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "join/check";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
@@ -395,7 +395,7 @@ impl Operation for Meet {
     type Answer = JsonResponse<ReconnectOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "meet";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("cluster.reconnect");
 
     fn resource(&self) -> Resource<'_> {
@@ -445,7 +445,7 @@ impl Operation for Leave {
     type Answer = JsonResponse<Departure>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "leave";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("cluster.leave");
     const IS_FORWARDABLE: bool = false;
     const QUERY: &'static [&'static str] = &["force"];
@@ -469,7 +469,7 @@ impl Operation for ResetIdentity {
     type Answer = JsonResponse<IdentityReset>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "reset";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("node.reset");
     const IS_FORWARDABLE: bool = false;
 

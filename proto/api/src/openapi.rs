@@ -124,9 +124,9 @@ fn operation_object(description: &Description) -> Value {
     let mut operation = json!({
         "operationId": description.name,
         "summary": description.summary,
-        "description": format!("{}\n\nRequires the privilege `{}`.", description.text, description.verb),
-        "tags": [description.verb.named_area().as_str()],
-        "x-required-right": description.verb.to_string(),
+        "description": format!("{}\n\nRequires the privilege `{}`.", description.text, description.privilege),
+        "tags": [description.privilege.area().as_str()],
+        "x-required-right": description.privilege.to_string(),
         "parameters": elsewhere.into_iter().map(parameter_object).collect::<Vec<_>>(),
         "responses": operation_responses(description),
     });

@@ -3,12 +3,13 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use peerage_model::access::{Resource, Right, Verb};
+use peerage_model::access::compat::{Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BODY_BYTES_MAX, READ_TIMEOUT, Recording, TaskSpec, WRITE_TIMEOUT};
+use super::{BODY_BYTES_MAX, Item, READ_TIMEOUT, Recording, TaskSpec, WRITE_TIMEOUT};
 
 /// The HTTP method of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +64,8 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     const PATH: &'static str;
     /// The privilege that the operation requires. A caller that lacks it on every resource is
     /// rejected before the request body is read.
-    const VERB: Verb;
+    #[doc(hidden)]
+    const PRIVILEGE: Privilege;
     /// How the operation appears in the task log. Each one that is not read-only declares this.
     #[doc(hidden)]
     const TASK: Recording = Recording::Undeclared;
@@ -100,9 +102,10 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
         Vec::new()
     }
 
-    /// Returns the required privilege: [`VERB`](Self::VERB) on [`resource`](Self::resource).
-    fn right(&self) -> Right<'_> {
-        Self::VERB.on(self.resource())
+    /// Returns the operation's privilege on its [`resource`](Self::resource).
+    #[doc(hidden)]
+    fn requirement(&self) -> Requirement<'_> {
+        Self::PRIVILEGE.on(self.resource())
     }
 
     /// Returns whether the request only asks what it would do.
@@ -135,6 +138,17 @@ pub trait Operation: InTable + Serialize + DeserializeOwned + JsonSchema + Send 
     /// Returns the timeout for the response to begin.
     fn patience(&self) -> Duration {
         self.timeout()
+    }
+
+    // The server reads neither of these two views, so do not override them.
+
+    /// The privilege that the operation requires. For a privilege that is newer than 0.3, this is a
+    /// reserved verb that no role has.
+    const VERB: Verb = Self::PRIVILEGE.to_verb();
+
+    /// Returns the required privilege: [`VERB`](Self::VERB) on [`resource`](Self::resource).
+    fn right(&self) -> Right<'_> {
+        self.requirement().to_right()
     }
 }
 
@@ -192,11 +206,11 @@ pub trait Part: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + 'static> Part for T {}
 
-/// An item of a list or a stream.
-pub trait Item: Part {
+/// Declares who may see an item of a list or a stream, which makes the type an [`Item`].
+pub trait Restricted: Part {
     /// Returns the privilege required to see the item, or `None` if the operation's own privilege
     /// is enough.
-    fn right(&self) -> Option<Right<'_>>;
+    fn requirement(&self) -> Option<Requirement<'_>>;
 }
 
 impl<T: Part> Shape for JsonResponse<T> {

@@ -1,6 +1,6 @@
 //! Type-erased operation metadata, and the location of each request parameter.
 
-use peerage_model::access::Verb;
+use peerage_model::access::compat::Verb;
 
 use super::{IF_MATCH, LAST_EVENT_ID, Method, Operation};
 

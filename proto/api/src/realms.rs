@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 pub use peerage_model::access::{
     REALM_RECORDS, RealmOptions, RealmType, RealmUserState, realm_name,
 };
@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::access::{ListUsers, User};
 use crate::doctor::Finding;
 use crate::{
-    ApiError, ErrorCode, HasDetails, Item, JsonResponse, Listed, Method, Operation, Recording,
-    WRITE_TIMEOUT,
+    ApiError, ErrorCode, HasDetails, JsonResponse, Listed, Method, Operation, Recording,
+    Restricted, WRITE_TIMEOUT,
 };
 
 /// The time that a sync may take on one server.
@@ -31,7 +31,7 @@ macro_rules! manages_access {
             type Answer = JsonResponse<$answer>;
             const METHOD: Method = Method::$method;
             const PATH: &'static str = $path;
-            const VERB: Verb = Verb::modify(Area::Access);
+            const PRIVILEGE: Privilege = Privilege::AccessModify;
             const TASK: Recording = $task;
 
             fn resource(&self) -> Resource<'_> {
@@ -101,7 +101,7 @@ impl Operation for ListRealms {
     type Answer = JsonResponse<Vec<RealmDetails>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/realms";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Access
@@ -299,9 +299,9 @@ impl UserDetails {
     }
 }
 
-impl Item for UserDetails {
-    fn right(&self) -> Option<Right<'_>> {
-        self.user.right()
+impl Restricted for UserDetails {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.user.requirement()
     }
 }
 

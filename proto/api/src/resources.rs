@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::Engine;
 pub use peerage_model::resources::FileSystem;
 pub use peerage_model::resources::disks::{Disk, DiskReport, Health, Pool};
@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::members::MemberState;
-use super::{Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
+use super::{JsonResponse, Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// Lists the resource usage of each node, as it was last gossiped.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,7 +27,7 @@ impl Operation for ListUsage {
     type Answer = Listed<NodeUsage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "usage";
-    const VERB: Verb = Verb::audit(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -55,9 +55,9 @@ pub struct NodeUsage {
     pub disks: Vec<FileSystem>,
 }
 
-impl Item for NodeUsage {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Member).on(Resource::Node(&self.id)))
+impl Restricted for NodeUsage {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::MemberAudit.on(Resource::Node(&self.id)))
     }
 }
 
@@ -77,7 +77,7 @@ impl Operation for GetHost {
     type Answer = JsonResponse<Host>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -136,7 +136,7 @@ impl Operation for GetClusterHistory {
     type Answer = JsonResponse<UsageHistory>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "usage/history";
-    const VERB: Verb = Verb::audit(Area::Member);
+    const PRIVILEGE: Privilege = Privilege::MemberAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -158,7 +158,7 @@ impl Operation for GetNodeHistory {
     type Answer = JsonResponse<UsageHistory>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/history";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -184,7 +184,7 @@ impl Operation for GetStorageHistory {
     type Answer = JsonResponse<UsageHistory>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/history/{*path}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -211,7 +211,7 @@ impl Operation for GetGuestHistory {
     type Answer = JsonResponse<UsageHistory>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/history";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ impl Operation for RevertSettings {
     type Answer = JsonResponse<RollbackOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "revert";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&RollbackOutcome) -> bool> =
@@ -89,7 +89,7 @@ impl Operation for VerifyHistory {
     type Answer = JsonResponse<Verified>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "verify";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root

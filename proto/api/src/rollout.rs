@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 pub use peerage_model::rollout::{RolloutState, StepPhase};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ impl Operation for GetRollout {
     type Answer = JsonResponse<Option<RolloutStatus>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "rollout";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -54,7 +54,7 @@ impl Operation for StartRollout {
     type Answer = JsonResponse<RolloutStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout";
-    const VERB: Verb = Verb::ROLLOUT;
+    const PRIVILEGE: Privilege = Privilege::NodeRollout;
     const TASK: Recording = Recording::As("rollout.start");
     const IS_AGGREGATED: bool = true;
 
@@ -111,7 +111,7 @@ impl Operation for CreateRollout {
     type Answer = JsonResponse<RolloutStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout";
-    const VERB: Verb = Verb::ROLLOUT;
+    const PRIVILEGE: Privilege = Privilege::NodeRollout;
     const TASK: Recording = Recording::As("rollout.start");
     const IS_AGGREGATED: bool = true;
 
@@ -147,7 +147,7 @@ impl Operation for PauseRollout {
     type Answer = JsonResponse<RolloutStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/pause";
-    const VERB: Verb = Verb::ROLLOUT;
+    const PRIVILEGE: Privilege = Privilege::NodeRollout;
     const TASK: Recording = Recording::As("rollout.pause");
 
     fn resource(&self) -> Resource<'_> {
@@ -172,7 +172,7 @@ impl Operation for ContinueRollout {
     type Answer = JsonResponse<RolloutStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/continue";
-    const VERB: Verb = Verb::ROLLOUT;
+    const PRIVILEGE: Privilege = Privilege::NodeRollout;
     const TASK: Recording = Recording::As("rollout.continue");
 
     fn resource(&self) -> Resource<'_> {
@@ -189,7 +189,7 @@ impl Operation for CancelRollout {
     type Answer = JsonResponse<RolloutStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "rollout/cancel";
-    const VERB: Verb = Verb::ROLLOUT;
+    const PRIVILEGE: Privilege = Privilege::NodeRollout;
     const TASK: Recording = Recording::As("rollout.cancel");
 
     fn resource(&self) -> Resource<'_> {

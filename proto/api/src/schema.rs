@@ -1,12 +1,12 @@
 //! Exposes the settings schema of [`peerage_model::settings`] through the API.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::settings::{self, Rule, Section, Type};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Item, Listed, Method, Operation};
+use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the settings sections, with the fields of their documents. Documents outside every section
 /// are free-form.
@@ -22,7 +22,7 @@ impl Operation for ListSections {
     type Answer = Listed<SectionInfo>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "sections";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -49,8 +49,8 @@ pub struct SectionInfo {
     pub json_schema: Value,
 }
 
-impl Item for SectionInfo {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for SectionInfo {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         // No per-item check is needed, because the schema reveals nothing about the stored
         // settings.
         None

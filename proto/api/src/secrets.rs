@@ -1,10 +1,10 @@
 //! Exposed secrets, which must be rotated.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation};
+use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the secrets that former members could read and that have not been replaced yet. Change
 /// such a password in the external service first, then in the settings.
@@ -16,7 +16,7 @@ impl Operation for ListExposed {
     type Answer = Listed<ExposedSecret>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "secrets";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -42,8 +42,8 @@ pub struct ExposedSecret {
     pub known_to: Vec<String>,
 }
 
-impl Item for ExposedSecret {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for ExposedSecret {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }

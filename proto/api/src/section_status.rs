@@ -1,10 +1,10 @@
 //! A summary of where the documents of one section are in effect.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation};
+use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the documents of a section, with their state on each node that they name. A node that does
 /// not respond within two seconds is listed as `unknown`.
@@ -23,7 +23,7 @@ impl Operation for ListSectionStatus {
     type Answer = Listed<DocumentStatus>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "section-status/{*section}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -42,9 +42,9 @@ pub struct DocumentStatus {
     pub nodes: Vec<DocumentOnNode>,
 }
 
-impl Item for DocumentStatus {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for DocumentStatus {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 

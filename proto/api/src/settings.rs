@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    Item, JsonResponse, Large, Listed, Method, Operation, Recording, Since, Span, WAIT_DEFAULT,
-    WRITE_TIMEOUT, Wait, WaitOutcome, deserialize_flag,
+    JsonResponse, Large, Listed, Method, Operation, Recording, Restricted, Since, Span,
+    WAIT_DEFAULT, WRITE_TIMEOUT, Wait, WaitOutcome, deserialize_flag,
 };
 
 /// The fields of a document, as JSON values by name.
@@ -37,7 +37,7 @@ impl Operation for ListDocuments {
     type Answer = Listed<Document>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "settings";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -62,9 +62,9 @@ pub struct Document {
     pub lost: Vec<String>,
 }
 
-impl Item for Document {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for Document {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 
@@ -101,7 +101,7 @@ impl Operation for GetDocument {
     type Answer = Large<StampedDocument>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "settings/{*path}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const STAMP: Option<fn(&StampedDocument) -> &str> = Some(|document| &document.etag);
 
     fn resource(&self) -> Resource<'_> {
@@ -187,7 +187,7 @@ impl Operation for SetFields {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "settings/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.set");
     const QUERY: &'static [&'static str] = &["wait", "timeout", "try_for"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
@@ -225,7 +225,7 @@ impl Operation for RemoveDocument {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "settings/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.remove");
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
 
@@ -262,7 +262,7 @@ impl Operation for Revert {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "revert/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.revert");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
@@ -312,7 +312,7 @@ impl Operation for GetHistory {
     type Answer = Listed<HistoryEntry>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "history/{*path}";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Setting(&self.path)
@@ -352,8 +352,8 @@ pub struct HistoryEntry {
     pub new: bool,
 }
 
-impl Item for HistoryEntry {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for HistoryEntry {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         // The operation has already checked the same privilege on this entry's document.
         None
     }
@@ -368,7 +368,7 @@ impl Operation for ListConflicts {
     type Answer = Listed<Conflict>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "conflicts";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -400,7 +400,7 @@ impl Operation for SettleConflict {
     type Answer = JsonResponse<WriteOutcome>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settle/{*path}";
-    const VERB: Verb = Verb::modify(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsModify;
     const TASK: Recording = Recording::As("settings.resolve");
     const QUERY: &'static [&'static str] = &["wait", "timeout"];
     const IS_ON_ITS_WAY: Option<fn(&WriteOutcome) -> bool> = Some(|written| !written.wait.met);
@@ -429,9 +429,9 @@ pub struct Conflict {
     pub losers: Vec<LosingEdit>,
 }
 
-impl Item for Conflict {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for Conflict {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 
@@ -512,7 +512,7 @@ impl Operation for CompactSettings {
     type Answer = JsonResponse<Compacted>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "settings-compact";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("settings.compact");
 
     fn resource(&self) -> Resource<'_> {

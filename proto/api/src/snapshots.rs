@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 pub use peerage_guest::vm::SnapshotName;
 pub use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ impl Operation for ListSnapshots {
     type Answer = JsonResponse<SnapshotList>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/snapshots";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -76,7 +76,7 @@ macro_rules! change {
             type Answer = JsonResponse<AcceptedJob>;
             const METHOD: Method = Method::Post;
             const PATH: &'static str = $path;
-            const VERB: Verb = Verb::GUEST_SNAPSHOT;
+            const PRIVILEGE: Privilege = Privilege::GuestSnapshot;
             const TASK: Recording = Recording::ByHandler;
 
             fn resource(&self) -> Resource<'_> {

@@ -1,10 +1,10 @@
 //! The state and usage of each storage on each node.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Item, Listed, Method, Operation};
+use super::{Listed, Method, Operation, Restricted};
 
 /// Lists the storages, with their state on each node that they name. A node that does not respond
 /// within two seconds is listed as `unknown`.
@@ -16,7 +16,7 @@ impl Operation for ListStorage {
     type Answer = Listed<StorageStatus>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "storage";
-    const VERB: Verb = Verb::audit(Area::Settings);
+    const PRIVILEGE: Privilege = Privilege::SettingsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -39,9 +39,9 @@ pub struct StorageStatus {
     pub path: String,
 }
 
-impl Item for StorageStatus {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Settings).on(Resource::Setting(&self.path)))
+impl Restricted for StorageStatus {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::SettingsAudit.on(Resource::Setting(&self.path)))
     }
 }
 

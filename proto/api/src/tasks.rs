@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 pub use peerage_model::tasks::{TaskRecord, TaskStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ impl Operation for ListTasks {
     type Answer = JsonResponse<TaskPage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks";
-    const VERB: Verb = Verb::audit(Area::Events);
+    const PRIVILEGE: Privilege = Privilege::EventsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -68,7 +68,7 @@ impl Operation for GetTask {
     type Answer = JsonResponse<Task>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tasks/{id}";
-    const VERB: Verb = Verb::audit(Area::Events);
+    const PRIVILEGE: Privilege = Privilege::EventsAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {

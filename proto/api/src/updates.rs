@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 pub use peerage_model::updates::{PackageRemoval, PackageUpdate, REBOOT, SHUTDOWN, list_removals};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{HasDetails, Item, JsonResponse, Listed, Method, Operation, deserialize_flag};
+use super::{HasDetails, JsonResponse, Listed, Method, Operation, Restricted, deserialize_flag};
 
 /// How long a node waits for the package lists of all others.
 pub const NODES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ impl Operation for ListUpdates {
     type Answer = Listed<NodeUpdates>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "updates";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -55,7 +55,7 @@ impl Operation for GetUpdates {
     type Answer = JsonResponse<NodeUpdates>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "updates/{node}";
-    const VERB: Verb = Verb::audit(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -93,9 +93,9 @@ pub struct NodeUpdates {
     pub message: Option<String>,
 }
 
-impl Item for NodeUpdates {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(ListUpdates::VERB.on(Resource::Node(&self.id)))
+impl Restricted for NodeUpdates {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(ListUpdates::PRIVILEGE.on(Resource::Node(&self.id)))
     }
 }
 
@@ -120,9 +120,9 @@ impl From<NodeUpdates> for UpdateDetails {
     }
 }
 
-impl Item for UpdateDetails {
-    fn right(&self) -> Option<Right<'_>> {
-        self.updates.right()
+impl Restricted for UpdateDetails {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.updates.requirement()
     }
 }
 

@@ -5,7 +5,7 @@ pub use peerage_guest::vm::{
     DiskOptions, Firmware, ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange,
     TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions, VmResult,
 };
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ impl Operation for GetVmHost {
     type Answer = JsonResponse<VmHost>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "hosts/{node}/vm-host";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -47,7 +47,7 @@ impl Operation for GetVm {
     type Answer = JsonResponse<VmDetails>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vms/{node}/{uuid}";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -78,7 +78,7 @@ impl Operation for CreateVm {
     type Answer = JsonResponse<VmTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms";
-    const VERB: Verb = Verb::GUEST_CREATE;
+    const PRIVILEGE: Privilege = Privilege::GuestCreate;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -112,7 +112,7 @@ impl Operation for ChangeVm {
     type Answer = JsonResponse<VmTask>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "vms/{node}/{uuid}";
-    const VERB: Verb = Verb::GUEST_MODIFY;
+    const PRIVILEGE: Privilege = Privilege::GuestModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -146,7 +146,7 @@ impl Operation for CloneVm {
     type Answer = JsonResponse<VmTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms/{node}/{uuid}/clone";
-    const VERB: Verb = Verb::GUEST_CLONE;
+    const PRIVILEGE: Privilege = Privilege::GuestClone;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -180,7 +180,7 @@ impl Operation for RemoveVm {
     type Answer = JsonResponse<VmTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms/{node}/{uuid}/remove";
-    const VERB: Verb = Verb::GUEST_MODIFY;
+    const PRIVILEGE: Privilege = Privilege::GuestModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -208,7 +208,7 @@ impl Operation for AdoptVm {
     type Answer = JsonResponse<VmTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms/adopt";
-    const VERB: Verb = Verb::GUEST_CREATE;
+    const PRIVILEGE: Privilege = Privilege::GuestCreate;
     const TASK: Recording = Recording::ByHandler;
     const IS_FORWARDABLE: bool = false;
 

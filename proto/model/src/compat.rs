@@ -9,10 +9,11 @@ use peerage_types::id::{NodeId, SessionId, UserId};
 use peerage_types::time::{Hlc, Now};
 use serde_json::Value;
 
+use crate::access::compat::{Area, Right};
 use crate::access::{
-    Access, AccessRestorePlan, AccountUpdate, ApiToken, Area, Attempt, Attempts, AuditStamp,
-    Caller, CustomRole, Grant, OriginalCaller, Policy, Rank, ResourcePath, ResourcePathError,
-    Scope, Subject, Token, TooManyAttempts, TotpKey, TotpState, Verbs, VerifiedCode,
+    Access, AccessRestorePlan, AccountUpdate, ApiToken, Attempt, Attempts, AuditStamp, Caller,
+    CustomRole, Grant, OriginalCaller, Policy, PrivilegeSet, Rank, ResourcePath, ResourcePathError,
+    Scope, Subject, Token, TooManyAttempts, TotpKey, TotpState, VerifiedCode,
 };
 use crate::certs::challenge::Claim;
 use crate::certs::{
@@ -28,6 +29,7 @@ use crate::helper::{HostConfigKind, Text};
 use crate::node_meta::{InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable};
 use crate::notify::{Deduplicator, EventId, Notification, Outbox, Severity};
 use crate::settings::{Condition, Section};
+use crate::tasks::TaskRecord;
 
 #[doc(hidden)]
 impl Access {
@@ -160,7 +162,7 @@ impl CustomRole {
         before: Option<&Self>,
         name: Option<&str>,
         comment: Option<&str>,
-        verbs: Option<Verbs>,
+        verbs: Option<PrivilegeSet>,
     ) -> Edit {
         Self::update_edit(before, name, comment, verbs)
     }
@@ -714,4 +716,11 @@ macro_rules! if_test_util {
 #[macro_export]
 macro_rules! if_test_util {
     ($($item:item)*) => {};
+}
+
+impl TaskRecord {
+    /// Returns the privilege that is needed to see this task of `node`.
+    pub fn right<'t>(&'t self, node: &'t str) -> Right<'t> {
+        self.requirement(node).to_right()
+    }
 }

@@ -132,7 +132,8 @@ pub mod api {
 
     /// Descriptions and JSON Schemas of all API operations, for documentation and OpenAPI.
     pub mod description {
-        pub use peerage_api::description::{Description, Descriptions, Field};
+        pub use peerage_api::compat::{Description, Descriptions};
+        pub use peerage_api::description::Field;
     }
 
     /// The checks that `peerage doctor` asks a node to run.

@@ -2,30 +2,36 @@
 
 /// Role-based access control (RBAC).
 pub mod access {
+    pub use peerage_model::access::compat::{
+        Area, BuiltIn, DenyReason, Right, Verb, VerbAction, decide, is_allowed_everywhere,
+    };
     pub use peerage_model::access::{
         ACCESS_NAME_CHARS_MAX, Access, AccessRestorePlan, Account, AccountUpdate, AllowReason,
-        ApiToken, Area, Attempt, Attempts, AuditStamp, AuthMethod, BadName, Bearer, BuiltIn,
-        COMMENT_CHARS_MAX, COOKIE_NAME, CallHead, Caller, CustomRole, Decision, DenyReason,
-        Forwarded, Grant, Grantee, Group, Groups, Host, IDLE_MAX, LAST_USED_INTERVAL_MS, Local,
-        NESTING_MAX, Name, OriginalCaller, PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, ParseVerbError,
-        PasswordError, Policy, Process, REASON_CHARS_MAX, RECOVERY_BYTES, RECOVERY_CODES, Rank,
-        Refusal, Resource, ResourcePath, ResourcePathError, Right, RoleRef, SCOPES_MAX,
-        SESSION_LIFETIME_MAX, Scope, Subject, TOKEN_PREFIX, TOTP_KEY_BYTES, Ticket, TicketError,
-        Times, Token, TokenError, TooManyAttempts, TotpKey, TotpState, User, Verb, VerbAction,
-        Verbs, VerifiedCode, access_name, check_password, decide, is_allowed_everywhere,
-        is_recovery_code, private_cluster_permission_edits, recovery_code, same_name,
+        ApiToken, Attempt, Attempts, AuditStamp, AuthMethod, BadName, Bearer, COMMENT_CHARS_MAX,
+        COOKIE_NAME, CallHead, Caller, CustomRole, Decision, Forwarded, Grant, Grantee, Group,
+        Groups, Host, IDLE_MAX, LAST_USED_INTERVAL_MS, Local, NESTING_MAX, Name, OriginalCaller,
+        PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, ParsePrivilegeError as ParseVerbError,
+        PasswordError, Policy, PrivilegeSet as Verbs, Process, REASON_CHARS_MAX, RECOVERY_BYTES,
+        RECOVERY_CODES, Rank, Refusal, Resource, ResourcePath, ResourcePathError, RoleRef,
+        SCOPES_MAX, SESSION_LIFETIME_MAX, Scope, Subject, TOKEN_PREFIX, TOTP_KEY_BYTES, Ticket,
+        TicketError, Times, Token, TokenError, TooManyAttempts, TotpKey, TotpState, User,
+        VerifiedCode, access_name, check_password, is_recovery_code,
+        private_cluster_permission_edits, recovery_code, same_name,
     };
 
     #[doc(hidden)]
+    pub use peerage_model::access::compat::{
+        DenyReason as Cause, VerbAction as Deed, is_allowed_everywhere as holds_everywhere,
+    };
+    #[doc(hidden)]
     pub use peerage_model::access::{
         AccessRestorePlan as Anew, AccountUpdate as Wish, AllowReason as Ground,
-        AuditStamp as Touch, AuthMethod as Proof, CustomRole as OwnRole, DenyReason as Cause,
+        AuditStamp as Touch, AuthMethod as Proof, CustomRole as OwnRole,
         LAST_USED_INTERVAL_MS as USE_TOLD_EVERY_MS, OriginalCaller as Asker,
-        ParseVerbError as NoVerb, PasswordError as Weak, ResourcePath as Place,
+        ParsePrivilegeError as NoVerb, PasswordError as Weak, ResourcePath as Place,
         ResourcePathError as PlaceError, SESSION_LIFETIME_MAX as LASTS_MAX,
         TOTP_KEY_BYTES as CODE_KEY_BYTES, TooManyAttempts as TooMany, TotpKey as CodeKey,
-        TotpState as Codes, VerbAction as Deed, VerifiedCode as ShownCode,
-        is_allowed_everywhere as holds_everywhere,
+        TotpState as Codes, VerifiedCode as ShownCode,
     };
 }
 

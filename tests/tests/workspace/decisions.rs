@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_model::access::{self, Privilege};
 use peerage_proto::access::{
     Access, AccountUpdate, ApiToken, AuditStamp, AuthMethod, Caller, CustomRole, Decision,
     Forwarded, Grant, Grantee, Host, Local, OriginalCaller, Policy, Process, Rank, Resource,
@@ -91,6 +92,18 @@ fn released_api_decides_as_recorded() {
         },
         is_base: |name| Verb::ALL.contains(&verb(name)),
         verb,
+    });
+}
+
+#[test]
+fn internal_api_decides_as_recorded() {
+    assert_matches_golden(Api {
+        decide: |policy, caller, name, on| access::decide(policy, caller, privilege(name).on(on)),
+        is_allowed_everywhere: |policy, caller, name| {
+            access::is_allowed_everywhere(policy, caller, privilege(name))
+        },
+        is_base: |name| Privilege::BASE.contains(&privilege(name)),
+        verb: |name| privilege(name).to_verb(),
     });
 }
 
@@ -303,6 +316,10 @@ fn format_cells(cell: impl Fn(&str) -> char) -> String {
 
 fn privilege_names() -> impl Iterator<Item = &'static str> {
     PRIVILEGES.into_iter().flat_map(|group| group.split(' '))
+}
+
+fn privilege(name: &str) -> Privilege {
+    name.parse().unwrap()
 }
 
 fn verb(name: &str) -> Verb {

@@ -5,7 +5,7 @@ use peerage_api::approvals::{ApproveDestination, ListPendingApprovals, PendingAp
 use peerage_api::settings::WriteOutcome;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Path, Replica, WriteError};
-use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::approval::Pending;
 use peerage_model::certs::{CERTS, Entry, Slot};
 use peerage_node::replica::{Views, WriteFailure};
@@ -67,8 +67,9 @@ impl Serve<ApproveDestination> for Agent {
             let _ = report.send((document.stamp().map(|stamp| stamp.to_string()), found));
             let Some(pending) = Pending::of(replica, &path) else { return Ok(Vec::new()) };
             for secret in &pending.secrets {
-                let right = Verb::audit(Area::Secrets).on(Resource::Setting(secret.source(&path)));
-                authorize(&visibility.policy, &visibility.caller, right)?;
+                let requirement =
+                    Privilege::SecretsAudit.on(Resource::Setting(secret.source(&path)));
+                authorize(&visibility.policy, &visibility.caller, requirement)?;
                 if secret.is_subtree() && !visibility.can_read_secrets_below(secret.source(&path)) {
                     let message = format!("you may not read all of {secret}");
                     return Err(ApiError::new(ErrorCode::Forbidden, message));

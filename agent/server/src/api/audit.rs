@@ -9,7 +9,7 @@ use peerage_cluster::roster::{
 };
 use peerage_crdt::{AuditScope, Edit, Path, Replica, SignedChange, UndoPlan};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Access, Caller, REALM_RECORDS, Resource, Subject, Verb};
+use peerage_model::access::{Access, Caller, Privilege, REALM_RECORDS, Resource, Subject};
 use peerage_model::approval;
 use peerage_node::replica::{Edits, Views};
 use peerage_types::id::{InviteId, NodeId};
@@ -313,8 +313,12 @@ impl NodeRevert {
     ) -> Vec<InviteId> {
         let roster = &visibility.policy.roster;
         if self.below.is_some()
-            || authorize(&visibility.policy, &visibility.caller, Verb::INVITE.on(Resource::Root))
-                .is_err()
+            || authorize(
+                &visibility.policy,
+                &visibility.caller,
+                Privilege::MemberInvite.on(Resource::Root),
+            )
+            .is_err()
         {
             return Vec::new();
         }

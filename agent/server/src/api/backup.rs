@@ -7,7 +7,7 @@ use peerage_api::backup::{
     BackupSent, MakeBackup, MakeEncryptedBackup, PART_BYTES_MAX, Restore, Restored, SendBackup,
 };
 use peerage_api::{ApiError, ErrorCode, Named};
-use peerage_model::access::{Area, Caller, Rank, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, Rank, is_allowed_everywhere};
 use peerage_node::node::NodeError;
 
 use super::agent::run_to_completion;
@@ -16,7 +16,7 @@ use super::{Agent, ApiResult, FileDownload, Serve};
 
 /// Privileges that a backup needs on `/` in addition to the operation's own, because it contains
 /// all settings and secrets.
-const REQUIRED_PRIVILEGES: [Verb; 2] = [Verb::audit(Area::Settings), Verb::audit(Area::Secrets)];
+const REQUIRED_PRIVILEGES: [Privilege; 2] = [Privilege::SettingsAudit, Privilege::SecretsAudit];
 
 impl Serve<MakeBackup> for Agent {
     async fn serve(&self, caller: &Caller, request: MakeBackup) -> ApiResult<FileDownload> {
@@ -44,7 +44,7 @@ impl Serve<MakeEncryptedBackup> for Agent {
         request: MakeEncryptedBackup,
     ) -> ApiResult<FileDownload> {
         // The file holds what no single privilege reveals, such as the users' TOTP keys.
-        self.require_everywhere(caller, &Verb::ALL)?;
+        self.require_everywhere(caller, Privilege::BASE)?;
         let actor = caller.actor();
         let backup = self.node.back_up_encrypted(&actor, &request.passphrase);
         self.send_backup("peerage.age", backup).await
@@ -52,10 +52,15 @@ impl Serve<MakeEncryptedBackup> for Agent {
 }
 
 impl Agent {
-    pub(super) fn require_everywhere(&self, caller: &Caller, verbs: &[Verb]) -> ApiResult<()> {
+    pub(super) fn require_everywhere(
+        &self,
+        caller: &Caller,
+        privileges: &[Privilege],
+    ) -> ApiResult<()> {
         let policy = self.sign_in.rights().policy();
-        let mut missing =
-            verbs.iter().filter(|verb| !is_allowed_everywhere(&policy, caller, **verb));
+        let mut missing = privileges
+            .iter()
+            .filter(|privilege| !is_allowed_everywhere(&policy, caller, **privilege));
         let Some(missing) = missing.next() else { return Ok(()) };
         let message =
             format!("a backup contains everything, and you lack the privilege {missing} on /");

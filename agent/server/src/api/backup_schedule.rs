@@ -13,7 +13,7 @@ use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::Sealer;
 use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Area, Caller, Verb};
+use peerage_model::access::{Caller, Privilege};
 use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_node::replica::{Edits, Views};
 use peerage_types::notice::NoticeKind;
@@ -46,7 +46,7 @@ impl Serve<ConfigureBackups> for Agent {
         caller: &Caller,
         request: ConfigureBackups,
     ) -> ApiResult<ScheduleDetails> {
-        self.require_everywhere(caller, &Verb::ALL)?;
+        self.require_everywhere(caller, Privilege::BASE)?;
         let now_ms = self.now_ms();
         let decide = move |replica: &Replica, views: &Views, _: &_| {
             schedule_edits(request, replica, &views.roster, now_ms)
@@ -71,7 +71,7 @@ impl Serve<Detailed<RemoveBackupSchedule>> for Agent {
         caller: &Caller,
         _: Detailed<RemoveBackupSchedule>,
     ) -> ApiResult<Option<ScheduleDetails>> {
-        self.require_everywhere(caller, &Verb::ALL)?;
+        self.require_everywhere(caller, Privilege::BASE)?;
         let before = self.scheduled_backups(caller).await?;
         if before.is_some() {
             let decide = |_: &Replica, _: &Views, _: &_| Ok(vec![BackupSchedule::removal_edit()]);
@@ -161,8 +161,8 @@ impl Agent {
             }
         }
         // The list names documents, certificates and users.
-        let verbs = [Area::Settings, Area::Cert, Area::Access].map(Verb::audit);
-        if !scheduled.missing.is_empty() && self.require_everywhere(caller, &verbs).is_err() {
+        let privileges = [Privilege::SettingsAudit, Privilege::CertAudit, Privilege::AccessAudit];
+        if !scheduled.missing.is_empty() && self.require_everywhere(caller, &privileges).is_err() {
             scheduled.missing = vec!["some secrets, which an administrator can list".to_owned()];
         }
         Ok(Some(scheduled))

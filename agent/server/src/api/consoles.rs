@@ -17,7 +17,7 @@ use peerage_console::{MessageSocket, RelayEnd, Role, SocketError, Traffic, relay
 use peerage_helper::ConsoleTarget;
 use peerage_host::config::WEB_LIBRARIES;
 use peerage_jobs::JobSpec;
-use peerage_model::access::{Area, Caller, Resource, Right, Verb};
+use peerage_model::access::{Caller, Privilege, Requirement, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
@@ -38,7 +38,7 @@ impl Serve<ListConsoles> for Agent {
         authorize(
             &self.sign_in.rights().policy(),
             caller,
-            Verb::audit(Area::Guest).on(request.resource()),
+            Privilege::GuestAudit.on(request.resource()),
         )?;
         match self.resolve_target(&request.node)? {
             Target::Here => {
@@ -116,20 +116,20 @@ struct ConsoleSession {
 }
 
 impl ConsoleSession {
-    fn require(&self, right: Right<'_>) -> ApiResult<()> {
-        authorize(&self.agent.sign_in.rights().policy_for(&self.caller), &self.caller, right)
+    fn require(&self, requirement: Requirement<'_>) -> ApiResult<()> {
+        authorize(&self.agent.sign_in.rights().policy_for(&self.caller), &self.caller, requirement)
     }
 
     fn require_host_access(&self) -> ApiResult<()> {
-        self.require(Verb::NODE_SHELL.on(Resource::Node(&self.node_id)))
+        self.require(Privilege::NodeShell.on(Resource::Node(&self.node_id)))
     }
 
     fn authorize(&self) -> ApiResult<()> {
         if let Some(GuestKey { engine, key }) = &self.guest {
             let guest = Resource::Guest { node: &self.node_id, engine: engine.as_str(), key };
-            self.require(Verb::GUEST_CONSOLE.on(guest))?;
+            self.require(Privilege::GuestConsole.on(guest))?;
             // A rule that hides a guest also hides its console.
-            self.require(Verb::audit(Area::Guest).on(guest))?;
+            self.require(Privilege::GuestAudit.on(guest))?;
         }
         if self.has_host_access.load(Ordering::Relaxed) {
             self.require_host_access()
@@ -236,7 +236,8 @@ impl ConsoleSession {
                 )
             }
         };
-        let privilege = if self.guest.is_some() { Verb::GUEST_CONSOLE } else { Verb::NODE_SHELL };
+        let privilege =
+            if self.guest.is_some() { Privilege::GuestConsole } else { Privilege::NodeShell };
         let record = record.by(&agent.caller_label(&self.caller));
         let spec = JobSpec::cancellable(
             record,

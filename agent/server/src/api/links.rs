@@ -182,7 +182,8 @@ impl Serve<ListReach> for Agent {
                 .filter(|member| member.state == MemberState::Alive && !member.is_self);
             let policy = self.sign_in.rights().policy();
             let may_see = |member: &&Member| {
-                decide(&policy, caller, ListReach::VERB.on(Resource::Node(&member.id))).allows()
+                decide(&policy, caller, ListReach::PRIVILEGE.on(Resource::Node(&member.id)))
+                    .allows()
             };
             let dials = alive
                 .filter(may_see)

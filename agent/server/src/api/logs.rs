@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerage_api::logs::{GetAgentLog, GetGuestLog};
 use peerage_api::{ApiError, ErrorCode, JsonResponse, Operation, Since};
 use peerage_host::log;
-use peerage_model::access::{Area, Caller, Verb};
+use peerage_model::access::{Caller, Privilege};
 use peerage_model::guests::GuestKey;
 use peerage_model::helper::{HostRequest, HostResponse};
 use peerage_model::logs::{LINES_MAX, LogLine, LogPage, LogQuery};
@@ -25,7 +25,7 @@ impl Serve<GetGuestLog> for Agent {
         authorize(
             &self.sign_in.rights().policy(),
             caller,
-            Verb::audit(Area::Guest).on(request.resource()),
+            Privilege::GuestAudit.on(request.resource()),
         )?;
         let query = self.log_query(request.tail, request.since, request.after.clone())?;
         match self.resolve_target(&request.node)? {

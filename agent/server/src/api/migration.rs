@@ -13,7 +13,7 @@ use peerage_api::migration::{
 };
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ErrorCode, Operation as _};
-use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_services::vms::{MigrationOrder, Search};
 use peerage_types::id::NodeId;
@@ -24,7 +24,7 @@ use super::fan_out::{FanOut, MemberError};
 use super::members::list_members;
 use super::{Agent, ApiResult, Serve, Target, VisibilityFilter};
 
-const AUDIT: Verb = Verb::audit(Area::Guest);
+const AUDIT: Privilege = Privilege::GuestAudit;
 
 /// How many members are asked for their migrations at once, and the timeout.
 const LIST_LIMITS: FanOut = FanOut::new(32, Duration::from_secs(5));
@@ -130,8 +130,8 @@ impl Serve<ListMigrations> for Agent {
                     // An older version has no migrations.
                     Err(MemberError::Failed(error)) if error.code == ErrorCode::NotFound => {}
                     Err(_) => {
-                        let right = AUDIT.on(Resource::Node(&member.id));
-                        if visibility.authorize(right).is_ok() {
+                        let requirement = AUDIT.on(Resource::Node(&member.id));
+                        if visibility.authorize(requirement).is_ok() {
                             missing.push(member.name);
                         }
                     }
@@ -162,7 +162,7 @@ impl Serve<ResolveMigration> for Agent {
 
         let visibility = self.visibility_filter(caller);
         visibility.authorize(AUDIT.on(request.resource()))?;
-        visibility.authorize(Verb::GUEST_MODIFY.on(request.resource()))?;
+        visibility.authorize(Privilege::GuestModify.on(request.resource()))?;
 
         let vms = self.vms.clone();
         let user = self.caller_label(caller);
@@ -186,8 +186,8 @@ impl VisibilityFilter {
         if let Some(limit) = configured
             && (is_unlimited || requested > limit)
         {
-            let right = Verb::modify(Area::DataCenter).on(Resource::Root);
-            self.authorize(right).map_err(|error| {
+            let requirement = Privilege::DataCenterModify.on(Resource::Root);
+            self.authorize(requirement).map_err(|error| {
                 error.hint("only that privilege can exceed `bwlimit` in options")
             })?;
         }
@@ -198,9 +198,9 @@ impl VisibilityFilter {
     /// guest on that node.
     fn authorize_arrival(&self, node: &NodeId, engine: Engine, key: &str) -> ApiResult<()> {
         let node = &node.to_string();
-        self.authorize(Verb::GUEST_MIGRATE.on(Resource::Node(node)))?;
+        self.authorize(Privilege::GuestMigrate.on(Resource::Node(node)))?;
         let guest = Resource::Guest { node, engine: engine.as_str(), key };
-        self.check_not_denied(Verb::GUEST_MIGRATE.on(guest))?;
+        self.check_not_denied(Privilege::GuestMigrate.on(guest))?;
         self.check_not_denied(AUDIT.on(guest))
     }
 }

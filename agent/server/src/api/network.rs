@@ -10,7 +10,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_crdt::{Path, Replica};
 use peerage_host::links::{Device, learned_macs, list_devices};
-use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::network::{Host, SECTION, guest_bridges, read_documents};
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
@@ -118,8 +118,8 @@ impl Agent {
         let inventory = self.guests.inventory();
         let mut visible = self.visible_guests(caller, &Selector::default()).await;
         visible.retain(|guest| guest.node_id == own_id);
-        let right = Verb::audit(Area::Node).on(Resource::Node(&own_id));
-        let sees_ports = authorize(&self.sign_in.rights().policy(), caller, right).is_ok();
+        let requirement = Privilege::NodeAudit.on(Resource::Node(&own_id));
+        let sees_ports = authorize(&self.sign_in.rights().policy(), caller, requirement).is_ok();
         let names = ports.iter().filter_map(|port| {
             // libvirt gives a tap device the guest's MAC address with another first byte.
             let is_its = |mac: &String| {

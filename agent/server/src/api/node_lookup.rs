@@ -6,7 +6,7 @@ use peerage_api::members::MemberState;
 use peerage_api::target::Target;
 use peerage_cluster::roster::member_path;
 use peerage_crdt::{Field, Replica};
-use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::access::{Caller, Privilege, PrivilegeArea, Resource, decide};
 use peerage_model::guests::Guest;
 
 use super::Agent;
@@ -31,10 +31,16 @@ impl Agent {
     /// Returns the nodes on which the caller has any privilege, or may see a guest, sorted by name.
     pub fn permitted_nodes(&self, caller: &Caller) -> Vec<NodeOutline> {
         let policy = self.sign_in.rights().policy();
-        let verbs = Verb::all()
-            .filter(|verb| matches!(verb.named_area(), Area::Node | Area::Member | Area::Guest));
+        let privileges = Privilege::all().filter(|privilege| {
+            matches!(
+                privilege.area(),
+                PrivilegeArea::Node | PrivilegeArea::Member | PrivilegeArea::Guest
+            )
+        });
         let is_permitted = |id: &str| {
-            verbs.clone().any(|verb| decide(&policy, caller, verb.on(Resource::Node(id))).allows())
+            privileges
+                .clone()
+                .any(|privilege| decide(&policy, caller, privilege.on(Resource::Node(id))).allows())
         };
         let nodes = self.matching_nodes(&Target::default()).into_iter();
         let nodes = nodes.map(|node| NodeOutline {
@@ -59,7 +65,7 @@ impl Agent {
             let can_see = |node: &str, guest: &Guest| {
                 let resource =
                     Resource::Guest { node, engine: guest.engine.as_str(), key: guest.key() };
-                decide(&policy, caller, Verb::audit(Area::Guest).on(resource)).allows()
+                decide(&policy, caller, Privilege::GuestAudit.on(resource)).allows()
             };
             inventories
                 .filter(|(node, inventory)| {

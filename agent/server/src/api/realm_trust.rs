@@ -1,7 +1,7 @@
 //! Passes an administrator's changes under `trust/` on to the realms.
 
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_node::replica::Edits;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub(super) fn approval_edits(replica: &Replica, edits: &Edits, options: WriteOpt
         .iter()
         .filter(|(path, edit)| path.as_str().starts_with("trust/") && edit.until_ms.is_none())
         .collect();
-    let is_denied = |resource| author.authorize(Verb::modify(Area::Access).on(resource)).is_err();
+    let is_denied = |resource| author.authorize(Privilege::AccessModify.on(resource)).is_err();
     if documents.is_empty()
         || realms.all().next().is_none()
         || is_denied(Resource::Root)

@@ -6,7 +6,7 @@
 use peerage_api::audit::{LostField, RevertedDocument};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
-use peerage_model::access::{Area, Resource, Verb, decide, is_allowed_everywhere};
+use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeKind, SharedNotice};
 
@@ -16,8 +16,8 @@ use super::{ApiResult, VisibilityFilter, authorize};
 /// Placeholder for the path of a document that the caller may not read.
 pub(super) const HIDDEN: &str = "(hidden)";
 
-const READ: Verb = Verb::audit(Area::Settings);
-const WRITE: Verb = Verb::modify(Area::Settings);
+const READ: Privilege = Privilege::SettingsAudit;
+const WRITE: Privilege = Privilege::SettingsModify;
 
 impl VisibilityFilter {
     /// Returns whether the caller may read a document.
@@ -27,8 +27,8 @@ impl VisibilityFilter {
 
     /// Returns whether the caller may read the secrets of a document.
     pub(super) fn can_read_secrets(&self, path: &str) -> bool {
-        let right = Verb::audit(Area::Secrets).on(Resource::Setting(path));
-        decide(&self.policy, &self.caller, right).allows()
+        let requirement = Privilege::SecretsAudit.on(Resource::Setting(path));
+        decide(&self.policy, &self.caller, requirement).allows()
     }
 
     /// Returns whether the caller may read the secrets of every document that is or will be below
@@ -60,8 +60,7 @@ impl VisibilityFilter {
 
     /// Returns whether the caller may see a certificate.
     pub(super) fn can_read_cert(&self, name: &str) -> bool {
-        decide(&self.policy, &self.caller, Verb::audit(Area::Cert).on(Resource::Cert(name)))
-            .allows()
+        decide(&self.policy, &self.caller, Privilege::CertAudit.on(Resource::Cert(name))).allows()
     }
 
     /// Returns `path` if the caller may read it, otherwise [`HIDDEN`].
@@ -90,9 +89,9 @@ impl VisibilityFilter {
 
     /// Returns the filter for the notices that the caller is shown.
     pub(super) fn notice_filter(&self) -> NoticeFilter {
-        let has = |verb| is_allowed_everywhere(&self.policy, &self.caller, verb);
+        let has = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
         let settings = has(READ);
-        NoticeFilter { settings, certificates: settings || has(Verb::audit(Area::Cert)) }
+        NoticeFilter { settings, certificates: settings || has(Privilege::CertAudit) }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use peerage_api::{ApiError, ErrorCode, Item, Operation};
 use peerage_model::access::{
-    Area, Caller, Decision, Forwarded, Policy, Resource, Right, Verb, decide,
+    Caller, Decision, Forwarded, Policy, Privilege, Requirement, Resource, decide,
 };
 use peerage_types::id::NodeId;
 
@@ -12,8 +12,17 @@ use peerage_types::id::NodeId;
 ///
 /// # Errors
 /// [`ErrorCode::Forbidden`], naming the missing privilege and how to get it.
-pub fn authorize(policy: &Policy, caller: &Caller, right: Right<'_>) -> Result<(), ApiError> {
-    match decide(policy, caller, right) {
+pub fn authorize(
+    policy: &Policy,
+    caller: &Caller,
+    requirement: Requirement<'_>,
+) -> Result<(), ApiError> {
+    require_allowed(decide(policy, caller, requirement))
+}
+
+/// Converts a refusal to an API error.
+pub(crate) fn require_allowed(decision: Decision<'_>) -> Result<(), ApiError> {
+    match decision {
         Decision::Allowed(_) => Ok(()),
         Decision::Refused(refusal) => {
             let error = ApiError::new(ErrorCode::Forbidden, refusal.to_string());
@@ -32,7 +41,7 @@ pub fn authorize_operation<O: Operation>(
     caller: &Caller,
     request: &O,
 ) -> Result<(), ApiError> {
-    authorize(policy, caller, request.right())?;
+    authorize(policy, caller, request.requirement())?;
     if let (false, Caller::Forwarded(Forwarded { by, .. })) = (O::THROUGH_NODES, caller) {
         let by = policy.roster.name_of(by);
         let message =
@@ -40,7 +49,10 @@ pub fn authorize_operation<O: Operation>(
         return Err(ApiError::new(ErrorCode::Refused, message)
             .hint("sign in on that node, or run the command there without `--node`"));
     }
-    request.parts().into_iter().try_for_each(|part| authorize(policy, caller, O::VERB.on(part)))
+    request
+        .parts()
+        .into_iter()
+        .try_for_each(|part| authorize(policy, caller, O::PRIVILEGE.on(part)))
 }
 
 /// Decides which items and names a caller may see under a policy.
@@ -52,37 +64,37 @@ pub struct VisibilityFilter {
 
 impl VisibilityFilter {
     /// Checks that the caller has a privilege.
-    pub(super) fn authorize(&self, right: Right<'_>) -> Result<(), ApiError> {
-        authorize(&self.policy, &self.caller, right)
+    pub(super) fn authorize(&self, requirement: Requirement<'_>) -> Result<(), ApiError> {
+        authorize(&self.policy, &self.caller, requirement)
     }
 
     /// Checks that no deny rule takes a privilege from the caller, who need not have it.
-    pub(super) fn check_not_denied(&self, right: Right<'_>) -> Result<(), ApiError> {
-        if self.is_denied(right) { self.authorize(right) } else { Ok(()) }
+    pub(super) fn check_not_denied(&self, requirement: Requirement<'_>) -> Result<(), ApiError> {
+        if self.is_denied(requirement) { self.authorize(requirement) } else { Ok(()) }
     }
 
     /// Checks that the caller may give VMs the storage or network at `path`. A rule that hides it
     /// also forbids that.
     pub(super) fn authorize_use(&self, path: &str) -> Result<(), ApiError> {
-        self.authorize(Verb::SETTINGS_USE.on(Resource::Setting(path)))?;
-        self.check_not_denied(Verb::audit(Area::Settings).on(Resource::Setting(path)))
+        self.authorize(Privilege::SettingsUse.on(Resource::Setting(path)))?;
+        self.check_not_denied(Privilege::SettingsAudit.on(Resource::Setting(path)))
     }
 
     /// Checks that the caller has a privilege on each node that an operation turns out to affect.
     pub(super) fn authorize_on_nodes<'n>(
         &self,
-        verb: Verb,
+        privilege: Privilege,
         nodes: impl IntoIterator<Item = &'n NodeId>,
     ) -> Result<(), ApiError> {
         let check = |node: &NodeId| {
-            authorize(&self.policy, &self.caller, verb.on(Resource::Node(&node.to_string())))
+            authorize(&self.policy, &self.caller, privilege.on(Resource::Node(&node.to_string())))
         };
         nodes.into_iter().try_for_each(check)
     }
 
     /// Returns whether a deny rule takes this privilege from the caller.
-    pub(crate) fn is_denied(&self, right: Right<'_>) -> bool {
-        decide(&self.policy, &self.caller, right).is_by_deny_rule()
+    pub(crate) fn is_denied(&self, requirement: Requirement<'_>) -> bool {
+        decide(&self.policy, &self.caller, requirement).is_by_deny_rule()
     }
 
     /// Creates the filter for a caller and a policy.
@@ -92,6 +104,6 @@ impl VisibilityFilter {
 
     /// Returns whether the caller may see an item.
     pub fn is_visible(&self, item: &impl Item) -> bool {
-        item.right().is_none_or(|right| decide(&self.policy, &self.caller, right).allows())
+        item.is_visible_to(&self.policy, &self.caller)
     }
 }

@@ -8,7 +8,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_cluster::secrets::{self, DecryptError, Sealer, SecretExposure};
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
-use peerage_model::access::{Area, Caller, Resource, Subject, Verb};
+use peerage_model::access::{Caller, Privilege, Resource, Subject};
 use peerage_model::approval::{Author, DeniedError, Secret, approval_record_edits};
 use peerage_model::settings::{self, Section};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
@@ -52,7 +52,7 @@ impl Agent {
     /// Checks that the caller may see a document's secrets, and emits an event that records it.
     pub(super) fn authorize_reveal(&self, caller: &Caller, path: &str) -> ApiResult<()> {
         let policy = self.sign_in.rights().policy();
-        authorize(&policy, caller, Verb::audit(Area::Secrets).on(Resource::Setting(path)))?;
+        authorize(&policy, caller, Privilege::SecretsAudit.on(Resource::Setting(path)))?;
         let message = format!("the secrets of {path} were shown to {}", caller.actor().who);
         let task = TaskRecord::new("secret.reveal", path, format!("settings/{path}"));
         self.node.tasks().record(task.by(&self.caller_label(caller)), TaskStatus::Ok, "");

@@ -5,7 +5,7 @@ use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotList,
 };
 use peerage_guest::vm::snapshot::SnapshotChange;
-use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 
 use super::{Agent, ApiResult, Serve, Target};
@@ -39,7 +39,7 @@ impl Serve<AddSnapshot> for Agent {
 
 impl Serve<RollBackSnapshot> for Agent {
     async fn serve(&self, caller: &Caller, request: RollBackSnapshot) -> ApiResult<AcceptedJob> {
-        self.visibility_filter(caller).authorize(Verb::POWER.on(request.resource()))?;
+        self.visibility_filter(caller).authorize(Privilege::GuestPower.on(request.resource()))?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RollBackSnapshot { node: other.id.to_string(), ..request };
             return self.ask_upgraded(caller, other, &request).await;
@@ -71,7 +71,7 @@ impl Agent {
     ) -> ApiResult<AcceptedJob> {
         let resource =
             Resource::Guest { node: &self.id(), engine: guest.engine.as_str(), key: &guest.key };
-        self.visibility_filter(caller).authorize(Verb::audit(Area::Guest).on(resource))?;
+        self.visibility_filter(caller).authorize(Privilege::GuestAudit.on(resource))?;
         let guest = self.guests.local_guest(&guest).await?;
         if let (Engine::Libvirt, SnapshotChange::Rollback(_), Ok(uuid)) =
             (guest.engine, &change, guest.id.parse())

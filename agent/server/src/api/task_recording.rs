@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use peerage_api::{ApiError, ErrorCode, Operation, TaskSpec};
-use peerage_model::access::{Area, Caller, Resource, Right, Verb, decide};
+use peerage_model::access::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
 use serde::Serialize;
@@ -87,9 +87,12 @@ impl Agent {
     {
         Box::pin(async move {
             let recorded = match request.task() {
-                Some(spec) if !request.is_dry_run() => {
-                    Some(self.begin_task(spec, caller, request.right(), small_fields(&request)))
-                }
+                Some(spec) if !request.is_dry_run() => Some(self.begin_task(
+                    spec,
+                    caller,
+                    request.requirement(),
+                    small_fields(&request),
+                )),
                 _ => None,
             };
             let mut reply = None;
@@ -106,10 +109,10 @@ impl Agent {
         &self,
         spec: TaskSpec<'_>,
         caller: &Caller,
-        right: Right<'_>,
+        requirement: Requirement<'_>,
         fields: Value,
     ) -> RecordedRequest {
-        let record = self.describe_task(spec, caller, right, &fields);
+        let record = self.describe_task(spec, caller, requirement, &fields);
         let task = self.node.tasks().begin_unlisted(record.by(&self.caller_label(caller)));
         RecordedRequest { task, fields, is_rate_limited: spec.is_rate_limited }
     }
@@ -118,7 +121,7 @@ impl Agent {
         &self,
         spec: TaskSpec<'_>,
         caller: &Caller,
-        right: Right<'_>,
+        requirement: Requirement<'_>,
         fields: &Value,
     ) -> TaskRecord {
         // A node is recorded by its name at that time, and its ID decides who sees the task.
@@ -131,8 +134,8 @@ impl Agent {
         };
         let own = (self.node.name(), self.node.id());
         let of_node = |(name, id)| (name, format!("node/{id}"));
-        let (target, subject) = match (right.verb.named_area(), right.on) {
-            (Area::Access, on) => {
+        let (target, subject) = match (requirement.privilege.area(), requirement.on) {
+            (PrivilegeArea::Access, on) => {
                 let named = Vec::from_iter(
                     ACCESS_TARGETS
                         .iter()
@@ -141,8 +144,9 @@ impl Agent {
                 );
                 // Any user may manage their own credentials, as often as they like.
                 let policy = self.sign_in.rights().policy();
-                let is_self_service = right.verb == Verb::KEYS
-                    && !decide(&policy, caller, Verb::KEYS.on(Resource::Access)).allows();
+                let is_self_service = requirement.privilege == Privilege::AccessKeys
+                    && !decide(&policy, caller, Privilege::AccessKeys.on(Resource::Access))
+                        .allows();
                 (
                     if named.is_empty() && on == Resource::Own { own.0 } else { named.join(" ") },
                     if is_self_service { "access/own" } else { "access" }.to_owned(),
@@ -150,10 +154,10 @@ impl Agent {
             }
             (_, Resource::Setting(path)) => (path.to_owned(), format!("settings/{path}")),
             (_, Resource::Cert(name)) => (name.to_owned(), format!("certs/{name}")),
-            (Area::Cert, _) => {
+            (PrivilegeArea::Cert, _) => {
                 (fields["name"].as_str().unwrap_or_default().to_owned(), "certs".to_owned())
             }
-            (Area::Settings, _) => (String::new(), "settings".to_owned()),
+            (PrivilegeArea::Settings, _) => (String::new(), "settings".to_owned()),
             (_, Resource::Node(name)) => of_node(node(name)),
             (_, Resource::ThisNode) => of_node(own),
             (_, Resource::Guest { node: name, engine, key }) => {

@@ -1,6 +1,6 @@
 //! Decides what a caller sees of a task. Some tasks concern more than their subject.
 
-use peerage_model::access::{Area, Resource, Verb, decide, is_allowed_everywhere};
+use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_model::tasks::{TaskEntry, TaskRecord, TaskStatus};
 
 use super::VisibilityFilter;
@@ -11,7 +11,7 @@ const OUTPUT_HIDDEN: &str =
 impl VisibilityFilter {
     /// Returns whether the caller may see a task of the node with this ID.
     pub(super) fn can_see_task(&self, task: &TaskRecord, node: &str) -> bool {
-        decide(&self.policy, &self.caller, task.right(node)).allows()
+        decide(&self.policy, &self.caller, task.requirement(node)).allows()
             && match (task.action.as_str(), task.subject.as_str()) {
                 ("cluster.backup", _) if task.target.starts_with("storage/") => {
                     self.can_read(&task.target)
@@ -20,7 +20,7 @@ impl VisibilityFilter {
                     .can_read(&format!("storage/{}", task.target.trim_start_matches("storage/"))),
                 // Version 0.2 does not record which guest of another node it was.
                 ("guest.tag", "cluster") => {
-                    is_allowed_everywhere(&self.policy, &self.caller, Verb::audit(Area::Guest))
+                    is_allowed_everywhere(&self.policy, &self.caller, Privilege::GuestAudit)
                 }
                 _ => true,
             }
@@ -28,16 +28,16 @@ impl VisibilityFilter {
 
     /// Returns whether the caller has the privilege that a job's action needs.
     pub(super) fn can_control_task(&self, task: &TaskEntry, node: &str) -> bool {
-        task.control_right(node)
-            .is_some_and(|right| decide(&self.policy, &self.caller, right).allows())
+        task.control_requirement(node)
+            .is_some_and(|requirement| decide(&self.policy, &self.caller, requirement).allows())
     }
 
     /// Returns whether the caller may follow a task. Whoever may start a job may also learn its
     /// result, even without access to the task log, unless a deny rule hides it.
     pub(super) fn can_follow_task(&self, task: &TaskEntry, node: &str) -> bool {
-        let list = Verb::audit(Area::Events).on(Resource::Anywhere);
+        let list = Privilege::EventsAudit.on(Resource::Anywhere);
         decide(&self.policy, &self.caller, list).allows() && self.can_see_task(task, node)
-            || self.can_control_task(task, node) && !self.is_denied(task.right(node))
+            || self.can_control_task(task, node) && !self.is_denied(task.requirement(node))
     }
 
     /// Hides the output of a task that covers many documents, unless the caller may read them all.
@@ -45,7 +45,7 @@ impl VisibilityFilter {
         let can_read_all = match task.subject.as_str() {
             _ if task.output.is_empty() && task.job.is_none() => true,
             "settings" => {
-                is_allowed_everywhere(&self.policy, &self.caller, Verb::audit(Area::Settings))
+                is_allowed_everywhere(&self.policy, &self.caller, Privilege::SettingsAudit)
             }
             "settings/network" => self.can_read_below("network"),
             // An error can name the document that another conflicts with.

@@ -9,7 +9,7 @@ use peerage_api::members::{Member, MemberState};
 use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, Detailed, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
@@ -285,15 +285,11 @@ pub(super) fn no_task_error(id: &str) -> ApiError {
 }
 
 fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
-    let may = |area| {
-        decide(
-            &visibility.policy,
-            &visibility.caller,
-            Verb::audit(area).on(Resource::Node(&member.id)),
-        )
-        .allows()
+    let may = |privilege: Privilege| {
+        decide(&visibility.policy, &visibility.caller, privilege.on(Resource::Node(&member.id)))
+            .allows()
     };
-    may(Area::Member) || may(Area::Events)
+    may(Privilege::MemberAudit) || may(Privilege::EventsAudit)
 }
 
 fn missing_node(member: &Member, has_copy: bool) -> MissingNode {

@@ -33,7 +33,7 @@ impl Serve<Detailed<ListUpdates>> for Agent {
         let mut members = list_members(&self.node);
         members.retain(|member| {
             !member.state.is_gone()
-                && authorize(&policy, caller, GetUpdates::VERB.on(Resource::Node(&member.id)))
+                && authorize(&policy, caller, GetUpdates::PRIVILEGE.on(Resource::Node(&member.id)))
                     .is_ok()
         });
         Ok(List::from_vec(self.updates_of_members(caller, &members, request.skip_packages).await))

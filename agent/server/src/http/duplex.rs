@@ -85,9 +85,14 @@ impl DuplexRoutes {
     {
         let upgrade = take_upgrade(&mut request);
         let stream = stream_key(&request);
-        let RawRequest { requester, fields, .. } =
-            read_request(request, Outline::of::<O>(), &self.limits.budget, self.agent.sign_in())
-                .await?;
+        let RawRequest { requester, fields, .. } = read_request(
+            request,
+            Outline::of::<O>(),
+            O::PRIVILEGE,
+            &self.limits.budget,
+            self.agent.sign_in(),
+        )
+        .await?;
         let reply = self
             .agent
             .serve(&requester.caller, decode_and_authorize::<O>(fields, &requester)?)

@@ -15,7 +15,7 @@ use peerage_api::{
     ApiError, BODY_BYTES_MAX, ErrorCode, IF_MATCH, LAST_EVENT_ID, Method, Operation, Outline, ROOT,
     text, values,
 };
-use peerage_model::access::{Caller, Resource};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_services::access::{RequestContext, SignIn, UnauthenticatedReason};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
@@ -91,6 +91,7 @@ fn malformed_request_error(error: &serde_json::Error, outline: Outline) -> ApiEr
 pub(super) async fn read_request(
     request: Request,
     outline: Outline,
+    privilege: Privilege,
     budget: &MemoryBudget,
     sign_in: &SignIn,
 ) -> Result<RawRequest, ApiError> {
@@ -104,7 +105,7 @@ pub(super) async fn read_request(
         ));
     };
     let caller = require_caller(&context)?;
-    let anywhere = outline.verb.on(Resource::Anywhere);
+    let anywhere = privilege.on(Resource::Anywhere);
     api::authorize(&sign_in.rights().policy_for(&caller), &caller, anywhere)?;
     let from_url = url_fields(&mut parts).await?;
     let mut fields = Map::new();

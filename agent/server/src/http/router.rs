@@ -13,6 +13,7 @@ use peerage_api::consoles::{OpenGuestConsole, OpenNodeShell};
 use peerage_api::images::UploadImage;
 use peerage_api::openapi::OPENAPI;
 use peerage_api::{ApiError, ErrorCode, Method, Operation, Outline, ROOT, operations};
+use peerage_model::access::Privilege;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tower_http::CompressionLevel;
@@ -100,7 +101,7 @@ impl RouterState {
         let handle_operation: ErasedHandler = |router_state, requester, fields| {
             Box::pin(router_state.handle_request::<O>(requester, fields))
         };
-        add_route(router, self.clone(), Outline::of::<O>(), handle_operation)
+        add_route(router, self.clone(), Outline::of::<O>(), O::PRIVILEGE, handle_operation)
     }
 
     /// Decodes and serves a request. This function is monomorphized for each operation, so code
@@ -132,6 +133,7 @@ fn add_route(
     router: Router,
     router_state: Arc<RouterState>,
     outline: Outline,
+    privilege: Privilege,
     handle_operation: ErasedHandler,
 ) -> Router {
     let filter = match outline.method {
@@ -146,6 +148,7 @@ fn add_route(
             let RawRequest { requester, fields, body: _body } = read_request(
                 request,
                 outline,
+                privilege,
                 &router_state.limits.budget,
                 router_state.agent.sign_in(),
             )

@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use peerage_api::ApiError;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::metrics::Report;
 use peerage_services::access::RequestContext;
 use peerage_services::apply::MetricsSource;
@@ -98,7 +98,7 @@ impl MonitoringState {
         if !self.is_open {
             let policy = self.agent.sign_in().rights().policy();
             let caller = require_caller(context)?;
-            authorize(&policy, &caller, Verb::audit(Area::DataCenter).on(Resource::Root))?;
+            authorize(&policy, &caller, Privilege::DataCenterAudit.on(Resource::Root))?;
             visibility = Some(VisibilityFilter::new(policy, caller));
         }
         // Collect the metrics at most once a second, regardless of the number of clients.
@@ -125,15 +125,16 @@ impl MonitoringState {
 /// Only a deny rule hides a sample, so that `dc.audit` alone is enough for a scraper.
 fn names_denied_object(visibility: &VisibilityFilter, label: &str, value: &str) -> bool {
     let is_denied =
-        |area, resource: Resource<'_>| visibility.is_denied(Verb::audit(area).on(resource));
+        |privilege: Privilege, resource: Resource<'_>| visibility.is_denied(privilege.on(resource));
     match label {
-        "member" => is_denied(Area::Member, Resource::Node(value)),
-        "name" => is_denied(Area::Cert, Resource::Cert(value)),
+        "member" => is_denied(Privilege::MemberAudit, Resource::Node(value)),
+        "name" => is_denied(Privilege::CertAudit, Resource::Cert(value)),
         // A storage's directory is usually named after it.
         "storage" | "mount" => {
             let name = value.rsplit('/').next().unwrap_or_default();
-            is_denied(Area::Settings, Resource::Setting(&format!("storage/{name}")))
-                && (label == "storage" || !is_denied(Area::Settings, Resource::Setting("storage")))
+            is_denied(Privilege::SettingsAudit, Resource::Setting(&format!("storage/{name}")))
+                && (label == "storage"
+                    || !is_denied(Privilege::SettingsAudit, Resource::Setting("storage")))
         }
         _ => false,
     }

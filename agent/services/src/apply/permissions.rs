@@ -2,7 +2,7 @@
 //! document through the socket.
 
 use peerage_crdt::Path;
-use peerage_model::access::{Area, Caller, Policy, Process, Resource, Verb, decide};
+use peerage_model::access::{Caller, Policy, Privilege, Process, Resource, decide};
 
 /// An id that belongs to no user or group.
 const NOBODY: u32 = u32::MAX - 1;
@@ -21,11 +21,11 @@ pub(super) enum Readers {
 impl Readers {
     /// Determines which users are allowed to read the document at `path`.
     pub(super) fn for_document(policy: &Policy, path: &Path) -> Self {
-        let right = Verb::audit(Area::Settings).on(Resource::Setting(path.as_str()));
+        let requirement = Privilege::SettingsAudit.on(Resource::Setting(path.as_str()));
         let may = |gid| {
             let process =
                 Process { uid: NOBODY, gid, user: None, groups: Vec::new(), session: None };
-            decide(policy, &Caller::Process(process), right).allows()
+            decide(policy, &Caller::Process(process), requirement).allows()
         };
         match policy.host.group_id {
             // If the group is denied, restrict the file to root, because a file mode cannot exclude

@@ -10,7 +10,7 @@ use peerage_api::guests::{DrainReport, DrainStep, Powered, StepOutcome};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::Actor;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
-use peerage_model::access::{Area, Verb};
+use peerage_model::access::Privilege;
 use peerage_model::guests::{
     ASLEEP, Action, DrainedGuest, Guest, GuestKey, Health, Maintenance, Phase, Source,
     UNFINISHED_MIGRATION, plan,
@@ -35,7 +35,7 @@ const CANCEL_EFFECT: &str = "the task ends after the current guest; if guests ar
      stays in maintenance until `peerage node resume`";
 const CANCELLED: &str = "the task was cancelled before this guest's turn";
 
-const MODIFY_NODE: Verb = Verb::modify(Area::Node);
+const MODIFY_NODE: Privilege = Privilege::NodeModify;
 
 /// Maximum number of resumes that wait for their turn.
 const WAITING_RESUMES_MAX: usize = 8;
@@ -180,7 +180,7 @@ impl Drains {
         guard: OwnedMutexGuard<()>,
         migrating: Option<&Guests>,
     ) -> Result<DrainReport, ApiError> {
-        let job = self.jobs.begin(self.job_spec("node.drain", Verb::ROLLOUT, drain));
+        let job = self.jobs.begin(self.job_spec("node.drain", Privilege::NodeRollout, drain));
         let report = self.stop_guests(drain, plan, guard, migrating, &job).await;
         job.complete(report.map(to_completion))
     }
@@ -204,7 +204,7 @@ impl Drains {
     }
 
     /// Describes a drain or a resume. It names no guest: those have their own tasks and readers.
-    fn job_spec(&self, action: &str, privilege: Verb, drain: &Drain) -> JobSpec {
+    fn job_spec(&self, action: &str, privilege: Privilege, drain: &Drain) -> JobSpec {
         let task = TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()));
         JobSpec::cancellable(task.by(&drain.by), privilege, CANCEL_EFFECT)
     }
@@ -332,7 +332,7 @@ impl Drains {
         drain: &Drain,
         migrating: Option<&Guests>,
     ) -> Result<DrainReport, ApiError> {
-        let job = self.jobs.begin(self.job_spec("node.resume", Verb::ROLLOUT, drain));
+        let job = self.jobs.begin(self.job_spec("node.resume", Privilege::NodeRollout, drain));
         let report =
             self.start_guests(drain, migrating.map(|step| (step, StepOutcome::Left)), &job).await;
         job.complete(report.map(to_completion))

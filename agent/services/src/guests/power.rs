@@ -12,7 +12,7 @@ use peerage_base::task::spawn;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_helper::HelperClient;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::{
     Action, Engine, Guest, GuestKey, Health, PowerOrder, PowerOutcome, PowerRequirement, State,
 };
@@ -141,7 +141,7 @@ impl Power {
     /// Like [`perform`](Self::perform), but the task cannot be cancelled: the next step of a drain
     /// or a resume must not begin while the engine works on this one.
     pub(super) async fn perform_step(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
-        let describe = |task| JobSpec::uncancellable(task, Verb::POWER, CANCEL_REMEDY);
+        let describe = |task| JobSpec::uncancellable(task, Privilege::GuestPower, CANCEL_REMEDY);
         self.start_job(request, describe).await?.wait().await
     }
 
@@ -162,7 +162,10 @@ impl Power {
         self: &Arc<Self>,
         request: PowerRequest,
     ) -> Result<JobWaiter<Powered>, ApiError> {
-        self.start_job(request, |task| JobSpec::cancellable(task, Verb::POWER, CANCEL_EFFECT)).await
+        self.start_job(request, |task| {
+            JobSpec::cancellable(task, Privilege::GuestPower, CANCEL_EFFECT)
+        })
+        .await
     }
 
     async fn start_job(

@@ -15,7 +15,7 @@ use peerage_api::images::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{VmContext, VmOutcome, VmRequest};
 use peerage_jobs::{Completion, JobSpec, JobWaiter, Jobs};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::tasks::TaskRecord;
 use peerage_node::replica::ReplicaHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -241,7 +241,7 @@ impl ActiveStorage {
 fn job_spec(action: &str, image: &ImageRef, user: &str, effect: &'static str) -> JobSpec {
     let record =
         TaskRecord::new(action, image.as_str(), format!("settings/storage/{}", image.storage()));
-    JobSpec::cancellable(record.by(user), Verb::SETTINGS_IMAGES, effect)
+    JobSpec::cancellable(record.by(user), Privilege::SettingsImages, effect)
 }
 
 fn into_image(outcome: VmOutcome) -> Result<Image, ApiError> {

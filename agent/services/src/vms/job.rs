@@ -7,7 +7,7 @@ use peerage_guest::vm::{
     BackupRequest, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, State};
 use peerage_model::tasks::TaskRecord;
 
@@ -29,16 +29,17 @@ impl Vms {
         user: &str,
     ) -> String {
         let (action, privilege) = match request {
-            VmRequest::Change(..) => ("guest.set", Verb::GUEST_MODIFY),
+            VmRequest::Change(..) => ("guest.set", Privilege::GuestModify),
             VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-                ("guest.remove", Verb::GUEST_MODIFY)
+                ("guest.remove", Privilege::GuestModify)
             }
-            VmRequest::Clone(..) => ("guest.clone", Verb::GUEST_CREATE),
-            VmRequest::Adopt(_) => ("guest.adopt", Verb::GUEST_CREATE),
-            VmRequest::Backup(BackupRequest::Restore(_, RestoreOptions { in_place, .. })) => {
-                ("guest.restore", if in_place { Verb::GUEST_MODIFY } else { Verb::GUEST_CREATE })
-            }
-            _ => ("guest.create", Verb::GUEST_CREATE),
+            VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
+            VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
+            VmRequest::Backup(BackupRequest::Restore(_, RestoreOptions { in_place, .. })) => (
+                "guest.restore",
+                if in_place { Privilege::GuestModify } else { Privilege::GuestCreate },
+            ),
+            _ => ("guest.create", Privilege::GuestCreate),
         };
 
         let target = format!("{}/{}:{}", context.node, Engine::Libvirt, plan.name);

@@ -6,7 +6,7 @@ use peerage_guest::vm::snapshot::{SnapshotChange, SnapshotList};
 use peerage_guest::vm::{VmDetails, VmId, VmOutcome, VmRequest};
 use peerage_guest::{EngineSnapshot, GuestError, GuestOperation, GuestOutcome};
 use peerage_jobs::{Completion, JobContext, JobSpec};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, State};
 use peerage_model::tasks::TaskRecord;
 
@@ -106,7 +106,7 @@ impl Vms {
         let task =
             TaskRecord::new(action, &target, format!("guest/{engine}/{}", guest.key())).by(user);
         let vms = self.clone();
-        let spec = JobSpec::uncancellable(task, Verb::GUEST_SNAPSHOT, CANCEL_REMEDY);
+        let spec = JobSpec::uncancellable(task, Privilege::GuestSnapshot, CANCEL_REMEDY);
         let job = self.0.guests.jobs().start(spec, |job| async move {
             vms.run_snapshot_job(&guest, change, &job).await?;
             vms.0.guests.add_history(&guest.full_key(), summary.clone());

@@ -39,7 +39,7 @@ async fn render_checks_page(view: &View, verified: Option<ApiResult<Verified>>) 
                     }
                 }
             }
-            div.foot { (view.render_denied_notice(VerifyHistory {}.right()).unwrap_or_else(|| html! { button.btn { (labels.verify) } })) }
+            div.foot { (view.render_denied_notice(VerifyHistory {}.requirement()).unwrap_or_else(|| html! { button.btn { (labels.verify) } })) }
         }
     };
     render_all_settings_page(view, labels.check, verified.and_then(Result::err).as_ref(), &panels)

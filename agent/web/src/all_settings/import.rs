@@ -7,7 +7,7 @@ use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::formats::parse_detecting_format;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn_blocking;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
@@ -38,7 +38,7 @@ pub(crate) async fn preview_or_import(
     view: View,
     Form(ImportForm { text, seen }): Form<ImportForm>,
 ) -> Response {
-    if let Some(why) = view.denial_reason(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+    if let Some(why) = view.denial_reason(Privilege::SettingsModify.on(Resource::Anywhere)) {
         return view.render_error_page(&ApiError::new(ErrorCode::Forbidden, why));
     }
     let applying = async {
@@ -79,7 +79,7 @@ fn render_import_page(
             }
         }
         form.panel method="post" action=(PATH) {
-            @match view.render_denied_notice(Verb::modify(Area::Settings).on(Resource::Anywhere)) {
+            @match view.render_denied_notice(Privilege::SettingsModify.on(Resource::Anywhere)) {
                 Some(why) => { div.body { (why) } }
                 None => {
                     div.body { (render_field("text", labels.documents, labels.documents_help, &area)) }

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use peerage_api::certs::CertState;
 use peerage_api::certs::{Cert, GetCa, ListCerts};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::certs::CERTS as ROOT;
 use serde::Deserialize;
 
@@ -102,7 +102,7 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
     let certs = view.visible_items(ListCerts {}).await;
     let labels = &view.messages().certs;
     let inbox = CertAlerts::collect_alerts(&view, &certs).await;
-    let may_not = view.render_denied_notice(Verb::modify(Area::Cert).on(Resource::Anywhere));
+    let may_not = view.render_denied_notice(Privilege::CertModify.on(Resource::Anywhere));
     let add = html! { @if may_not.is_none() { (render_add_menu(&view, &render_type_links(&view, section_of(ROOT), ""))) } };
     let content = html! {
         @if inbox.count > 0 {
@@ -114,7 +114,7 @@ pub(super) async fn show_cert_list(view: View, Query(query): Query<CertListQuery
         section.panel #all {
             @if certs.is_empty() {
                 div.nil {
-                    @if view.denial_reason(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_some() { h2 { (view.messages().settings.none_visible) } }
+                    @if view.denial_reason(Privilege::CertAudit.on(Resource::Cert(""))).is_some() { h2 { (view.messages().settings.none_visible) } }
                     @else { h2 { (labels.no_certs) } p { (with_inline_code(labels.no_certs_how)) } }
                 }
             } @else {

@@ -16,7 +16,7 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 
 pub(super) use self::list::CertAlerts;
 use peerage_server::api::Agent;
@@ -66,8 +66,8 @@ pub(super) fn routes() -> Router<Agent> {
 
 /// Returns the privilege needed to modify the certificate `name`. An empty name stands for all
 /// certificates, ACME accounts and plugins, and the CA.
-fn modify_privilege(name: &str) -> Right<'_> {
-    Verb::modify(Area::Cert).on(Resource::Cert(name))
+fn modify_privilege(name: &str) -> Requirement<'_> {
+    Privilege::CertModify.on(Resource::Cert(name))
 }
 
 /// Returns the URL path of the item `name` below the path `list`.
@@ -96,7 +96,7 @@ fn render_certs_tab(
         (CA, labels.ca),
     ];
     let content = html! {
-        @if view.denial_reason(Verb::audit(Area::Cert).on(Resource::Cert(""))).is_none() {
+        @if view.denial_reason(Privilege::CertAudit.on(Resource::Cert(""))).is_none() {
             nav.sub aria-label=(labels.certs) {
                 @for (path, name) in pages {
                     a href=(path) aria-current=[(path == current_path).then_some("page")] { (name) }

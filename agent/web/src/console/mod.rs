@@ -12,7 +12,7 @@ use peerage_api::consoles::{
 };
 use peerage_api::guests::{Engine, GetGuest, Guest, State};
 use peerage_api::{ApiError, ROOT};
-use peerage_model::access::{Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_server::api::{Agent, ApiResult, authorize};
 use peerage_server::http::{ConsolePage, require_caller};
 
@@ -38,7 +38,7 @@ async fn show_guest_console(
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
-    if let Err(error) = require(&view, Verb::GUEST_CONSOLE.on(guest.resource())) {
+    if let Err(error) = require(&view, Privilege::GuestConsole.on(guest.resource())) {
         return view.render_error_page(&error);
     }
 
@@ -86,7 +86,7 @@ async fn show_guest_console(
 }
 
 async fn show_node_shell(view: View, Path(node): Path<String>) -> Response {
-    if let Err(error) = require(&view, Verb::NODE_SHELL.on(Resource::Node(&node))) {
+    if let Err(error) = require(&view, Privilege::NodeShell.on(Resource::Node(&node))) {
         return view.render_error_page(&error);
     }
     let node = match view.find_node(&node) {
@@ -111,10 +111,10 @@ async fn render_console_error(view: View, Form(error): Form<ApiError>) -> Html<S
 }
 
 /// Fails unless the user has `right`.
-fn require(view: &View, right: Right<'_>) -> ApiResult<()> {
+fn require(view: &View, requirement: Requirement<'_>) -> ApiResult<()> {
     let policy = view.agent.sign_in().rights().policy();
     let caller = require_caller(&view.request_context)?;
-    authorize(&policy, &caller, right)
+    authorize(&policy, &caller, requirement)
 }
 
 fn with_console_policy(mut page: Response) -> Response {

@@ -12,7 +12,7 @@ use peerage_api::guests::{
 };
 use peerage_api::migration::{IN_DOUBT_STATUS, MIGRATING_STATUS};
 use peerage_api::vms::TEMPLATE_STATUS;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::SAMPLES_MAX;
 use serde::Deserialize;
 
@@ -88,10 +88,10 @@ async fn render_guest_page(
     let guest = &detail.guest;
     let (graphs, log) =
         tokio::join!(render_guest_graphs(view, guest), render_recent_lines(view, guest));
-    let denied = view.render_denied_notice(Verb::POWER.on(guest.resource()));
+    let denied = view.render_denied_notice(Privilege::GuestPower.on(guest.resource()));
     let offers_migration = can_migrate(guest)
         && view.current_members().count() != 1
-        && view.denial_reason(Verb::GUEST_MIGRATE.on(guest.resource())).is_none();
+        && view.denial_reason(Privilege::GuestMigrate.on(guest.resource())).is_none();
 
     let content = html! {
         header.head {

@@ -7,7 +7,7 @@ use peerage_api::guests::Branch;
 use peerage_api::guests::{Action, GetTree, Guest, Kind, State};
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
@@ -163,7 +163,7 @@ fn render_paginated_guests(
     let page_index = query.from.min(matching.len() - 1) / PAGE_SIZE;
     let from = page_index * PAGE_SIZE;
     let to = (from + PAGE_SIZE).min(matching.len());
-    let may_power = view.denial_reason(Verb::POWER.on(Resource::Anywhere)).is_none();
+    let may_power = view.denial_reason(Privilege::GuestPower.on(Resource::Anywhere)).is_none();
     let rows = if may_power { Rows::Selectable } else { Rows::Plain };
     let link = |from: usize| view.url_with(&["from"], Some(("from", &from.to_string())));
     html! {

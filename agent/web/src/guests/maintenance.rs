@@ -8,7 +8,7 @@ use peerage_api::guests::{
     DrainDetails, DrainReport, EndMaintenance, Engine, StartDrain, StepOutcome,
 };
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
@@ -162,7 +162,7 @@ fn render_options(view: &View, kind: PlanKind, details: &ApiResult<DrainDetails>
     let labels = &view.messages().guests;
     let migration = &view.messages().migration;
     let is_drain = kind == PlanKind::Drain;
-    let may_migrate = view.denial_reason(Verb::GUEST_MIGRATE.on(Resource::Root)).is_none();
+    let may_migrate = view.denial_reason(Privilege::GuestMigrate.on(Resource::Root)).is_none();
     let is_preview = view.query_value("migrate").is_some();
     let has_migrated = details.as_ref().is_ok_and(|details| !details.migrated.is_empty());
     let has_vms = details.as_ref().is_ok_and(|details| has_migratable_guests(&details.report));

@@ -8,7 +8,7 @@ use peerage_api::migration::{
     CheckKind, CheckResult, MigrateGuest, MigrationCandidate, MigrationCheck, MigrationTask,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_server::api::ApiResult;
 use serde::Deserialize;
 
@@ -135,7 +135,7 @@ async fn render_page(
             }
         }
     };
-    if let Some(denied) = view.render_denied_notice(Verb::GUEST_MIGRATE.on(guest.resource())) {
+    if let Some(denied) = view.render_denied_notice(Privilege::GuestMigrate.on(guest.resource())) {
         return with_error_status(
             error,
             view.render_guest_layout(guest, &html! { (heading) (denied) }),

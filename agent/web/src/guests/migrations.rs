@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::ApiError;
 use peerage_api::migration::{ListMigrations, Migration, Resolution, ResolveMigration};
 use peerage_api::vms::vm_resource;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 
 use crate::layout::Confirmation;
 use crate::page::{MIGRATIONS_PATH, with_error_status};
@@ -53,9 +53,9 @@ async fn render_page(view: &View, error: Option<&ApiError>) -> Response {
 fn render_migration(view: &View, migration: &Migration) -> Markup {
     let labels = &view.messages().migration;
     let Migration { id, node, node_id, peer, uuid, name, .. } = migration;
-    let may_resolve = [Verb::GUEST_MIGRATE, Verb::GUEST_MODIFY]
+    let may_resolve = [Privilege::GuestMigrate, Privilege::GuestModify]
         .iter()
-        .all(|verb| view.denial_reason(verb.on(vm_resource(node_id, uuid))).is_none());
+        .all(|privilege| view.denial_reason(privilege.on(vm_resource(node_id, uuid))).is_none());
     html! {
         section.panel data-key={ (node_id) "/" (id) } {
             header.ruled {

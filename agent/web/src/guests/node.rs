@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use peerage_api::guests::{Branch, EngineStatus, GetTree, Health, Phase};
 use peerage_api::members::Member;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::components::{Rows, render_guest_table, render_problems_notice, sorted_guests};
 use super::tags;
@@ -77,9 +77,9 @@ fn render_engine_badge(view: &View, branch: &Branch, engine: &EngineStatus) -> M
 pub(crate) fn render_maintenance_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().guests;
     let phase = member.maintenance.as_ref().map(|maintenance| maintenance.phase);
-    let right = Verb::modify(Area::Node).on(Resource::Node(&member.id));
+    let requirement = Privilege::NodeModify.on(Resource::Node(&member.id));
     html! {
-        @if !member.state.is_gone() && view.denial_reason(right).is_none() {
+        @if !member.state.is_gone() && view.denial_reason(requirement).is_none() {
             @if matches!(phase, None | Some(Phase::Marked | Phase::Incomplete)) {
                 a.btn #drain href={ "/nodes/" (member.id) "/drain" } { (labels.drain) }
             }

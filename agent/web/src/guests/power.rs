@@ -15,7 +15,7 @@ use peerage_api::target::Target;
 use peerage_api::tasks::TaskStatus;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
-use peerage_model::access::{Caller, Verb};
+use peerage_model::access::{Caller, Privilege};
 use peerage_server::api::{Agent, ApiResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -87,7 +87,7 @@ fn field_value<'f>(fields: &'f [(String, String)], name: &str) -> Option<&'f str
 
 /// Returns why a bulk action leaves a guest out, or `None` if the action applies to the guest.
 fn reason_to_skip(view: &View, action: Action, guest: &Guest) -> Option<Markup> {
-    if let Some(why) = view.denial_reason(Verb::POWER.on(guest.resource())) {
+    if let Some(why) = view.denial_reason(Privilege::GuestPower.on(guest.resource())) {
         return Some(html! { span { (view.render_message(&why)) } });
     }
     // A stale state does not show whether the action is needed, so the action is tried.

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, TagGuest, TagNode};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use crate::page::{render_field, render_panel};
@@ -46,7 +46,7 @@ pub(super) fn render_tags_form(
     tags: &[String],
 ) -> Markup {
     let labels = &view.messages().guests;
-    if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_some() {
+    if view.denial_reason(Privilege::NodeModify.on(resource)).is_some() {
         return html! {
             @if !tags.is_empty() {
                 (render_panel(labels.tags, &html! { p { (render_named_tags(view, tags)) } }))
@@ -78,7 +78,7 @@ pub(super) fn render_tags_dialog(
         is_destructive: false,
     };
     html! {
-        @if view.denial_reason(Verb::modify(Area::Node).on(resource)).is_none() {
+        @if view.denial_reason(Privilege::NodeModify.on(resource)).is_none() {
             button.btn.quiet.s-btn #edit-tags popovertarget=(dialog.id) {
                 (view.messages().lists.edit)
             }

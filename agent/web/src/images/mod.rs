@@ -17,7 +17,7 @@ use peerage_api::images::{
 use peerage_api::jobs::FollowTask;
 use peerage_api::tasks::TaskStatus;
 use peerage_api::text::url_encoded;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_server::api::Agent;
 
 use self::forms::DownloadForm;
@@ -93,7 +93,7 @@ async fn render_content(
         Err(_) => view.query_value("node"),
     };
     let storage_id = StorageId::from(id.to_owned());
-    let denial = view.render_denied_notice(Verb::SETTINGS_IMAGES.on(storage_id.resource()));
+    let denial = view.render_denied_notice(Privilege::SettingsImages.on(storage_id.resource()));
 
     let content = html! {
         header.head { div {

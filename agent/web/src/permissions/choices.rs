@@ -7,7 +7,7 @@ use peerage_api::access::{ListGroups, ListTokens, ListUsers};
 use peerage_api::certs::ListCerts;
 use peerage_api::guests::GetTree;
 use peerage_api::settings::ListDocuments;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use tokio::task::yield_now;
 
 use crate::view::View;
@@ -38,7 +38,7 @@ pub(super) async fn render_user_suggestions(view: &View) -> Markup {
 
 /// Renders the suggestions for privileges.
 pub(super) fn render_privilege_suggestions() -> Markup {
-    render_datalist(RIGHTS, Verb::all().map(|verb| verb.to_string()))
+    render_datalist(RIGHTS, Privilege::all().map(|privilege| privilege.to_string()))
 }
 
 /// Returns the value and the label of everyone who can be granted a role.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use peerage_api::Detailed;
 use peerage_api::access::{Grant, ListGrants, ListRoles};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::choices::{PATHS, list_grantees};
 use super::confirm::AccessConfirmation;
@@ -36,7 +36,7 @@ pub(super) async fn render_grants_on(
     path: &str,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_not = view.render_denied_notice(Verb::modify(Area::Access).on(Resource::Anywhere));
+    let may_not = view.render_denied_notice(Privilege::AccessModify.on(Resource::Anywhere));
     html! {
         section.panel {
             header { h2 { (labels.grants_panel) } span.soft { (labels.add_up) } }
@@ -60,7 +60,7 @@ async fn render_grants_table(
         checked.filter_map(|checked| Some((checked.grant.id, checked.warning?))),
     );
     let labels = &view.messages().permissions;
-    let may = |id| view.denial_reason(Verb::modify(Area::Access).on(Resource::Grant(id))).is_none();
+    let may = |id| view.denial_reason(Privilege::AccessModify.on(Resource::Grant(id))).is_none();
     let mut grants = Vec::from_iter(grants);
     view.sort_rows(&mut grants, |grant, column| {
         Some(SortKey::text(match column {
@@ -145,7 +145,7 @@ async fn render_add_grant_form(
     let required =
         |example, help| TextInput { example, help, is_required: true, ..TextInput::default() };
     // A user who manages the permissions of one path may be unable to list users and roles.
-    let can_list = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
+    let can_list = view.denial_reason(Privilege::AccessAudit.on(Resource::Access)).is_none();
     let fields = html! {
         @match current_page {
             PermissionsPage::User(_) | PermissionsPage::Group(_) => { input type="hidden" name="to" value=(current_page.to_form_value()); }

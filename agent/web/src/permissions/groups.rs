@@ -4,7 +4,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::access::{Group, ListGrants, ListGroups, ListUsers, User};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::{AccessConfirmation, render_breadcrumbs};
 use super::draft::{FormRenderer, RejectedForm, TextInput, render_unshown_error};
@@ -17,7 +17,7 @@ use crate::view::View;
 /// Returns whether the user may change groups. This needs the privilege on `/`, because group
 /// membership affects grants on every path.
 fn can_modify_groups(view: &View) -> bool {
-    view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
+    view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none()
 }
 
 /// Renders the panel that lists all groups.

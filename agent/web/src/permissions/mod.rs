@@ -26,7 +26,7 @@ use maud::{Markup, html};
 use peerage_api::access::{ListGrants, ListGroups, ListRoles, ListTokens, ListUsers};
 use peerage_api::guests::GetGuest;
 use peerage_api::{ApiError, Detailed, ErrorCode};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
 use self::can_i::PermissionCheckQuery;
@@ -231,7 +231,7 @@ async fn render_overview(
     let labels = &view.messages().permissions;
     let facts =
         html! { li { ((labels.users)(users.len())) } li { ((labels.grants)(grants.len())) } };
-    let may_look = view.denial_reason(Verb::audit(Area::Access).on(Resource::Access)).is_none();
+    let may_look = view.denial_reason(Privilege::AccessAudit.on(Resource::Access)).is_none();
     let panel = match tab {
         Tab::Users => users::render_users_panel(
             view,

@@ -4,7 +4,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::access::{ListRoles, Role};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::{AccessConfirmation, render_breadcrumbs};
 use super::draft::{
@@ -16,7 +16,7 @@ use crate::table::{Column, SortKey};
 use crate::view::View;
 
 fn can_modify_roles(view: &View) -> bool {
-    view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none()
+    view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none()
 }
 
 /// Returns the comment of a role. That of a built-in role is translated.
@@ -64,9 +64,10 @@ pub(super) fn render_roles_panel(
 
 fn render_role_fields<'a>(view: &View, draft: &FormRenderer<'a>, role: Option<&'a Role>) -> Markup {
     let labels = &view.messages().permissions;
-    let verbs = Vec::from_iter(Verb::all().map(|verb| verb.to_string()));
-    let verbs = verbs.iter().map(|verb| (verb.as_str(), verb.as_str()));
-    let has = |verb: &str| role.is_some_and(|role| role.rights.iter().any(|right| right == verb));
+    let privileges = Vec::from_iter(Privilege::all().map(|privilege| privilege.to_string()));
+    let privileges = privileges.iter().map(|privilege| (privilege.as_str(), privilege.as_str()));
+    let has =
+        |privilege: &str| role.is_some_and(|role| role.rights.iter().any(|name| name == privilege));
     let name = role.map(|role| role.name.as_str()).unwrap_or_default();
     let comment = role.and_then(|role| role.comment.as_deref()).unwrap_or_default();
     let line = |now| TextInput { initial_value: now, ..TextInput::default() };
@@ -77,7 +78,7 @@ fn render_role_fields<'a>(view: &View, draft: &FormRenderer<'a>, role: Option<&'
             @let now = role.rights.join(" ");
             input type="hidden" name=(original_field_name("rights")) value=(draft.value_to_show(&original_field_name("rights"), &now));
         }
-        (draft.render_checkboxes("rights", labels.rights, verbs, has))
+        (draft.render_checkboxes("rights", labels.rights, privileges, has))
     }
 }
 
@@ -99,7 +100,7 @@ pub(super) async fn render_role_page(
     let panels = html! {
         section.panel {
             header { h2 { (labels.rights) } }
-            div.body { ul.count { @for right in &role.rights { li { code { (right) } } } } }
+            div.body { ul.count { @for name in &role.rights { li { code { (name) } } } } }
             @if may_modify {
                 (draft.render_collapsible_form(labels.set_details, &render_role_fields(view, &draft, Some(role)), labels.save))
             }

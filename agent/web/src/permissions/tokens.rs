@@ -4,7 +4,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::access::{CreateToken, Token};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::ApiResult;
 
 use super::choices::USERS;
@@ -40,8 +40,8 @@ pub(super) fn render_tokens_panel(
 ) -> Markup {
     let labels = &view.messages().permissions;
     let may_make = match user {
-        Some(user) => view.denial_reason(Verb::KEYS.on(Resource::Account(user))),
-        None => view.denial_reason(Verb::KEYS.on(Resource::Access)),
+        Some(user) => view.denial_reason(Privilege::AccessKeys.on(Resource::Account(user))),
+        None => view.denial_reason(Privilege::AccessKeys.on(Resource::Access)),
     };
     html! {
         section.panel #tokens {
@@ -58,7 +58,7 @@ pub(super) fn render_tokens_panel(
 
 fn render_tokens_table(view: &View, current_page: &PermissionsPage, tokens: &[Token]) -> Markup {
     let labels = &view.messages().permissions;
-    let may = |id| view.denial_reason(Verb::KEYS.on(Resource::Token(id))).is_none();
+    let may = |id| view.denial_reason(Privilege::AccessKeys.on(Resource::Token(id))).is_none();
     let mut tokens = Vec::from_iter(tokens);
     view.sort_rows(&mut tokens, |token, column| match column {
         "token" => Some(SortKey::text(&token.name)),

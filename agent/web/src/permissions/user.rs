@@ -7,7 +7,7 @@ use peerage_api::access::{
 };
 use peerage_api::realms::UserDetails;
 use peerage_api::{ApiError, Detailed, ErrorCode};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::choices;
 use super::confirm::render_breadcrumbs;
@@ -42,8 +42,8 @@ pub(super) async fn render_user_page(
     granted.retain(|grant| whom.contains(&grant.to));
     let mut tokens = view.visible_items(ListTokens {}).await;
     tokens.retain(|token| token.user == user.name);
-    let may_modify = view.denial_reason(Verb::modify(Area::Access).on(Resource::Account(&user.id)));
-    let may_keys = view.denial_reason(Verb::KEYS.on(Resource::Account(&user.id)));
+    let may_modify = view.denial_reason(Privilege::AccessModify.on(Resource::Account(&user.id)));
+    let may_keys = view.denial_reason(Privilege::AccessKeys.on(Resource::Account(&user.id)));
     let panels = html! {
         (render_group_memberships(view, &current_page, details, &groups, rejected))
         (grants::render_grants_panel(view, &current_page, &granted, rejected).await)
@@ -94,7 +94,7 @@ fn render_group_memberships(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may = view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_none();
+    let may = view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_none();
     let user = &details.user;
     let names = details.all_groups();
     let others = groups.iter().filter(|group| !names.contains(&group.name.as_str()));

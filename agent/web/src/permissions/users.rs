@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use peerage_api::access::{Group, User};
 use peerage_api::realms::UserDetails;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::confirm::AccessConfirmation;
 use super::draft::{FormRenderer, RejectedForm, TextInput};
@@ -19,7 +19,7 @@ pub(super) fn render_users_panel(
     rejected: Option<&RejectedForm>,
 ) -> Markup {
     let labels = &view.messages().permissions;
-    let may_add = view.denial_reason(Verb::modify(Area::Access).on(Resource::Access)).is_none();
+    let may_add = view.denial_reason(Privilege::AccessModify.on(Resource::Access)).is_none();
     let mut users = Vec::from_iter(users);
     view.sort_rows(&mut users, |details, column| {
         (column == "user-name").then(|| SortKey::text(&details.user.name))

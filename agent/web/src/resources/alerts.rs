@@ -34,7 +34,7 @@ pub(crate) async fn acknowledge_alert(
 pub(super) async fn render_alerts(view: &View, node: &str) -> Markup {
     let alerts = view.call(ListAlerts { node: node.to_owned() }).await.unwrap_or_default();
     let may_acknowledge =
-        view.denial_reason(AcknowledgeAlert::VERB.on(Resource::Node(node))).is_none();
+        view.denial_reason(AcknowledgeAlert::PRIVILEGE.on(Resource::Node(node))).is_none();
     html! {
         @if !alerts.is_empty() {
             section.panel #alerts {

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use peerage_api::ByteSize;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::resources::{FileSystem, GetHost, Host, ListUsage, NodeUsage};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use crate::gauge::{render_bar, render_ring, share};
 use crate::table::SortKey;
@@ -69,9 +69,8 @@ impl ClusterUsage {
         let cpus = hosts.iter().filter_map(|host| figure(host, "cpu").zip(figure(host, "cpus")));
         let (busy, cpus) =
             cpus.fold((0.0, 0.0), |sum, (used, cpus)| (sum.0 + used * cpus, sum.1 + cpus));
-        let may_see_storage = view
-            .denial_reason(Verb::audit(Area::Settings).on(Resource::Setting("storage")))
-            .is_none();
+        let may_see_storage =
+            view.denial_reason(Privilege::SettingsAudit.on(Resource::Setting("storage"))).is_none();
         let storage = match Some(view.agent.total_storage())
             .filter(|storage| may_see_storage && storage.1 > 0)
         {

@@ -6,7 +6,7 @@ use peerage_api::certs::ListCerts;
 use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_types::notice::NoticeKind;
 
 use super::guest_counts::ClusterGuests;
@@ -152,7 +152,7 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
 async fn render_first_steps(view: &View) -> Markup {
     let labels = &view.messages().summary;
     let cluster = &view.messages().cluster;
-    if view.denial_reason(Verb::modify(Area::Access).on(Resource::Root)).is_some() {
+    if view.denial_reason(Privilege::AccessModify.on(Resource::Root)).is_some() {
         return Markup::default();
     }
     let has_password = view.visible_items(ListUsers {}).await.iter().any(|user| user.password);

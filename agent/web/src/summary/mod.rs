@@ -6,7 +6,7 @@ mod health;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{ListMembers, Member, MemberState};
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use self::guest_counts::{ClusterGuests, GuestCounts};
 use super::cluster::render_state_counts;
@@ -39,7 +39,7 @@ pub(super) async fn show_front_page(view: View) -> Response {
     {
         let node = view.permitted_nodes().first().map(|node| format!("/nodes/{}", node.id));
         // Only the Data Center's menu leads to the images.
-        let images = Verb::SETTINGS_IMAGES.on(Resource::Anywhere);
+        let images = Privilege::SettingsImages.on(Resource::Anywhere);
         let node = node.filter(|_| view.denial_reason(images).is_some());
         // Everyone may open Permissions, to see their own.
         let page = Page::in_menu()
@@ -69,9 +69,10 @@ pub(super) async fn show_front_page(view: View) -> Response {
 
 /// Renders the description of the Data Center, for a user who may read the `options` setting.
 fn render_notes_panel(view: &View) -> Markup {
-    let right = Verb::audit(Area::Settings).on(Resource::Setting("options"));
+    let requirement = Privilege::SettingsAudit.on(Resource::Setting("options"));
     let text = view.options.get("description").and_then(|text| text.as_str());
-    let text = text.filter(|text| !text.trim().is_empty() && view.denial_reason(right).is_none());
+    let text =
+        text.filter(|text| !text.trim().is_empty() && view.denial_reason(requirement).is_none());
     let notes = text.map(render_untrusted_markdown);
     notes.map(|notes| render_panel(view.messages().summary.notes, &notes)).unwrap_or_default()
 }

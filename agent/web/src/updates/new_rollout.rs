@@ -61,7 +61,7 @@ pub(super) async fn review_or_start(view: View, Form(form): Form<RolloutForm>) -
 }
 
 async fn render_form(view: &View, form: &RolloutForm, error: Option<&ApiError>) -> Response {
-    if let Some(denied) = view.render_denied_notice(CreateRollout::default().right()) {
+    if let Some(denied) = view.render_denied_notice(CreateRollout::default().requirement()) {
         return with_error_status(error, render_page(view, &denied));
     }
     let labels = &view.messages().updates;

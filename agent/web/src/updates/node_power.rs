@@ -34,7 +34,7 @@ pub(super) struct PowerForm {
 pub(crate) fn render_power_buttons(view: &View, member: &Member) -> Markup {
     let labels = &view.messages().updates;
     html! {
-        @if member.state == MemberState::Alive && view.denial_reason(CreateRollout::default().right()).is_none() {
+        @if member.state == MemberState::Alive && view.denial_reason(CreateRollout::default().requirement()).is_none() {
             a.btn #reboot href={ "/nodes/" (member.id) "/power/reboot" } { (labels.reboot) }
             a.btn #shutdown href={ "/nodes/" (member.id) "/power/shutdown" } { (labels.shutdown) }
         }

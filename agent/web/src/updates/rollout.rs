@@ -124,7 +124,7 @@ pub(super) fn render_panel(view: &View, status: &RolloutStatus, is_live: bool) -
         RolloutState::Failed => vec![("continue", labels.retry), ("skip", labels.skip), cancel],
         _ => Vec::new(),
     };
-    actions.retain(|_| view.denial_reason(PauseRollout {}.right()).is_none());
+    actions.retain(|_| view.denial_reason(PauseRollout {}.requirement()).is_none());
     let done = status.steps.iter().filter(|step| step.phase == StepPhase::Done).count();
     html! {
         section.panel #rollout data-live[is_live && status.state == RolloutState::Running] {

@@ -1,10 +1,10 @@
 //! Grants (permissions): which principal has which role on which path.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{HasDetails, Item, JsonResponse, Listed, Method, Operation, Recording, Span};
+use crate::{HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
 
 /// Lists the grants visible to the caller, default grants first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,7 +15,7 @@ impl Operation for ListGrants {
     type Answer = Listed<Grant>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/grants";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -52,9 +52,9 @@ pub struct Grant {
     pub by: Option<String>,
 }
 
-impl Item for Grant {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Access).on(Resource::Grant(&self.id)))
+impl Restricted for Grant {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::AccessAudit.on(Resource::Grant(&self.id)))
     }
 }
 
@@ -69,9 +69,9 @@ pub struct CheckedGrant {
     pub warning: Option<String>,
 }
 
-impl Item for CheckedGrant {
-    fn right(&self) -> Option<Right<'_>> {
-        self.grant.right()
+impl Restricted for CheckedGrant {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.grant.requirement()
     }
 }
 
@@ -116,7 +116,7 @@ impl Operation for AddGrant {
     type Answer = JsonResponse<Grant>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/grants";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("grant.add");
 
     fn resource(&self) -> Resource<'_> {
@@ -140,7 +140,7 @@ impl Operation for RemoveGrant {
     type Answer = JsonResponse<Grant>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/grants/{id}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("grant.remove");
 
     fn resource(&self) -> Resource<'_> {

@@ -1,11 +1,11 @@
 //! User groups, and roles, which are sets of privileges.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Gone;
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted};
 
 /// Lists the groups, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,7 +16,7 @@ impl Operation for ListGroups {
     type Answer = Listed<Group>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/groups";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Access
@@ -38,8 +38,8 @@ pub struct Group {
     pub users: Vec<String>,
 }
 
-impl Item for Group {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for Group {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -61,7 +61,7 @@ impl Operation for AddGroup {
     type Answer = JsonResponse<Group>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/groups";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("group.add");
 
     fn resource(&self) -> Resource<'_> {
@@ -89,7 +89,7 @@ impl Operation for SetGroup {
     type Answer = JsonResponse<Group>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/groups/{group}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("group.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -109,7 +109,7 @@ impl Operation for RemoveGroup {
     type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/groups/{group}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("group.remove");
 
     fn resource(&self) -> Resource<'_> {
@@ -126,7 +126,7 @@ impl Operation for ListRoles {
     type Answer = Listed<Role>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/roles";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Access
@@ -148,8 +148,8 @@ pub struct Role {
     pub rights: Vec<String>,
 }
 
-impl Item for Role {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for Role {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -176,7 +176,7 @@ impl Operation for AddRole {
     type Answer = JsonResponse<Role>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/roles";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("role.add");
 
     fn resource(&self) -> Resource<'_> {
@@ -202,7 +202,7 @@ impl Operation for SetRole {
     type Answer = JsonResponse<Role>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/roles/{role}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("role.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -222,7 +222,7 @@ impl Operation for RemoveRole {
     type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/roles/{role}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("role.remove");
 
     fn resource(&self) -> Resource<'_> {

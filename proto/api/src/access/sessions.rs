@@ -1,10 +1,10 @@
 //! The caller's identity, privileges and sessions.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, TaskSpec};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, TaskSpec};
 
 /// Returns the caller's identity and privileges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,7 +15,7 @@ impl Operation for GetSelf {
     type Answer = JsonResponse<CallerInfo>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "self";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Own
@@ -61,7 +61,7 @@ impl Operation for MakeLink {
     type Answer = JsonResponse<LinkMade>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ui";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("sign-in.link");
 
     fn resource(&self) -> Resource<'_> {
@@ -105,7 +105,7 @@ impl Operation for ListSessions {
     type Answer = Listed<Session>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/sessions";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -136,8 +136,8 @@ pub struct Session {
     pub node: String,
 }
 
-impl Item for Session {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for Session {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -157,7 +157,7 @@ impl Operation for EndSession {
     type Answer = JsonResponse<Session>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/sessions/{id}";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("session.end");
 
     fn resource(&self) -> Resource<'_> {
@@ -177,7 +177,7 @@ impl Operation for SignOut {
     type Answer = JsonResponse<SignedOut>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/sign-out";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("user.sign-out");
 
     fn resource(&self) -> Resource<'_> {

@@ -1,10 +1,10 @@
 //! API tokens, with which programs act on behalf of a user.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, Span};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
 
 /// Lists the tokens that the caller may see, without their secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,7 +15,7 @@ impl Operation for ListTokens {
     type Answer = Listed<Token>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/tokens";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -41,9 +41,9 @@ pub struct Token {
     pub used: Option<String>,
 }
 
-impl Item for Token {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Access).on(Resource::Token(&self.id)))
+impl Restricted for Token {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::AccessAudit.on(Resource::Token(&self.id)))
     }
 }
 
@@ -80,7 +80,7 @@ impl Operation for CreateToken {
     type Answer = JsonResponse<CreatedToken>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/tokens";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("token.create");
 
     fn resource(&self) -> Resource<'_> {
@@ -116,7 +116,7 @@ impl Operation for RevokeToken {
     type Answer = JsonResponse<Token>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/tokens/{token}";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("token.revoke");
 
     fn resource(&self) -> Resource<'_> {

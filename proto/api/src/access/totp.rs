@@ -1,6 +1,6 @@
 //! TOTP two-factor authentication.
 
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ impl Operation for SetTotp {
     type Answer = JsonResponse<TotpStatus>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/totp";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("user.totp");
 
     fn resource(&self) -> Resource<'_> {

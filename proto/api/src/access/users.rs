@@ -1,12 +1,12 @@
 //! Cluster users.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Gone;
 use super::Token;
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording, Span};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted, Span};
 
 /// Lists the users visible to the caller, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -17,7 +17,7 @@ impl Operation for ListUsers {
     type Answer = Listed<User>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/users";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -48,9 +48,9 @@ pub struct User {
     pub codes: Option<u32>,
 }
 
-impl Item for User {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Access).on(Resource::Account(&self.id)))
+impl Restricted for User {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::AccessAudit.on(Resource::Account(&self.id)))
     }
 }
 
@@ -77,7 +77,7 @@ impl Operation for AddUser {
     type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("user.add");
 
     fn resource(&self) -> Resource<'_> {
@@ -117,7 +117,7 @@ impl Operation for SetUser {
     type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "access/users/{user}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("user.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -144,7 +144,7 @@ impl Operation for RemoveUser {
     type Answer = JsonResponse<Gone>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "access/users/{user}";
-    const VERB: Verb = Verb::modify(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessModify;
     const TASK: Recording = Recording::As("user.remove");
 
     fn resource(&self) -> Resource<'_> {
@@ -180,7 +180,7 @@ impl Operation for ChangePassword {
     type Answer = JsonResponse<PasswordChanged>;
     const METHOD: Method = SetPassword::METHOD;
     const PATH: &'static str = SetPassword::PATH;
-    const VERB: Verb = SetPassword::VERB;
+    const PRIVILEGE: Privilege = SetPassword::PRIVILEGE;
     const TASK: Recording = SetPassword::TASK;
 
     fn resource(&self) -> Resource<'_> {
@@ -228,7 +228,7 @@ impl Operation for SetPassword {
     type Answer = JsonResponse<User>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "access/users/{user}/password";
-    const VERB: Verb = Verb::KEYS;
+    const PRIVILEGE: Privilege = Privilege::AccessKeys;
     const TASK: Recording = Recording::As("user.password");
 
     fn resource(&self) -> Resource<'_> {
@@ -254,7 +254,7 @@ impl Operation for CanUser {
     type Answer = JsonResponse<Verdict>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "access/users/{user}/can";
-    const VERB: Verb = Verb::audit(Area::Access);
+    const PRIVILEGE: Privilege = Privilege::AccessAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Account(&self.user)

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CA_TIMEOUT, Dropped};
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted};
 
 /// Lists the ACME accounts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,7 +18,7 @@ impl Operation for ListAccounts {
     type Answer = Listed<AcmeAccount>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "acme/accounts";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -37,7 +37,7 @@ impl Operation for GetAccount {
     type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "acme/accounts/{name}";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -69,7 +69,7 @@ impl Operation for AddAccount {
     type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-account.add");
 
     fn resource(&self) -> Resource<'_> {
@@ -95,7 +95,7 @@ impl Operation for UpdateAccount {
     type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "acme/accounts/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-account.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -120,7 +120,7 @@ impl Operation for RolloverAccount {
     type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/rollover";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-account.rollover");
 
     fn resource(&self) -> Resource<'_> {
@@ -145,7 +145,7 @@ impl Operation for DeactivateAccount {
     type Answer = JsonResponse<AcmeAccount>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/accounts/{name}/deactivate";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-account.deactivate");
 
     fn resource(&self) -> Resource<'_> {
@@ -169,7 +169,7 @@ impl Operation for RemoveAccount {
     type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/accounts/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-account.remove");
 
     fn resource(&self) -> Resource<'_> {
@@ -204,9 +204,9 @@ pub struct AcmeAccount {
     pub certs: Vec<String>,
 }
 
-impl Item for AcmeAccount {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Cert).on(Resource::Cert("")))
+impl Restricted for AcmeAccount {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::CertAudit.on(Resource::Cert("")))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Operations on the cluster's internal CA.
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ impl Operation for GetCa {
     type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "ca";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert("")
@@ -38,7 +38,7 @@ impl Operation for InitCa {
     type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("ca.create");
 
     fn resource(&self) -> Resource<'_> {
@@ -62,7 +62,7 @@ impl Operation for RotateCa {
     type Answer = JsonResponse<Ca>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "ca/rotate";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("ca.rotate");
 
     fn resource(&self) -> Resource<'_> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ impl Operation for ListCerts {
     type Answer = Listed<Cert>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "certs";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -39,7 +39,7 @@ impl Operation for GetCert {
     type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "certs/{name}";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Cert(&self.name)
@@ -63,7 +63,7 @@ impl Operation for SetCert {
     type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("cert.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -87,7 +87,7 @@ impl Operation for PlanCert {
     type Answer = JsonResponse<Plan>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/plan";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::Never;
 
     fn resource(&self) -> Resource<'_> {
@@ -112,7 +112,7 @@ impl Operation for OrderCert {
     type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/order";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("cert.request");
 
     fn resource(&self) -> Resource<'_> {
@@ -137,7 +137,7 @@ impl Operation for RevokeCert {
     type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/revoke";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("cert.revoke");
 
     fn resource(&self) -> Resource<'_> {
@@ -169,7 +169,7 @@ impl Operation for ImportCert {
     type Answer = JsonResponse<Cert>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "certs/{name}/import";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("cert.import");
 
     fn resource(&self) -> Resource<'_> {
@@ -189,7 +189,7 @@ impl Operation for RemoveCert {
     type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "certs/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("cert.remove");
 
     fn resource(&self) -> Resource<'_> {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CA_TIMEOUT, Dropped, Finding};
 use crate::settings::Fields;
-use crate::{Item, JsonResponse, Listed, Method, Operation, Recording};
+use crate::{JsonResponse, Listed, Method, Operation, Recording, Restricted};
 
 /// Lists the ACME plugins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -19,7 +19,7 @@ impl Operation for ListPlugins {
     type Answer = Listed<AcmePlugin>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "acme/plugins";
-    const VERB: Verb = Verb::audit(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -42,7 +42,7 @@ impl Operation for SetPlugin {
     type Answer = JsonResponse<AcmePlugin>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-plugin.set");
 
     fn resource(&self) -> Resource<'_> {
@@ -65,7 +65,7 @@ impl Operation for TestPlugin {
     type Answer = JsonResponse<PluginTest>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "acme/plugins/{name}/test";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-plugin.test");
 
     fn resource(&self) -> Resource<'_> {
@@ -89,7 +89,7 @@ impl Operation for RemovePlugin {
     type Answer = JsonResponse<Dropped>;
     const METHOD: Method = Method::Delete;
     const PATH: &'static str = "acme/plugins/{name}";
-    const VERB: Verb = Verb::modify(Area::Cert);
+    const PRIVILEGE: Privilege = Privilege::CertModify;
     const TASK: Recording = Recording::As("acme-plugin.remove");
 
     fn resource(&self) -> Resource<'_> {
@@ -110,9 +110,9 @@ pub struct AcmePlugin {
     pub certs: Vec<String>,
 }
 
-impl Item for AcmePlugin {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Cert).on(Resource::Cert("")))
+impl Restricted for AcmePlugin {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::CertAudit.on(Resource::Cert("")))
     }
 }
 

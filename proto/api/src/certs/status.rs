@@ -1,11 +1,11 @@
 //! Certificate status types. Times are in milliseconds since 1970.
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Finding, Leaf, Step};
-use crate::Item;
+use crate::Restricted;
 use crate::settings::Fields;
 
 /// A configured certificate, with one instance per node or a single shared one.
@@ -43,9 +43,9 @@ impl Cert {
     }
 }
 
-impl Item for Cert {
-    fn right(&self) -> Option<Right<'_>> {
-        Some(Verb::audit(Area::Cert).on(Resource::Cert(&self.name)))
+impl Restricted for Cert {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        Some(Privilege::CertAudit.on(Resource::Cert(&self.name)))
     }
 }
 

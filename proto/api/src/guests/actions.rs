@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::{Action, DEADLINE, DEADLINE_MAX, Engine, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ impl Operation for PowerGuest {
     type Answer = JsonResponse<Powered>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/power";
-    const VERB: Verb = Verb::POWER;
+    const PRIVILEGE: Privilege = Privilege::GuestPower;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -84,7 +84,7 @@ impl Operation for StartPowerTask {
     type Answer = JsonResponse<PowerTask>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/power-task";
-    const VERB: Verb = Verb::POWER;
+    const PRIVILEGE: Privilege = Privilege::GuestPower;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -156,7 +156,7 @@ impl Operation for TagGuest {
     type Answer = JsonResponse<Tagged>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "guests/{node}/{engine}/{key}/tags";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("guest.tag");
 
     fn resource(&self) -> Resource<'_> {
@@ -182,7 +182,7 @@ impl Operation for TagNode {
     type Answer = JsonResponse<Tagged>;
     const METHOD: Method = Method::Patch;
     const PATH: &'static str = "members/{node}/tags";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::As("node.tag");
 
     fn resource(&self) -> Resource<'_> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::{Engine, Maintenance};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ impl Operation for DrainNode {
     type Answer = JsonResponse<DrainReport>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/drain";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -85,7 +85,7 @@ impl Operation for ResumeNode {
     type Answer = JsonResponse<DrainReport>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/resume";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -139,7 +139,7 @@ impl Operation for StartDrain {
     type Answer = JsonResponse<DrainDetails>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/drain";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -192,7 +192,7 @@ impl Operation for EndMaintenance {
     type Answer = JsonResponse<DrainDetails>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "members/{node}/resume";
-    const VERB: Verb = Verb::modify(Area::Node);
+    const PRIVILEGE: Privilege = Privilege::NodeModify;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::{Engine, Health, Kind, Maintenance, Manager, Moment, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::members::MemberState;
 use crate::target::{Key, Subject};
 use crate::{
-    Item, JsonResponse, Listed, Method, Operation, Span, Streamed, deserialize_flag,
+    JsonResponse, Listed, Method, Operation, Restricted, Span, Streamed, deserialize_flag,
     deserialize_positive_count,
 };
 
-const AUDIT: Verb = Verb::audit(Area::Guest);
+const AUDIT: Privilege = Privilege::GuestAudit;
 
 /// Minimum length of an id prefix that identifies a guest.
 const ID_MIN: usize = 6;
@@ -33,7 +33,7 @@ impl Operation for ListGuests {
     type Answer = Listed<Guest>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests";
-    const VERB: Verb = AUDIT;
+    const PRIVILEGE: Privilege = AUDIT;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -108,8 +108,8 @@ impl Guest {
     }
 }
 
-impl Item for Guest {
-    fn right(&self) -> Option<Right<'_>> {
+impl Restricted for Guest {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         Some(AUDIT.on(self.resource()))
     }
 }
@@ -200,7 +200,7 @@ impl Operation for GetTree {
     type Answer = Listed<Branch>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "tree";
-    const VERB: Verb = AUDIT;
+    const PRIVILEGE: Privilege = AUDIT;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -234,10 +234,10 @@ pub struct Branch {
     pub guests: Vec<Guest>,
 }
 
-impl Item for Branch {
+impl Restricted for Branch {
     /// Requires no further privilege, because guests that the caller is not allowed to see have
     /// already been filtered out.
-    fn right(&self) -> Option<Right<'_>> {
+    fn requirement(&self) -> Option<Requirement<'_>> {
         None
     }
 }
@@ -306,7 +306,7 @@ impl Operation for GetGuest {
     type Answer = JsonResponse<GuestDetail>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guests/{node}/{engine}/{key}";
-    const VERB: Verb = AUDIT;
+    const PRIVILEGE: Privilege = AUDIT;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Guest { node: &self.node, engine: self.engine.as_str(), key: &self.key }
@@ -361,7 +361,7 @@ impl Operation for WatchGuests {
     type Answer = Streamed<GuestChange>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "guest-changes";
-    const VERB: Verb = AUDIT;
+    const PRIVILEGE: Privilege = AUDIT;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -377,9 +377,9 @@ pub struct GuestChange {
     pub guest: Guest,
 }
 
-impl Item for GuestChange {
-    fn right(&self) -> Option<Right<'_>> {
-        self.guest.right()
+impl Restricted for GuestChange {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.guest.requirement()
     }
 }
 
@@ -395,7 +395,7 @@ impl Operation for WhoHas {
     type Answer = Listed<Holder>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "who-has";
-    const VERB: Verb = AUDIT;
+    const PRIVILEGE: Privilege = AUDIT;
     const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
@@ -414,9 +414,9 @@ pub struct Holder {
     pub guest: Option<Guest>,
 }
 
-impl Item for Holder {
-    fn right(&self) -> Option<Right<'_>> {
-        let of_node = || Some(Verb::audit(Area::Member).on(Resource::Node(&self.node_id)));
-        self.guest.as_ref().map_or_else(of_node, Item::right)
+impl Restricted for Holder {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        let of_node = || Some(Privilege::MemberAudit.on(Resource::Node(&self.node_id)));
+        self.guest.as_ref().map_or_else(of_node, Restricted::requirement)
     }
 }

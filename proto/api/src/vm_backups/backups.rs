@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use peerage_guest::vm::{BackupName, RestoreOptions, VmBackup, VmId};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ impl Operation for BackUpVm {
     type Answer = JsonResponse<AcceptedJob>;
     const METHOD: Method = Method::Post;
     const PATH: &'static str = "vms/{node}/{uuid}/backup";
-    const VERB: Verb = Verb::GUEST_BACKUP;
+    const PRIVILEGE: Privilege = Privilege::GuestBackup;
     const TASK: Recording = Recording::ByHandler;
 
     fn resource(&self) -> Resource<'_> {
@@ -66,7 +66,7 @@ impl Operation for ListVmBackups {
     type Answer = JsonResponse<VmBackupList>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vm-backups";
-    const VERB: Verb = Verb::GUEST_BACKUP;
+    const PRIVILEGE: Privilege = Privilege::GuestBackup;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -117,7 +117,7 @@ macro_rules! on_backup {
             type Answer = JsonResponse<$answer>;
             const METHOD: Method = Method::Post;
             const PATH: &'static str = $path;
-            const VERB: Verb = Verb::GUEST_BACKUP;
+            const PRIVILEGE: Privilege = Privilege::GuestBackup;
             const TASK: Recording = Recording::ByHandler;
 
             fn resource(&self) -> Resource<'_> {

@@ -1,7 +1,7 @@
 //! Backup coverage: which jobs select a VM, and whether its backups are up to date.
 
 use peerage_guest::vm::VmId;
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_model::vm_backups::{BackupJob, BackupRecord};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ impl Operation for GetBackupCoverage {
     type Answer = JsonResponse<BackupCoverage>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vm-backups/coverage";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere

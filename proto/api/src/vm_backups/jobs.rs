@@ -3,7 +3,7 @@
 //! A job can select any VM, so writing a job needs `guest.backup` on everything, and `settings.use`
 //! on the job's storage.
 
-use peerage_model::access::{Area, Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ impl Operation for ListBackupJobs {
     type Answer = JsonResponse<Vec<BackupJobDetails>>;
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "backup-jobs";
-    const VERB: Verb = Verb::audit(Area::Guest);
+    const PRIVILEGE: Privilege = Privilege::GuestAudit;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Root
@@ -100,7 +100,7 @@ macro_rules! write_job {
             type Answer = JsonResponse<BackupJobDetails>;
             const METHOD: Method = Method::$method;
             const PATH: &'static str = $path;
-            const VERB: Verb = Verb::GUEST_BACKUP;
+            const PRIVILEGE: Privilege = Privilege::GuestBackup;
             const TASK: Recording = Recording::As($action);
 
             fn resource(&self) -> Resource<'_> {

@@ -15,14 +15,15 @@ use super::account::{
     update_inherited_groups,
 };
 use super::caller::Rank;
+use super::compat::{BuiltIn, RoleRef};
 use super::grant::{Grant, Grantee};
 use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
+use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
 use super::record::{AuditStamp, MADE_ON, ROOT, Record, Subject, parse_field};
 use super::resource_path::{ResourcePath, ResourcePathError};
-use super::role::{BuiltIn, RoleRef, Verbs};
+use super::role::{BuiltInRole, Role};
 use super::token::{Scope, Token};
-use super::vm_administrator::VmAdministrator;
 use crate::guests::PveHosts;
 
 /// Maximum number of individually revoked sessions. Beyond that, all of the user's sessions are
@@ -36,7 +37,7 @@ const ID_PREFIX_MIN: usize = 8;
 const NAME: &str = "name";
 const COMMENT: &str = "comment";
 const REMOVED: &str = "removed";
-/// Prefix of the fields that list a role's verbs, one field per verb.
+/// Prefix of the fields that list a role's privileges, one field per privilege.
 const MAY: &str = "may:";
 
 /// A custom (user-defined) role.
@@ -50,37 +51,37 @@ pub struct CustomRole {
     pub comment: Option<String>,
     /// The privileges that every concurrent write of the role includes. A grant of the role allows
     /// only these.
-    pub sure: Verbs,
+    pub sure: PrivilegeSet,
     /// The privileges that any concurrent write of the role includes. A deny rule for the role
     /// denies all of these.
-    pub maybe: Verbs,
+    pub maybe: PrivilegeSet,
     /// Whether the role was removed.
     pub removed: bool,
 }
 
 impl CustomRole {
     fn from_record(id: RoleId, record: &Record) -> Self {
-        let verbs = |all: bool| {
+        let privileges = |all: bool| {
             let elements = record.list_elements(MAY).filter(|(_, is_sure)| all || *is_sure);
-            elements.filter_map(|(verb, _)| verb.parse().ok()).collect()
+            PrivilegeSet::of(elements.filter_map(|(name, _)| name.parse().ok()))
         };
         Self {
             id,
             name: Name::new(record.text(NAME).unwrap_or_default(), record.written_at(NAME)),
             comment: record.text(COMMENT),
-            sure: verbs(false),
-            maybe: verbs(true),
+            sure: privileges(false),
+            maybe: privileges(true),
             removed: record.is_set_by_any(REMOVED),
         }
     }
 
-    /// Returns the edit that sets a role's name, comment and verbs. `None` leaves a value
+    /// Returns the edit that sets a role's name, comment and privileges. `None` leaves a value
     /// unchanged. `before` is the current role.
     pub fn update_edit(
         before: Option<&Self>,
         name: Option<&str>,
         comment: Option<&str>,
-        verbs: Option<Verbs>,
+        privileges: Option<PrivilegeSet>,
     ) -> Edit {
         let mut edit = Edit::default();
         if let Some(name) = name {
@@ -94,25 +95,14 @@ impl CustomRole {
             Some(comment) => drop(edit.set.insert(parse_field(COMMENT), json!(comment))),
         }
         let had = before.map(|role| role.maybe).unwrap_or_default();
-        if let Some(verbs) = verbs {
-            let name = |verb| parse_field(&format!("{MAY}{verb}"));
-            edit.set.extend(verbs.iter().map(|verb| (name(verb), json!(true))));
-            edit.unset.extend(had.iter().filter(|verb| !verbs.has(*verb)).map(name));
+        if let Some(privileges) = privileges {
+            let name = |privilege| parse_field(&format!("{MAY}{privilege}"));
+            edit.set.extend(privileges.members().map(|privilege| (name(privilege), json!(true))));
+            edit.unset.extend(
+                had.members().filter(|privilege| !privileges.contains(*privilege)).map(name),
+            );
         }
         edit
-    }
-}
-
-impl VmAdministrator {
-    /// Returns the edit that defines it for older nodes.
-    pub fn record_edit(stamp: &AuditStamp) -> (Path, Edit) {
-        let edit = CustomRole::update_edit(
-            None,
-            Some(Self::NAME),
-            Some(Self::COMMENT),
-            Some(Self::verbs()),
-        );
-        (Subject::Role(Self::ID).path(), stamp.stamp_creation(edit))
     }
 }
 
@@ -218,7 +208,8 @@ impl Access {
                     record.map(|record| Group::from_record(id, record)),
                 );
             }
-            Subject::Role(VmAdministrator::ID) => {}
+            // The record of a built-in role is only for older nodes.
+            Subject::Role(id) if matches!(RoleRef::Own(id).resolve(), Role::BuiltIn(_)) => {}
             Subject::Role(id) => {
                 insert_or_remove(
                     &mut self.roles,
@@ -376,45 +367,59 @@ impl Access {
 
     /// Looks up a role by name or ID.
     pub fn role_named(&self, text: &str) -> Option<RoleRef> {
-        let own = || {
-            find_by_name_or_id(self.custom_roles(), |role| role.id, text)
-                .map(|role| RoleRef::Own(role.id))
-        };
-        let reserved = || {
-            let names = [
-                VmAdministrator::NAME,
-                VmAdministrator::UNIQUE_NAME,
-                &VmAdministrator::ID.to_string(),
-            ];
-            names.iter().any(|name| same_name(name, text.trim())).then_some(VmAdministrator::ROLE)
-        };
-        BuiltIn::named(text.trim()).map(RoleRef::BuiltIn).or_else(own).or_else(reserved)
+        let text = text.trim();
+        if let Some(role) = BuiltIn::named(text) {
+            return Some(RoleRef::BuiltIn(role));
+        }
+
+        // A custom role can be older than a built-in role of the same name, and keeps that name.
+        if let Some(custom) = find_by_name_or_id(self.custom_roles(), |role| role.id, text) {
+            return Some(RoleRef::Own(custom.id));
+        }
+
+        for role in BuiltInRole::ALL {
+            let Some(id) = role.reserved_id() else { continue };
+            let names = [role.name().to_owned(), unique_name(*role), id.to_string()];
+            if names.iter().any(|name| same_name(name, text)) {
+                return Some(role.reference());
+            }
+        }
+        None
     }
 
     /// Returns a role's name.
     pub fn name_of_role(&self, role: &RoleRef) -> String {
-        match role {
-            RoleRef::BuiltIn(role) => role.name().to_owned(),
-            RoleRef::Own(VmAdministrator::ID) => match self.role_named(VmAdministrator::NAME) {
-                Some(VmAdministrator::ROLE) => VmAdministrator::NAME.to_owned(),
-                _ => VmAdministrator::UNIQUE_NAME.to_owned(),
-            },
-            RoleRef::Own(id) => {
-                self.roles.get(id).map_or_else(|| id.short(), |role| role.name.shown.clone())
+        match role.resolve() {
+            Role::BuiltIn(role) if self.is_shadowed(role) => unique_name(role),
+            Role::BuiltIn(role) => role.name().to_owned(),
+            Role::Custom(id) => {
+                self.roles.get(&id).map_or_else(|| id.short(), |role| role.name.shown.clone())
             }
         }
     }
 
-    /// Returns the verbs that a role allows, or denies if `forbid` is set.
-    pub fn verbs(&self, role: &RoleRef, forbid: bool) -> Verbs {
-        match role {
-            RoleRef::BuiltIn(role) => role.verbs_in_rule(forbid),
-            RoleRef::Own(VmAdministrator::ID) => VmAdministrator::verbs(),
-            RoleRef::Own(id) => match self.roles.get(id) {
-                Some(role) if forbid => role.maybe,
+    /// Whether a custom role from an earlier version has the name of this built-in role.
+    #[doc(hidden)]
+    pub fn is_shadowed(&self, role: BuiltInRole) -> bool {
+        self.role_named(role.name()) != Some(role.reference())
+    }
+
+    /// Returns the privileges that a grant of the role gives.
+    pub(super) fn granted_by(&self, role: &RoleRef) -> PrivilegeSet {
+        match role.resolve() {
+            Role::BuiltIn(role) => role.privileges(),
+            Role::Custom(id) => match self.roles.get(&id) {
                 Some(role) if !role.removed => role.sure,
-                _ => Verbs::default(),
+                _ => PrivilegeSet::default(),
             },
+        }
+    }
+
+    /// Returns the privileges that a deny rule with the role takes away, even if it was removed.
+    pub(super) fn denied_by(&self, role: &RoleRef) -> PrivilegeSet {
+        match role.resolve() {
+            Role::BuiltIn(role) => role.denied_privileges(),
+            Role::Custom(id) => self.roles.get(&id).map(|role| role.maybe).unwrap_or_default(),
         }
     }
 
@@ -609,6 +614,11 @@ impl Access {
         let itself = (subject.path(), AccountUpdate::remove_edit(&subject_record, stamp));
         std::iter::once(itself).chain(grants).chain(tokens).collect()
     }
+}
+
+/// Returns a name for a built-in role that no custom role can have.
+fn unique_name(role: BuiltInRole) -> String {
+    role.name().to_owned() + "~built-in"
 }
 
 fn read_record(replica: &Replica, subject: Subject) -> Option<Record> {

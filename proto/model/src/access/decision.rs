@@ -9,35 +9,50 @@ use peerage_types::id::{NodeId, TokenId, UserId};
 
 use super::account::Account;
 use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User};
+use super::compat::RoleRef;
 use super::grant::{Grant, Grantee};
 use super::policy::Policy;
+use super::privilege::{Privilege, Requirement};
+use super::resource::Resource;
 use super::resource_path::{ResolvedResource, ResourcePath};
-use super::right::{Area, Resource, Right, Verb, VerbAction};
-use super::role::{BuiltIn, RoleRef};
+use super::role::{BuiltInRole, Role};
 use super::token::{Scope, Token};
-use super::vm_administrator::VmAdministrator;
 
 /// Maximum number of users named in a denial as able to grant the missing right.
 const GRANTORS_LISTED_MAX: usize = 3;
 
-/// The right to manage permissions.
-const MANAGE_ACCESS: Verb = Verb::modify(Area::Access);
-
 /// The privileges on `/` from which a user can gain all others. Managing permissions allows
 /// granting anything to oneself. Inviting nodes allows adding one's own host, whose root user has
 /// full access, as has a root shell on a member.
-const ESCALATING_VERBS: [Verb; 3] = [MANAGE_ACCESS, Verb::INVITE, Verb::NODE_SHELL];
+const ESCALATING_PRIVILEGES: [Privilege; 3] =
+    [Privilege::AccessModify, Privilege::MemberInvite, Privilege::NodeShell];
 
 /// The privileges with which a token must be able to follow jobs and to list images.
-const VM_VERBS: [Verb; 4] =
-    [Verb::GUEST_CREATE, Verb::GUEST_MODIFY, Verb::SETTINGS_USE, Verb::SETTINGS_IMAGES];
+const VM_PRIVILEGES: [Privilege; 4] = [
+    Privilege::GuestCreate,
+    Privilege::GuestModify,
+    Privilege::SettingsUse,
+    Privilege::SettingsImages,
+];
 
-/// Decides whether the caller has this right.
+/// Decides whether the caller meets a requirement.
 ///
-/// Does not allocate if the right names nodes and users by ID, because the reason is formatted only
+/// Does not allocate if it names nodes and users by ID, because the reason is formatted only
 /// when the decision is displayed.
-pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> Decision<'a> {
-    let refused = |cause| Decision::Refused(Refusal { policy, caller, right, cause });
+pub fn decide<'a>(
+    policy: &'a Policy,
+    caller: &'a Caller,
+    requirement: Requirement<'a>,
+) -> Decision<'a> {
+    let refused = |cause| {
+        Decision::Refused(Refusal {
+            policy,
+            caller,
+            privilege: Some(requirement.privilege),
+            on: requirement.on,
+            cause,
+        })
+    };
     let principal = match RbacPrincipal::from_caller(policy, caller) {
         Ok(principal) => principal,
         Err(cause) => return refused(cause),
@@ -46,11 +61,13 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
         return Decision::Allowed(reason);
     }
     let (parsed, text);
-    let on = match right.on {
+    let on = match requirement.on {
         Resource::Anywhere => CheckTarget::Anywhere,
         Resource::Own => match principal.account() {
             Some(account) => CheckTarget::At(ResolvedResource::Account(Some(account.id))),
-            None if is_self_service(right.verb) => return Decision::Allowed(AllowReason::Own),
+            None if is_self_service(requirement.privilege) => {
+                return Decision::Allowed(AllowReason::Own);
+            }
             None => return refused(DenyReason::Missing),
         },
         Resource::Path(text) => {
@@ -69,21 +86,35 @@ pub fn decide<'a>(policy: &'a Policy, caller: &'a Caller, right: Right<'a>) -> D
             CheckTarget::At(policy.resolve_resource(resource).unwrap_or(ResolvedResource::Root))
         }
     };
-    let evaluator = Evaluator { policy, principal, verb: right.verb };
+    let evaluator = Evaluator { policy, principal, privilege: requirement.privilege };
     match evaluator.evaluate_on(on).and_then(|reason| evaluator.check_escalation(on, reason)) {
         Ok(reason) => Decision::Allowed(reason),
         Err(cause) => refused(cause),
     }
 }
 
-/// Whether the caller has this verb on every resource.
-pub fn is_allowed_everywhere(policy: &Policy, caller: &Caller, verb: Verb) -> bool {
+/// Decides on a privilege that does not exist, which only the released API can express.
+pub(super) fn decide_unknown<'a>(
+    policy: &'a Policy,
+    caller: &'a Caller,
+    on: Resource<'a>,
+) -> Decision<'a> {
+    let cause = match RbacPrincipal::from_caller(policy, caller) {
+        Ok(RbacPrincipal::Superuser(reason)) => return Decision::Allowed(reason),
+        Ok(_) => DenyReason::Missing,
+        Err(cause) => cause,
+    };
+    Decision::Refused(Refusal { policy, caller, privilege: None, on, cause })
+}
+
+/// Whether the caller has this privilege on every resource.
+pub fn is_allowed_everywhere(policy: &Policy, caller: &Caller, privilege: Privilege) -> bool {
     let principal = match RbacPrincipal::from_caller(policy, caller) {
         Ok(RbacPrincipal::Superuser(_)) => return true,
         Ok(principal) => principal,
         Err(_) => return false,
     };
-    let evaluator = Evaluator { policy, principal, verb };
+    let evaluator = Evaluator { policy, principal, privilege };
     let is_whole = |grant: &Grant| grant.place.is_root() && grant.propagate;
     evaluator.deny_rules().next().is_none()
         && evaluator.applicable_grants().any(is_whole)
@@ -195,7 +226,7 @@ impl<'a> RbacPrincipal<'a> {
 struct Evaluator<'a> {
     policy: &'a Policy,
     principal: RbacPrincipal<'a>,
-    verb: Verb,
+    privilege: Privilege,
 }
 
 impl<'a> Evaluator<'a> {
@@ -221,7 +252,9 @@ impl<'a> Evaluator<'a> {
                     None => true,
                 };
                 let grant = self.applicable_grants().find(leaves).map(AllowReason::Granted);
-                grant.or_else(|| (is_self_service(self.verb) && own()).then_some(AllowReason::Own))
+                grant.or_else(|| {
+                    (is_self_service(self.privilege) && own()).then_some(AllowReason::Own)
+                })
             }
         };
         let overriding_deny =
@@ -249,7 +282,7 @@ impl<'a> Evaluator<'a> {
 
     /// Prevents privilege escalation through account management. Managing an account allows
     /// impersonating its user, by setting the password or creating tokens. The caller must
-    /// therefore have each of the [`ESCALATING_VERBS`] that the account's user has.
+    /// therefore have each of the [`ESCALATING_PRIVILEGES`] that the account's user has.
     ///
     /// Likewise, a rule on a guest that has migrated applies on every node that has hosted it, so
     /// the caller needs the right on each of them.
@@ -264,21 +297,21 @@ impl<'a> Evaluator<'a> {
             }
         }
         let CheckTarget::At(ResolvedResource::Account(Some(id))) = on else { return Ok(reason) };
-        let has = |principal, verb| {
-            Evaluator { policy: self.policy, principal, verb }
+        let has = |principal, privilege| {
+            Evaluator { policy: self.policy, principal, privilege }
                 .evaluate_on(CheckTarget::At(ResolvedResource::Root))
                 .is_ok()
         };
         let is_own = self.principal.account().is_some_and(|own| own.id == id);
-        if is_own || self.verb.deed == VerbAction::Audit || has(self.principal, MANAGE_ACCESS) {
+        if is_own || self.privilege.is_audit() || has(self.principal, Privilege::AccessModify) {
             return Ok(reason);
         }
         let Some(account) = self.policy.access.account(&id) else { return Ok(reason) };
-        let more = |verb: &Verb| {
-            has(RbacPrincipal::User(account, None), *verb) && !has(self.principal, *verb)
+        let more = |privilege: &Privilege| {
+            has(RbacPrincipal::User(account, None), *privilege) && !has(self.principal, *privilege)
         };
-        match ESCALATING_VERBS.into_iter().find(more) {
-            Some(verb) => Err(DenyReason::Above(account, verb)),
+        match ESCALATING_PRIVILEGES.into_iter().find(more) {
+            Some(privilege) => Err(DenyReason::Above(account, privilege)),
             None => Ok(reason),
         }
     }
@@ -293,11 +326,12 @@ impl<'a> Evaluator<'a> {
         };
         self.active_rules(true).filter(move |grant| {
             let applies = self.principal.matches_grantee(grant.to, true) >= GranteeMatch::Maybe;
-            (applies || token == Some(grant.to)) && access.verbs(&grant.role, true).has(self.verb)
+            (applies || token == Some(grant.to))
+                && access.denied_by(&grant.role).contains(self.privilege)
         })
     }
 
-    /// Returns the grants of this verb that apply to this caller.
+    /// Returns the grants of this privilege that apply to this caller.
     fn applicable_grants(&self) -> impl Iterator<Item = &'a Grant> {
         let access = &self.policy.access;
         let defaults = match self.principal {
@@ -307,7 +341,7 @@ impl<'a> Evaluator<'a> {
         let defaults = defaults.into_iter().flatten().map(|grant| -> &'a Grant { grant });
         self.active_rules(false).chain(defaults).filter(move |grant| {
             self.principal.matches_grantee(grant.to, false) == GranteeMatch::Surely
-                && access.verbs(&grant.role, false).has(self.verb)
+                && access.granted_by(&grant.role).contains(self.privilege)
         })
     }
 
@@ -320,7 +354,7 @@ impl<'a> Evaluator<'a> {
     /// Whether this is self-service, which every user is allowed: viewing their own account or
     /// managing its credentials.
     fn is_own_account_access(&self, target: ResolvedResource<'_>) -> bool {
-        is_self_service(self.verb) && self.own_account_resource() == Some(target)
+        is_self_service(self.privilege) && self.own_account_resource() == Some(target)
     }
 
     fn own_account_resource(&self) -> Option<ResolvedResource<'static>> {
@@ -330,44 +364,46 @@ impl<'a> Evaluator<'a> {
     /// Whether the token's scopes cover this request. Its user's rights have already been checked.
     fn is_in_scope(&self, token: &Token, on: CheckTarget<'_>) -> bool {
         let access = &self.policy.access;
+        let privilege = self.privilege;
         let covers = |resource_path: &ResourcePath, below| match on {
             CheckTarget::At(target) => self.covers(resource_path, below, target),
             CheckTarget::Anywhere => true,
         };
         // Users pass this check unless a rule denies it. Then each task or list item has its own.
         let is_preliminary =
-            self.verb == Verb::audit(Area::Access) && matches!(on, CheckTarget::Anywhere);
-        let has_verb = |role: &RoleRef| {
-            let has = |verb| access.verbs(role, false).has(verb);
-            match role {
+            privilege == Privilege::AccessAudit && matches!(on, CheckTarget::Anywhere);
+        let has_privilege = |role: &RoleRef| {
+            let has = |privilege| access.granted_by(role).contains(privilege);
+            match role.resolve() {
                 // A token must not gain what an upgrade adds to Administrator.
-                RoleRef::BuiltIn(_) => has(self.verb) && !self.verb.is_opt_in(),
-                RoleRef::Own(_) => {
-                    has(self.verb) || is_preliminary && VM_VERBS.into_iter().any(has)
-                }
+                Role::BuiltIn(BuiltInRole::Administrator) => !privilege.is_opt_in(),
+                _ => has(privilege) || is_preliminary && VM_PRIVILEGES.into_iter().any(has),
             }
         };
         let scoped = token.scopes.iter().any(|scope| match scope {
+            Scope::All | Scope::Read if privilege.is_opt_in() => false,
             // A stolen token must not be able to create tokens or users, or to invite a host.
-            Scope::All => {
-                let decides = self.verb.area == Area::Access && self.verb.deed != VerbAction::Audit;
-                !decides && self.verb != Verb::INVITE && !self.verb.is_opt_in()
+            Scope::All => !matches!(
+                privilege,
+                Privilege::AccessModify | Privilege::AccessKeys | Privilege::MemberInvite
+            ),
+            Scope::Read => privilege.is_audit() && privilege != Privilege::SecretsAudit,
+            Scope::Secrets => {
+                matches!(privilege, Privilege::SecretsAudit | Privilege::SettingsAudit)
             }
-            Scope::Read => self.verb.deed == VerbAction::Audit && self.verb.area != Area::Secrets,
-            Scope::Secrets => [Area::Secrets, Area::Settings].map(Verb::audit).contains(&self.verb),
-            Scope::Role(role, resource_path) => has_verb(role) && covers(resource_path, true),
+            Scope::Role(role, resource_path) => has_privilege(role) && covers(resource_path, true),
         });
         scoped
             || self.active_rules(false).any(|grant| {
                 grant.to == Grantee::Token(token.id)
-                    && has_verb(&grant.role)
+                    && has_privilege(&grant.role)
                     && covers(&grant.place, grant.propagate)
             })
     }
 }
 
-fn is_self_service(verb: Verb) -> bool {
-    verb == Verb::KEYS || verb == Verb::audit(Area::Access)
+fn is_self_service(privilege: Privilege) -> bool {
+    privilege == Privilege::AccessKeys || privilege == Privilege::AccessAudit
 }
 
 fn grant_covers(grant: &Grant, target: ResolvedResource<'_>) -> bool {
@@ -449,7 +485,7 @@ impl fmt::Display for AllowReason<'_> {
 
 /// Why a caller does not have a right.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum DenyReason<'a> {
+enum DenyReason<'a> {
     /// No grant gives the caller the right.
     Missing,
     /// This deny rule applies.
@@ -458,7 +494,7 @@ pub enum DenyReason<'a> {
     Scope(&'a Token),
     /// The caller tried to manage a more powerful account. That account has this privilege on `/`,
     /// from which all others can be gained, and the caller does not.
-    Above(&'a Account, Verb),
+    Above(&'a Account, Privilege),
     /// The token was revoked, or has expired.
     TokenGone,
     /// The user was removed.
@@ -474,7 +510,9 @@ pub enum DenyReason<'a> {
 pub struct Refusal<'a> {
     policy: &'a Policy,
     caller: &'a Caller,
-    right: Right<'a>,
+    /// `None` if the privilege does not exist.
+    privilege: Option<Privilege>,
+    on: Resource<'a>,
     cause: DenyReason<'a>,
 }
 
@@ -491,9 +529,12 @@ impl Refusal<'_> {
 
     /// Returns a hint on how the caller can get the right.
     pub fn hint(&self) -> String {
+        let Some(privilege) = self.privilege else { return "use sudo".to_owned() };
         let access = &self.policy.access;
         match (self.cause, self.caller) {
-            (DenyReason::Missing, Caller::Process(process)) => self.hint_for_local_process(process),
+            (DenyReason::Missing, Caller::Process(process)) => {
+                self.hint_for_local_process(process, privilege)
+            }
             (
                 DenyReason::Missing,
                 Caller::Forwarded(Forwarded { asker: OriginalCaller::Local(_), by }),
@@ -508,7 +549,7 @@ impl Refusal<'_> {
             ) => {
                 let role = self.smallest_role().unwrap_or_default();
                 let resource_path = self.path_to_grant();
-                let on = match self.right.on {
+                let on = match self.on {
                     Resource::Anywhere => "PATH".to_owned(),
                     _ => access.format_resource_path(&resource_path, &self.policy.roster),
                 };
@@ -525,16 +566,16 @@ impl Refusal<'_> {
                     self.format_possible_grantors(&grant.place)
                 )
             }
-            (DenyReason::Scope(_), _) if self.right.verb.area == Area::Secrets => {
+            (DenyReason::Scope(_), _) if privilege == Privilege::SecretsAudit => {
                 "create a token with `--scope secrets`, in addition to the other scopes".to_owned()
             }
             (DenyReason::Scope(_), _)
-                if [Verb::GUEST_CONSOLE, Verb::NODE_SHELL].contains(&self.right.verb) =>
+                if [Privilege::GuestConsole, Privilege::NodeShell].contains(&privilege) =>
             {
                 format!(
                     "a token has {} only through a custom role: create one with `peerage role add`, \
                  and a token with `--scope ROLE@PATH`",
-                    self.right.verb
+                    privilege.name()
                 )
             }
             (DenyReason::Scope(token), _) => {
@@ -575,19 +616,19 @@ impl Refusal<'_> {
         }
     }
 
-    fn hint_for_local_process(&self, process: &Process) -> String {
+    fn hint_for_local_process(&self, process: &Process, privilege: Privilege) -> String {
         let Policy { host, me, .. } = self.policy;
         let group = &host.group;
         let group_may = {
             let member = Evaluator {
                 policy: self.policy,
                 principal: RbacPrincipal::Local(Rank::Group, *me),
-                verb: self.right.verb,
+                privilege,
             };
             member
                 .evaluate_on(
                     self.policy
-                        .resolve_resource(self.right.on)
+                        .resolve_resource(self.on)
                         .map_or(CheckTarget::Anywhere, CheckTarget::At),
                 )
                 .is_ok()
@@ -610,7 +651,7 @@ impl Refusal<'_> {
         let Policy { me, access, roster, .. } = self.policy;
         let node = |id: NodeId| ResourcePath::parse_stored(&format!("/nodes/{id}"));
         let account = |id: UserId| ResourcePath::parse_stored(&format!("/access/users/{id}"));
-        let resource_path = match (self.policy.resolve_resource(self.right.on), self.right.on) {
+        let resource_path = match (self.policy.resolve_resource(self.on), self.on) {
             (Some(ResolvedResource::Node(id)), _) => id.and_then(node),
             (Some(ResolvedResource::Guest(id, engine, key)), _) => id.and_then(|id| {
                 ResourcePath::parse_stored(&format!("/nodes/{id}/guests/{engine}/{key}"))
@@ -627,23 +668,23 @@ impl Refusal<'_> {
             (None, Resource::Path(text)) => access.parse_resource_path(text, roster).ok(),
             _ => None,
         };
-        let on_own = matches!(self.right.on, Resource::ThisNode).then(|| node(*me)).flatten();
+        let on_own = matches!(self.on, Resource::ThisNode).then(|| node(*me)).flatten();
         resource_path.or(on_own).unwrap_or_else(ResourcePath::root)
     }
 
-    /// Returns the smallest role that has the missing verb. For a read verb, read-only roles are
-    /// preferred.
+    /// Returns the smallest role that has the missing privilege. For a read privilege, read-only
+    /// roles are preferred.
     fn smallest_role(&self) -> Option<String> {
         let access = &self.policy.access;
-        let verb = self.right.verb;
-        let built_in = BuiltIn::ALL.map(RoleRef::BuiltIn);
+        let privilege = self.privilege?;
+        let built_in = BuiltInRole::ALL.iter().map(|role| role.reference());
         let own = access.custom_roles().map(|role| RoleRef::Own(role.id));
-        let has = |role: &RoleRef| access.verbs(role, false).has(verb);
-        let roles = built_in.into_iter().chain([VmAdministrator::ROLE]).chain(own).filter(has);
+        let has = |role: &RoleRef| access.granted_by(role).contains(privilege);
+        let roles = built_in.chain(own).filter(has);
         let size = |role: &RoleRef| {
-            let verbs = access.verbs(role, false);
-            let changes = verbs.iter().any(|verb| verb.deed != VerbAction::Audit);
-            (verb.deed == VerbAction::Audit && changes, verbs.count())
+            let privileges = access.granted_by(role);
+            let changes = privileges.members().any(|privilege| !privilege.is_audit());
+            (privilege.is_audit() && changes, privileges.count())
         };
         roles.min_by_key(size).map(|role| access.name_of_role(&role))
     }
@@ -656,7 +697,7 @@ impl Refusal<'_> {
         let gives = |grant: &&Grant| {
             !grant.forbid
                 && grant.is_active_at(now_ms)
-                && access.verbs(&grant.role, false).has(MANAGE_ACCESS)
+                && access.granted_by(&grant.role).contains(Privilege::AccessModify)
                 && grant_covers(grant, ResolvedResource::Place(on))
         };
         let mut users = BTreeSet::new();
@@ -672,8 +713,11 @@ impl Refusal<'_> {
             users.contains(&account.id) || !account.all_groups.sure.is_disjoint(&groups)
         };
         let decides = |account: &&Account| {
-            let evaluator =
-                |principal| Evaluator { policy: self.policy, principal, verb: MANAGE_ACCESS };
+            let evaluator = |principal| Evaluator {
+                policy: self.policy,
+                principal,
+                privilege: Privilege::AccessModify,
+            };
             RbacPrincipal::from_user(self.policy, account.id, None).is_ok_and(|principal| {
                 evaluator(principal)
                     .evaluate_on(CheckTarget::At(ResolvedResource::Place(on)))
@@ -690,7 +734,7 @@ impl Refusal<'_> {
 
 impl fmt::Display for Refusal<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { policy, right, cause, .. } = self;
+        let Self { policy, cause, .. } = self;
         let caller = self.name_of_caller();
         match cause {
             DenyReason::Gone => return write!(f, "the user {caller} no longer exists"),
@@ -704,6 +748,10 @@ impl fmt::Display for Refusal<'_> {
             }
             _ => {}
         }
+        let Some(privilege) = self.privilege else {
+            return write!(f, "permission denied for {caller}: no role has this privilege");
+        };
+        let right = privilege.on(self.on);
         write!(f, "permission denied for {caller}: this requires {right}")?;
         match cause {
             DenyReason::Forbidden(grant) => {
@@ -770,7 +818,7 @@ impl Policy {
             let Ok(principal) = RbacPrincipal::from_user(policy, account.id, None) else {
                 return false;
             };
-            let evaluator = Evaluator { policy, principal, verb: MANAGE_ACCESS };
+            let evaluator = Evaluator { policy, principal, privilege: Privilege::AccessModify };
             // Check `/access` too: a user who is denied there could not remove that deny rule.
             [ResolvedResource::Root, ResolvedResource::Access]
                 .into_iter()

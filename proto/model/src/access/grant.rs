@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::caller::Rank;
+use super::compat::RoleRef;
 use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
-use super::role::{BuiltIn, RoleRef};
+use super::role::BuiltInRole;
 
 /// Field names in a grant's record. A grant's content is immutable: it can only be created,
 /// suspended and revoked.
@@ -106,7 +107,7 @@ pub struct Grant {
     pub place: ResourcePath,
     /// Whether the grant also applies below that path.
     pub propagate: bool,
-    /// Whether this is a deny rule, which overrides any grant of the role's verbs.
+    /// Whether this is a deny rule, which overrides any grant of the role's privileges.
     pub forbid: bool,
     /// Expiry time, in milliseconds since the Unix epoch.
     pub until_ms: Option<u64>,
@@ -126,10 +127,10 @@ pub struct Grant {
 static DEFAULTS: LazyLock<[Grant; 3]> = LazyLock::new(|| {
     Rank::ALL.map(|rank| {
         let role = match rank {
-            Rank::Root | Rank::Group => BuiltIn::Administrator,
-            Rank::Others => BuiltIn::Auditor,
+            Rank::Root | Rank::Group => BuiltInRole::Administrator,
+            Rank::Others => BuiltInRole::Auditor,
         };
-        Grant::new(Grantee::Local(rank, None), RoleRef::BuiltIn(role), ResourcePath::root())
+        Grant::new(Grantee::Local(rank, None), role.reference(), ResourcePath::root())
     })
 });
 

@@ -1,6 +1,6 @@
 //! Role-based access control (RBAC).
 //!
-//! Each operation requires a [`Right`]: a verb on a resource, such as `settings.modify` on
+//! Each operation requires a [`Privilege`] on a [`Resource`], such as `settings.modify` on
 //! `/settings/storage/nas1`. [`Access`] holds the cluster's users, groups, roles, [`Grant`]s and
 //! tokens, read from the replica. Combined with a host's local users, it forms a [`Policy`].
 //! [`decide`] is the single authorization point: it runs once per call and per item of a list or
@@ -14,6 +14,7 @@ mod access_map;
 mod account;
 mod attempts;
 mod caller;
+pub mod compat;
 mod decision;
 mod events;
 mod grant;
@@ -21,12 +22,14 @@ mod names;
 mod password;
 mod policy;
 mod private;
+mod privilege;
+mod privilege_set;
 mod realm;
 mod realm_users;
 mod record;
+mod resource;
 mod resource_path;
 mod restore;
-mod right;
 mod role;
 #[cfg(test)]
 mod tests;
@@ -34,7 +37,6 @@ mod ticket;
 mod token;
 mod totp;
 mod unmatched;
-mod vm_administrator;
 mod vmid_reuse;
 
 pub use access_map::{Access, CustomRole};
@@ -43,12 +45,15 @@ pub use attempts::{Attempt, Attempts, TooManyAttempts};
 pub use caller::{
     AuthMethod, CallHead, Caller, Forwarded, Local, OriginalCaller, Process, Rank, User,
 };
-pub use decision::{AllowReason, Decision, DenyReason, Refusal, decide, is_allowed_everywhere};
+pub use compat::RoleRef;
+pub use decision::{AllowReason, Decision, Refusal, decide, is_allowed_everywhere};
 pub use grant::{Grant, Grantee, REASON_CHARS_MAX};
 pub use names::{ACCESS_NAME_CHARS_MAX, BadName, Name, access_name, same_name};
 pub use password::{PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PasswordError, check_password};
 pub use policy::{Host, Policy};
 pub use private::private_cluster_permission_edits;
+pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
+pub use privilege_set::PrivilegeSet;
 pub use realm::{
     BoundSecret, MappingRule, ProviderGroups, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm,
     RealmError, RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState,
@@ -56,10 +61,10 @@ pub use realm::{
 };
 pub use realm_users::{Identity, ProvisionError, REALM_USERS_MAX, RealmUsers};
 pub use record::{AuditStamp, Subject};
+pub use resource::Resource;
 pub use resource_path::{ResourcePath, ResourcePathError};
 pub use restore::AccessRestorePlan;
-pub use right::{Area, ParseVerbError, Resource, Right, Verb, VerbAction};
-pub use role::{BuiltIn, RoleRef, Verbs};
+pub use role::{BuiltInRole, Role};
 pub use ticket::{Bearer, COOKIE_NAME, IDLE_MAX, SESSION_LIFETIME_MAX, Ticket, TicketError, Times};
 pub use token::{
     ApiToken, LAST_USED_INTERVAL_MS, SCOPES_MAX, Scope, TOKEN_PREFIX, Token, TokenError,
@@ -69,5 +74,4 @@ pub use totp::{
     is_recovery_code, recovery_code,
 };
 pub use unmatched::{KnownObjects, unmatched_path_warning};
-pub use vm_administrator::VmAdministrator;
 pub use vmid_reuse::reused_vmid_edits;

@@ -6,11 +6,12 @@ use peerage_types::id::{GrantId, RoleId};
 
 use super::access_map::CustomRole;
 use super::caller::Rank;
+use super::compat::RoleRef;
 use super::grant::{Grant, Grantee};
+use super::privilege::Privilege;
+use super::privilege_set::PrivilegeSet;
 use super::record::{AuditStamp, Subject};
 use super::resource_path::ResourcePath;
-use super::right::{Area, Verb};
-use super::role::RoleRef;
 
 /// The name of the role that can only view node status. It is a custom role, because version 0.1
 /// ignores grants of built-in roles that it does not know.
@@ -24,9 +25,9 @@ pub fn private_cluster_permission_edits(
 ) -> Vec<(Path, Edit)> {
     let role = RoleId(new_id());
     let others = Grantee::Local(Rank::Others, None);
-    let verbs = [Area::Node, Area::Member].map(Verb::audit).into_iter().collect();
+    let privileges = PrivilegeSet::of([Privilege::NodeAudit, Privilege::MemberAudit]);
     let comment = "views the state of the nodes, but no settings or users";
-    let definition = CustomRole::update_edit(None, Some(ROLE), Some(comment), Some(verbs));
+    let definition = CustomRole::update_edit(None, Some(ROLE), Some(comment), Some(privileges));
     // Write a grant on `/` and revoke it immediately. That disables the default read access of
     // these users without granting anything.
     let mut end_of_default =

@@ -16,9 +16,8 @@ use super::grant::{Grant, Grantee};
 use super::names::Name;
 use super::realm::RealmTrust;
 use super::record::{AuditStamp, Subject};
-use super::role::RoleRef;
+use super::role::{BuiltInRole, Role};
 use super::totp::TotpState;
-use super::vm_administrator::VmAdministrator;
 
 /// The edits that restore the RBAC configuration in the new cluster.
 #[derive(Debug, Default)]
@@ -99,8 +98,10 @@ impl Access {
             let edit = CustomRole::update_edit(None, name, comment, Some(role.sure));
             plan.edits.push((Subject::Role(role.id).path(), stamp.stamp_creation(edit)));
         }
-        if self.grants().any(|grant| grant.role == VmAdministrator::ROLE) {
-            plan.edits.push(VmAdministrator::record_edit(stamp));
+        for role in BuiltInRole::ALL {
+            if self.grants().any(|grant| grant.role == role.reference()) {
+                plan.edits.extend(role.record_edit(stamp));
+            }
         }
         for grant in self.all_grants() {
             match self.restore_grant_edit(grant, &replacement_of, stamp) {
@@ -145,8 +146,8 @@ impl Access {
         }
         // Require the role to exist only for active grants, because the role of a revoked grant
         // might have been removed.
-        if let (RoleRef::Own(id), false) = (grant.role, grant.ended)
-            && id != VmAdministrator::ID
+        if let Role::Custom(id) = grant.role.resolve()
+            && !grant.ended
         {
             self.custom_roles().find(|role| role.id == id)?;
         }

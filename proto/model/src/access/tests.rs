@@ -20,8 +20,8 @@ use super::*;
 
 const PEERAGE: u32 = 990;
 const NOW_MS: u64 = 1_800_000_000_000;
-const READ: Right<'static> = Verb::audit(Area::Settings).on(Resource::Setting("storage/nas1"));
-const WRITE: Right<'static> = Verb::modify(Area::Settings).on(Resource::Setting("storage/nas1"));
+const READ: Requirement<'static> = Privilege::SettingsAudit.on(Resource::Setting("storage/nas1"));
+const WRITE: Requirement<'static> = Privilege::SettingsModify.on(Resource::Setting("storage/nas1"));
 const ALICE: UserId = UserId([0xa1; 16]);
 const OPS: GroupId = GroupId([0xb1; 16]);
 
@@ -106,13 +106,13 @@ fn restore_keeps_rights_and_disabled_defaults() {
     old.add_user(ALICE, "alice");
     old.add_group(OPS, "ops");
     old.update_user(ALICE, &AccountUpdate { enters: vec![OPS], ..AccountUpdate::default() });
-    let role = |role| RoleRef::BuiltIn(role);
+    let role = BuiltInRole::reference;
     let storage = old.resource_path("/settings/storage");
-    old.add_grant(&Grant::new(Grantee::Group(OPS), role(BuiltIn::SettingsEditor), storage));
+    old.add_grant(&Grant::new(Grantee::Group(OPS), role(BuiltInRole::SettingsEditor), storage));
     let own = old.resource_path(&format!("/nodes/{}", old.id()));
-    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), own));
+    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltInRole::Operator), own));
     let on_gone = old.resource_path("/nodes/pve-7");
-    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltIn::Operator), on_gone));
+    old.add_grant(&Grant::new(Grantee::User(ALICE), role(BuiltInRole::Operator), on_gone));
     let all = Grantee::Local(Rank::Group, None);
     // This grant's role was removed, which revoked the grant.
     let of_old = RoleRef::Own(RoleId([5; 16]));
@@ -132,7 +132,7 @@ fn restore_keeps_rights_and_disabled_defaults() {
     let policy = policy_of(&new);
     assert!(decide(&policy, &user_caller(ALICE), WRITE).allows());
     let own = is.to_string();
-    let steers = Verb::modify(Area::Node).on(Resource::Node(&own));
+    let steers = Privilege::NodeModify.on(Resource::Node(&own));
     assert!(decide(&policy, &user_caller(ALICE), steers).allows());
     assert!(
         !decide(&policy, &process_caller(1000, PEERAGE, &[]), WRITE).allows(),
@@ -146,10 +146,10 @@ fn renaming_a_node_or_user_keeps_rights() {
     let node = side.add_member(7, "pve-7");
     side.add_user(ALICE, "alice");
     let place = side.resource_path("/nodes/pve-7");
-    side.add_grant(&Grant::new(Grantee::User(ALICE), RoleRef::BuiltIn(BuiltIn::Operator), place));
+    side.add_grant(&Grant::new(Grantee::User(ALICE), BuiltInRole::Operator.reference(), place));
     let may = |side: &Side, name: &str| {
         let policy = policy_of(side);
-        decide(&policy, &user_caller(ALICE), Verb::modify(Area::Node).on(Resource::Node(name)))
+        decide(&policy, &user_caller(ALICE), Privilege::NodeModify.on(Resource::Node(name)))
             .allows()
     };
     assert!(may(&side, "pve-7") && !may(&side, "pve-1"));
@@ -181,9 +181,14 @@ fn full_scope_token_cannot_escalate() {
     let policy = policy_of(&side);
     let by = AuthMethod::Token(token.id);
     let caller = Caller::User(User { id: ALICE, name: "alice".into(), by });
-    let may = |verb: Verb| decide(&policy, &caller, verb.on(Resource::Root)).allows();
-    assert!(may(Verb::modify(Area::Settings)) && may(Verb::audit(Area::Access)));
-    assert!(!may(Verb::INVITE) && !may(Verb::modify(Area::Access)) && !may(Verb::KEYS));
+    let may =
+        |privilege: Privilege| decide(&policy, &caller, privilege.on(Resource::Root)).allows();
+    assert!(may(Privilege::SettingsModify) && may(Privilege::AccessAudit));
+    assert!(
+        !may(Privilege::MemberInvite)
+            && !may(Privilege::AccessModify)
+            && !may(Privilege::AccessKeys)
+    );
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn node_rules_transfer_to_its_replacement() {
         ..admin_grant(Grantee::User(ALICE))
     });
     let token = ApiToken::new(TokenId([3; 16]), [0; 24]);
-    let scope = [Scope::Role(RoleRef::BuiltIn(BuiltIn::Operator), place)];
+    let scope = [Scope::Role(BuiltInRole::Operator.reference(), place)];
     let edit = Token::create_edit(
         "t",
         ALICE,
@@ -215,8 +220,8 @@ fn node_rules_transfer_to_its_replacement() {
     edits.into_iter().for_each(|(path, edit)| side.write_edit(path, edit));
     let policy = policy_of(&side);
     let may = |name| {
-        let right = Verb::modify(Area::Node).on(Resource::Node(name));
-        decide(&policy, &user_caller(ALICE), right).allows()
+        let requirement = Privilege::NodeModify.on(Resource::Node(name));
+        decide(&policy, &user_caller(ALICE), requirement).allows()
     };
     assert!(may("pve-7") && !may("pve-8"));
     let scopes = &policy.access.token(&token.id).unwrap().scopes;
@@ -231,11 +236,11 @@ fn node_rules_transfer_to_its_replacement() {
 fn grant_on_root_path_permanently_replaces_default() {
     let mut side = partition_side(1);
     let others = Grantee::Local(Rank::Others, None);
-    let looks = |place| Grant::new(others, RoleRef::BuiltIn(BuiltIn::Auditor), place);
+    let looks = |place| Grant::new(others, BuiltInRole::Auditor.reference(), place);
     let caller = process_caller(1000, 1000, &[]);
     let sees = |side: &Side, path: &str| {
         let policy = policy_of(side);
-        decide(&policy, &caller, Verb::audit(Area::Settings).on(Resource::Setting(path))).allows()
+        decide(&policy, &caller, Privilege::SettingsAudit.on(Resource::Setting(path))).allows()
     };
     let part = side.add_grant(&looks(side.resource_path("/settings/storage")));
     side.write_edit(Subject::Grant(part).path(), Grant::revoke_edit(&audit_stamp()));
@@ -260,7 +265,7 @@ fn grants_and_accounts_are_valid_until_expiry() {
     side.update_user(ALICE, &update);
     let policy = Policy { now_ms: NOW_MS + 500, ..self::policy_of(&side) };
     let alice = user_caller(ALICE);
-    let own = Verb::KEYS.on(Resource::Own);
+    let own = Privilege::AccessKeys.on(Resource::Own);
     let decision = decide(&policy, &alice, own);
     assert_eq!(decision.to_string(), "the user alice has expired");
 }
@@ -513,8 +518,8 @@ fn deny_rule_matches_any_unicode_form_of_its_path() {
     side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     let policy = policy_of(&side);
     for path in ["dns/caf\u{e9}", "dns/cafe\u{301}", "dns/cafe\u{301}/x"] {
-        let right = Verb::audit(Area::Settings).on(Resource::Setting(path));
-        assert!(!decide(&policy, &user_caller(ALICE), right).allows(), "{path}");
+        let requirement = Privilege::SettingsAudit.on(Resource::Setting(path));
+        assert!(!decide(&policy, &user_caller(ALICE), requirement).allows(), "{path}");
     }
 }
 
@@ -530,28 +535,28 @@ fn account_manager_cannot_manage_stronger_accounts() {
     let place = side.resource_path("/access");
     side.add_grant(&Grant { place, ..admin_grant(Grantee::User(bob)) });
     let policy = policy_of(&side);
-    for verb in [Verb::KEYS, Verb::modify(Area::Access)] {
+    for privilege in [Privilege::AccessKeys, Privilege::AccessModify] {
         let may = |who, whom| {
-            decide(&policy, &user_caller(who), verb.on(Resource::Account(whom))).allows()
+            decide(&policy, &user_caller(who), privilege.on(Resource::Account(whom))).allows()
         };
         assert!(may(bob, "carol") && may(bob, "bob") && may(ALICE, "bob") && may(ALICE, "alice"));
         assert!(!may(bob, "alice"));
         let bob = user_caller(bob);
-        let right = verb.on(Resource::Account("alice"));
-        let Decision::Refused(refusal) = decide(&policy, &bob, right) else { panic!() };
+        let requirement = privilege.on(Resource::Account("alice"));
+        let Decision::Refused(refusal) = decide(&policy, &bob, requirement) else { panic!() };
         assert!(refusal.to_string().contains("alice has access.modify on /"), "{refusal}");
         assert_eq!(refusal.hint(), "ask alice or root on any node to do this");
     }
-    let looks = Verb::audit(Area::Access).on(Resource::Account("alice"));
+    let looks = Privilege::AccessAudit.on(Resource::Account("alice"));
     assert!(decide(&policy, &user_caller(bob), looks).allows());
 
     // A user who invites their own host becomes root on a member, and can then manage permissions.
-    let invites = RoleRef::BuiltIn(BuiltIn::Inviter);
+    let invites = BuiltInRole::Inviter.reference();
     side.add_grant(&Grant::new(Grantee::User(carol), invites, ResourcePath::root()));
     let policy = self::policy_of(&side);
     let bob = user_caller(bob);
     for on in [Resource::Account("carol"), Resource::Path("/access/users/carol")] {
-        let decision = decide(&policy, &bob, Verb::KEYS.on(on));
+        let decision = decide(&policy, &bob, Privilege::AccessKeys.on(on));
         assert!(decision.to_string().contains("carol has member.invite on /"), "{decision}");
     }
 }
@@ -563,15 +568,20 @@ fn any_deny_rule_makes_is_allowed_everywhere_false() {
     side.add_user(ALICE, "alice");
     side.add_user(bob, "bob");
     side.add_grant(&Grant { propagate: false, ..admin_grant(Grantee::User(ALICE)) });
-    let everywhere =
-        |side: &Side, id| is_allowed_everywhere(&policy_of(side), &user_caller(id), Verb::INVITE);
+    let everywhere = |side: &Side, id| {
+        is_allowed_everywhere(&policy_of(side), &user_caller(id), Privilege::MemberInvite)
+    };
     assert!(!everywhere(&side, ALICE));
     side.add_grant(&admin_grant(Grantee::User(ALICE)));
     assert!(everywhere(&side, ALICE) && !everywhere(&side, bob));
     let place = side.resource_path("/nodes");
     side.add_grant(&Grant { place, forbid: true, ..admin_grant(Grantee::User(ALICE)) });
     assert!(!everywhere(&side, ALICE));
-    assert!(is_allowed_everywhere(&policy_of(&side), &process_caller(0, 0, &[]), Verb::INVITE));
+    assert!(is_allowed_everywhere(
+        &policy_of(&side),
+        &process_caller(0, 0, &[]),
+        Privilege::MemberInvite
+    ));
 }
 
 #[test]
@@ -584,8 +594,8 @@ fn denial_hint_names_the_overriding_deny_rule() {
     side.add_grant(&Grant { forbid: true, ..may });
     let policy = policy_of(&side);
     let alice = user_caller(ALICE);
-    let right = Verb::modify(Area::Settings).on(Resource::Anywhere);
-    let Decision::Refused(refusal) = decide(&policy, &alice, right) else { panic!() };
+    let requirement = Privilege::SettingsModify.on(Resource::Anywhere);
+    let Decision::Refused(refusal) = decide(&policy, &alice, requirement) else { panic!() };
     assert!(refusal.hint().contains("`peerage grant remove"), "{}", refusal.hint());
 }
 
@@ -620,8 +630,8 @@ fn deny_rule_outlives_its_role_and_group() {
     a.add_group(inner, "inner");
     a.update_group(inner, &AccountUpdate { enters: vec![barred], ..AccountUpdate::default() });
     a.update_user(ALICE, &AccountUpdate { enters: vec![inner], ..AccountUpdate::default() });
-    let verbs = [Verb::modify(Area::Settings)].into_iter().collect();
-    let edit = CustomRole::update_edit(None, Some("writes"), None, Some(verbs));
+    let privileges = PrivilegeSet::of([Privilege::SettingsModify]);
+    let edit = CustomRole::update_edit(None, Some("writes"), None, Some(privileges));
     a.write_edit(Subject::Role(role).path(), audit_stamp().stamp_creation(edit));
     b.sync_with(&mut a);
     let may = |side: &Side| decide(&policy_of(side), &user_caller(ALICE), WRITE).allows();
@@ -823,8 +833,12 @@ enum GeneratedGrantee {
     Local(Rank),
 }
 
-const ROLES: [BuiltIn; 4] =
-    [BuiltIn::Administrator, BuiltIn::Auditor, BuiltIn::SettingsEditor, BuiltIn::Inviter];
+const ROLES: [BuiltInRole; 4] = [
+    BuiltInRole::Administrator,
+    BuiltInRole::Auditor,
+    BuiltInRole::SettingsEditor,
+    BuiltInRole::Inviter,
+];
 
 /// The paths to grant on. `SELF` stands for the node's ID.
 const GRANT_PATHS: [&str; 7] = [
@@ -878,16 +892,19 @@ const CHECKED_RESOURCES: [(Resource<'static>, &str); 9] = [
 ];
 
 impl Case {
-    /// Reference implementation: whether `who` has `verb` on `path`, with every rule spelled out.
-    fn allows(&self, who: OracleCaller, verb: Verb, path: &str) -> bool {
+    /// Reference implementation: whether `who` has `privilege` on `path`, with every rule
+    /// spelled out.
+    fn allows(&self, who: OracleCaller, privilege: Privilege, path: &str) -> bool {
         let whose = path.strip_prefix("/access/users/").map(|user| user.parse::<usize>().unwrap());
         let is_own = whose.is_some() && whose == who.user();
-        let decides = Verb::modify(Area::Access);
-        let has = |who, verb| self.allows(who, verb, "/");
-        let more = |user, verb| has(OracleCaller::User(user), verb) && !has(who, verb);
-        let escalating = [decides, Verb::INVITE, Verb::NODE_SHELL];
-        let above = |user| !has(who, decides) && escalating.iter().any(|verb| more(user, *verb));
-        if verb.deed != VerbAction::Audit && !is_own && whose.is_some_and(above) {
+        let decides = Privilege::AccessModify;
+        let has = |who, privilege| self.allows(who, privilege, "/");
+        let more =
+            |user, privilege| has(OracleCaller::User(user), privilege) && !has(who, privilege);
+        let escalating = [decides, Privilege::MemberInvite, Privilege::NodeShell];
+        let above =
+            |user| !has(who, decides) && escalating.iter().any(|privilege| more(user, *privilege));
+        if !privilege.is_audit() && !is_own && whose.is_some_and(above) {
             return false;
         }
         let mut inside = BTreeSet::new();
@@ -914,7 +931,11 @@ impl Case {
             let place = GRANT_PATHS[grant.place];
             let below = place == "/" || path.starts_with(&format!("{place}/"));
             !grant.ended
-                && ROLES[grant.role].verbs_in_rule(grant.forbid).has(verb)
+                && if grant.forbid {
+                    privilege.is_denied_by(ROLES[grant.role])
+                } else {
+                    privilege.is_granted_by(ROLES[grant.role])
+                }
                 && (path == place || (grant.propagate && below))
         };
         let mut grants = self.grants.iter().filter(holds);
@@ -930,26 +951,28 @@ impl Case {
             |rank| self.grants.iter().filter(on_all).any(|g| g.to == GeneratedGrantee::Local(rank));
         let by_default = match who {
             OracleCaller::Local(of) => Rank::ALL.into_iter().any(|rank| {
-                let may = rank != Rank::Others || BuiltIn::Auditor.verbs().has(verb);
+                let may =
+                    rank != Rank::Others || BuiltInRole::Auditor.privileges().contains(privilege);
                 of <= rank && !replaced(rank) && may
             }),
             _ => false,
         };
-        let by_owner = is_own && (verb == Verb::KEYS || verb == Verb::audit(Area::Access));
+        let by_owner =
+            is_own && (privilege == Privilege::AccessKeys || privilege == Privilege::AccessAudit);
         if !by_default && !by_owner && !grants.any(|grant| !grant.forbid && is_for(grant)) {
             return false;
         }
         // All of these roles are built in.
-        if is_token && verb.is_opt_in() {
+        if is_token && privilege.is_opt_in() {
             return false;
         }
         let in_scope = |(role, place): &(Option<usize>, usize)| match role {
-            None => verb.deed == VerbAction::Audit && verb.area != Area::Secrets,
+            None => privilege.is_audit() && privilege.area() != PrivilegeArea::Secrets,
             Some(role) => {
                 let place = GRANT_PATHS[*place];
                 let covers =
                     path == place || place == "/" || path.starts_with(&format!("{place}/"));
-                ROLES[*role].verbs().has(verb) && covers
+                ROLES[*role].privileges().contains(privilege) && covers
             }
         };
         let added = |grant: &GeneratedGrant| !grant.forbid && grant.to == GeneratedGrantee::Token;
@@ -985,7 +1008,7 @@ proptest! {
         let token_id = |n: usize| TokenId([0x30 + n as u8; 16]);
         let me = side.id().to_string();
         let place = |n: usize| ResourcePath::parse_stored(&GRANT_PATHS[n].replace("SELF", &me)).unwrap();
-        let role = |n: usize| RoleRef::BuiltIn(ROLES[n]);
+        let role = |n: usize| ROLES[n].reference();
         (0..4).for_each(|n| side.add_group(group_id(n), &format!("g{n}")));
         for (n, outer) in case.groups.iter().enumerate() {
             let enters = outer.iter().map(|n| group_id(*n)).collect();
@@ -1036,16 +1059,16 @@ proptest! {
             callers.push((OracleCaller::Local(rank), Caller::Forwarded(Forwarded { by: side.id(), asker })));
         }
         for (who, caller) in &callers {
-            for verb in Verb::all() {
+            for privilege in Privilege::all() {
                 let mut anywhere = false;
                 for (resource, path) in CHECKED_RESOURCES {
-                    let expected = case.allows(*who, verb, path);
+                    let expected = case.allows(*who, privilege, path);
                     anywhere |= expected;
-                    let decision = decide(&policy, caller, verb.on(resource));
-                    prop_assert_eq!(decision.allows(), expected, "{:?} {} {}: {}", who, verb, path, decision);
+                    let decision = decide(&policy, caller, privilege.on(resource));
+                    prop_assert_eq!(decision.allows(), expected, "{:?} {} {}: {}", who, privilege, path, decision);
                 }
-                let decision = decide(&policy, caller, verb.on(Resource::Anywhere));
-                prop_assert!(decision.allows() || !anywhere, "{:?} {}: {}", who, verb, decision);
+                let decision = decide(&policy, caller, privilege.on(Resource::Anywhere));
+                prop_assert!(decision.allows() || !anywhere, "{:?} {}: {}", who, privilege, decision);
             }
         }
     }
@@ -1154,7 +1177,7 @@ fn audit_stamp() -> AuditStamp {
 }
 
 fn admin_grant(to: Grantee) -> Grant {
-    Grant::new(to, RoleRef::BuiltIn(BuiltIn::Administrator), ResourcePath::root())
+    Grant::new(to, BuiltInRole::Administrator.reference(), ResourcePath::root())
 }
 
 fn policy_of(side: &Side) -> Policy {
@@ -1189,28 +1212,45 @@ fn user_caller(id: UserId) -> Caller {
 #[test]
 fn vm_administrator_yields_its_name_ignores_its_record_and_is_restored() {
     let mut side = partition_side(1);
+    let built_in = BuiltInRole::VmAdministrator;
+    let reserved = built_in.reserved_id().unwrap();
     let custom = RoleId([5; 16]);
     side.add_user(ALICE, "alice");
-    for id in [VmAdministrator::ID, custom] {
-        let verbs = Some([WRITE.verb].into_iter().collect());
-        let edit = CustomRole::update_edit(None, Some(VmAdministrator::NAME), None, verbs);
+    for id in [reserved, custom] {
+        let privileges = Some(PrivilegeSet::of([WRITE.privilege]));
+        let edit = CustomRole::update_edit(None, Some(built_in.name()), None, privileges);
         side.write_edit(Subject::Role(id).path(), audit_stamp().stamp_creation(edit));
     }
-    side.add_grant(&Grant::new(Grantee::User(ALICE), VmAdministrator::ROLE, ResourcePath::root()));
+    side.add_grant(&Grant::new(Grantee::User(ALICE), built_in.reference(), ResourcePath::root()));
     let access = Access::of(&side.replica);
     assert_eq!(access.role_named("vmadministrator"), Some(RoleRef::Own(custom)));
-    assert_eq!(access.verbs(&RoleRef::Own(custom), false).count(), 1);
+    assert_eq!(access.granted_by(&RoleRef::Own(custom)).count(), 1);
     assert_eq!(
-        access.role_named(&access.name_of_role(&VmAdministrator::ROLE)),
-        Some(VmAdministrator::ROLE)
+        access.role_named(&access.name_of_role(&built_in.reference())),
+        Some(built_in.reference())
     );
 
     let mut restored = partition_side_with_founder(2, 2);
     let plan = access.plan_restore(&Roster::of(&side.replica), |_| None, &audit_stamp());
     plan.edits.into_iter().for_each(|(path, edit)| restored.write_edit(path, edit));
     for side in [side, restored] {
-        let may = |right| decide(&policy_of(&side), &user_caller(ALICE), right).allows();
-        assert!(may(Verb::GUEST_CREATE.on(Resource::Root)) && !may(WRITE));
-        assert!(side.replica.document(&Subject::Role(VmAdministrator::ID).path()).is_some());
+        let may =
+            |requirement| decide(&policy_of(&side), &user_caller(ALICE), requirement).allows();
+        assert!(may(Privilege::GuestCreate.on(Resource::Root)) && !may(WRITE));
+        assert!(side.replica.document(&Subject::Role(reserved).path()).is_some());
+    }
+}
+
+#[test]
+fn released_pair_without_a_privilege_is_only_for_root() {
+    let mut side = partition_side(1);
+    side.add_user(ALICE, "alice");
+    side.add_grant(&admin_grant(Grantee::User(ALICE)));
+    let policy = policy_of(&side);
+    let verb = compat::Verb { area: compat::Area::Events, deed: compat::VerbAction::Keys };
+    assert!(!PrivilegeSet::ALL.has(verb));
+    for (caller, is_allowed) in [(process_caller(0, 0, &[]), true), (user_caller(ALICE), false)] {
+        assert_eq!(compat::decide(&policy, &caller, verb.on(Resource::Root)).allows(), is_allowed);
+        assert_eq!(compat::is_allowed_everywhere(&policy, &caller, verb), is_allowed);
     }
 }

@@ -8,10 +8,10 @@ use peerage_types::id::{TokenId, UserId};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::compat::RoleRef;
 use super::names::{Name, Named};
 use super::record::{AuditStamp, Record, parse_field};
 use super::resource_path::ResourcePath;
-use super::role::RoleRef;
 
 /// Prefix of every token, so that people and secret scanners recognise it.
 pub const TOKEN_PREFIX: &str = "peerage_";
@@ -102,7 +102,7 @@ pub enum Scope {
     Read,
     /// All of the user's rights, except inviting nodes, managing permissions and opening consoles.
     All,
-    /// The verbs of a role, on a path and below it.
+    /// The privileges of a role, on a path and below it.
     Role(RoleRef, ResourcePath),
     /// Reading settings with their secrets.
     Secrets,

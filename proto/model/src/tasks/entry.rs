@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{OUTPUT_BYTES_MAX, TaskRecord, TaskStatus};
-use crate::access::{Resource, Right, Verb};
+use crate::access::{Privilege, Requirement, Resource};
 
 /// A task, as it is stored and copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,12 +92,12 @@ impl TaskEntry {
 
     /// Returns what a caller needs to control this job of `node`. Returns `None` if the task is not
     /// a job, or its privilege is from a newer version.
-    pub fn control_right<'t>(&'t self, node: &'t str) -> Option<Right<'t>> {
-        let privilege: Verb = self.job.as_ref()?.privilege.parse().ok()?;
+    pub fn control_requirement<'t>(&'t self, node: &'t str) -> Option<Requirement<'t>> {
+        let privilege: Privilege = self.job.as_ref()?.privilege.parse().ok()?;
         // The subject is the new VM, but the privilege is on its node.
         Some(privilege.on(match privilege {
-            Verb::GUEST_CREATE => Resource::Node(node),
-            _ => self.right(node).on,
+            Privilege::GuestCreate => Resource::Node(node),
+            _ => self.requirement(node).on,
         }))
     }
 }

@@ -10,7 +10,7 @@ use peerage_types::redact::redact;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Area, Resource, Right, Verb};
+use crate::access::{Privilege, Requirement, Resource};
 
 /// Maximum size of a task's output. Its end is kept, since errors come last.
 pub const OUTPUT_BYTES_MAX: usize = 8 * 1024;
@@ -129,22 +129,23 @@ impl TaskRecord {
     }
 
     /// Returns the privilege that is needed to see this task of `node`.
-    pub fn right<'t>(&'t self, node: &'t str) -> Right<'t> {
+    #[doc(hidden)]
+    pub fn requirement<'t>(&'t self, node: &'t str) -> Requirement<'t> {
         let (kind, name) = self.subject.split_once('/').unwrap_or((&self.subject, ""));
         match (kind, name.split_once('/')) {
             ("guest", Some((engine, key))) => {
-                Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key })
+                Privilege::GuestAudit.on(Resource::Guest { node, engine, key })
             }
             ("guest-on", Some((node, guest))) => {
                 let (engine, key) = guest.split_once('/').unwrap_or((guest, ""));
-                Verb::audit(Area::Guest).on(Resource::Guest { node, engine, key })
+                Privilege::GuestAudit.on(Resource::Guest { node, engine, key })
             }
-            ("node", _) => Verb::audit(Area::Events).on(Resource::Node(name)),
-            ("settings", _) if name.is_empty() => Verb::audit(Area::Settings).on(Resource::Root),
-            ("settings", _) => Verb::audit(Area::Settings).on(Resource::Setting(name)),
-            ("certs", _) => Verb::audit(Area::Cert).on(Resource::Cert(name)),
-            ("access", _) => Verb::audit(Area::Access).on(Resource::Access),
-            _ => Verb::audit(Area::DataCenter).on(Resource::Root),
+            ("node", _) => Privilege::EventsAudit.on(Resource::Node(name)),
+            ("settings", _) if name.is_empty() => Privilege::SettingsAudit.on(Resource::Root),
+            ("settings", _) => Privilege::SettingsAudit.on(Resource::Setting(name)),
+            ("certs", _) => Privilege::CertAudit.on(Resource::Cert(name)),
+            ("access", _) => Privilege::AccessAudit.on(Resource::Access),
+            _ => Privilege::DataCenterAudit.on(Resource::Root),
         }
     }
 }
@@ -199,10 +200,11 @@ mod tests {
 
     #[test]
     fn unknown_subject_needs_the_privilege_for_the_whole_cluster() {
-        let right =
-            |subject: &str| TaskRecord::new("x", "x", subject.to_owned()).right("n").to_string();
-        assert_eq!(right("guest/lxc/web"), "guest.audit on /nodes/n/guests/lxc/web");
-        assert_eq!(right("settings/storage/nas"), "settings.audit on /settings/storage/nas");
-        assert_eq!(right("newer/thing"), "dc.audit on /");
+        let requirement = |subject: &str| {
+            TaskRecord::new("x", "x", subject.to_owned()).requirement("n").to_string()
+        };
+        assert_eq!(requirement("guest/lxc/web"), "guest.audit on /nodes/n/guests/lxc/web");
+        assert_eq!(requirement("settings/storage/nas"), "settings.audit on /settings/storage/nas");
+        assert_eq!(requirement("newer/thing"), "dc.audit on /");
     }
 }

@@ -5,7 +5,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, Subject, VmAdministrator,
+    Access, Caller, Grant, Grantee, Policy, REASON_CHARS_MAX, Rank, Role, Subject,
 };
 use peerage_types::id::GrantId;
 
@@ -133,8 +133,10 @@ impl Serve<AddGrant> for Agent {
                 let message = format!("the permission {} already grants this", id.short());
                 return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
             }
-            let definition = (role == VmAdministrator::ROLE)
-                .then(|| VmAdministrator::record_edit(tx.audit_stamp));
+            let definition = match role.resolve() {
+                Role::BuiltIn(role) => role.record_edit(tx.audit_stamp),
+                Role::Custom(_) => None,
+            };
             let mut edits =
                 Vec::from_iter(definition.filter(|(path, _)| tx.replica.document(path).is_none()));
             edits.push((Subject::Grant(id).path(), grant.create_edit(tx.audit_stamp)));

@@ -6,8 +6,8 @@ use peerage_api::access::{
 };
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{
-    Access, AccountUpdate, BuiltIn, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
-    ParseVerbError, Policy, RoleRef, Subject, Verb, Verbs, VmAdministrator,
+    Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
+    Policy, Privilege, PrivilegeSet, Role, Subject,
 };
 use peerage_node::replica::Edits;
 use peerage_types::id::{GroupId, RoleId};
@@ -126,23 +126,16 @@ impl Serve<RemoveGroup> for Agent {
 impl Serve<ListRoles> for Agent {
     async fn serve(&self, _: &Caller, _: ListRoles) -> ApiResult<List<api::Role>> {
         let access = self.sign_in.rights().policy().access;
-        let built_in = BuiltIn::ALL.map(|role| api::Role {
-            name: role.name().to_owned(),
-            id: role.name().to_owned(),
+        let built_in = BuiltInRole::ALL.iter().map(|role| api::Role {
+            name: access.name_of_role(&role.reference()),
+            id: role.reference().to_string(),
             built_in: true,
             comment: Some(role.comment().to_owned()),
-            rights: verb_names(role.verbs()),
+            rights: privilege_names(role.privileges()),
         });
-        let for_vms = api::Role {
-            name: access.name_of_role(&VmAdministrator::ROLE),
-            id: VmAdministrator::ID.to_string(),
-            built_in: true,
-            comment: Some(VmAdministrator::COMMENT.to_owned()),
-            rights: verb_names(VmAdministrator::verbs()),
-        };
         let mut own: Vec<_> = access.custom_roles().map(role_to_api).collect();
         own.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(List::from_vec(built_in.into_iter().chain([for_vms]).chain(own).collect()))
+        Ok(List::from_vec(built_in.chain(own).collect()))
     }
 }
 
@@ -152,19 +145,19 @@ fn role_to_api(role: &CustomRole) -> api::Role {
         id: role.id.to_string(),
         built_in: false,
         comment: role.comment.clone(),
-        rights: verb_names(role.sure),
+        rights: privilege_names(role.sure),
     }
 }
 
-fn verb_names(verbs: Verbs) -> Vec<String> {
-    verbs.iter().map(|verb| verb.to_string()).collect()
+fn privilege_names(privileges: PrivilegeSet) -> Vec<String> {
+    privileges.members().map(|privilege| privilege.to_string()).collect()
 }
 
-fn parse_verbs(verb_strings: &[String]) -> ApiResult<Verbs> {
-    let verbs: Result<Verbs, ParseVerbError> =
-        verb_strings.iter().map(|word| word.parse::<Verb>()).collect();
-    match verbs {
-        Ok(verbs) if verbs.count() > 0 => Ok(verbs),
+fn parse_privileges(names: &[String]) -> ApiResult<PrivilegeSet> {
+    let privileges: Result<Vec<_>, _> =
+        names.iter().map(|name| name.parse::<Privilege>()).collect();
+    match privileges {
+        Ok(privileges) if !privileges.is_empty() => Ok(PrivilegeSet::of(privileges)),
         Ok(_) => Err(ApiError::new(ErrorCode::BadRequest, "a role needs at least one privilege")
             .hint(
                 "for example, settings.audit; `peerage role list` shows the privileges of other \
@@ -185,20 +178,19 @@ fn role_names<'a>(
 ) -> impl Iterator<Item = &'a str> + use<'a> {
     let own = access.custom_roles().filter(move |role| Some(role.id) != excluded);
     let own = own.map(|role| role.name.shown.as_str());
-    // A custom role from an earlier version keeps this name.
-    let is_reserved = access.role_named(VmAdministrator::NAME) == Some(VmAdministrator::ROLE);
-    let reserved = is_reserved.then_some(VmAdministrator::NAME);
-    BuiltIn::ALL.into_iter().map(|role| -> &str { role.name() }).chain(reserved).chain(own)
+    let built_in = BuiltInRole::ALL.iter().filter(move |role| !access.is_shadowed(**role));
+    built_in.map(|role| -> &'a str { role.name() }).chain(own)
 }
 
 impl Serve<AddRole> for Agent {
     async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
         let id = RoleId(rand::random());
-        let verbs = parse_verbs(&request.rights)?;
+        let privileges = parse_privileges(&request.rights)?;
         let decide = move |tx: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
             let name = validate_new_name(&name, "role", role_names(tx.access, None))?;
-            let edit = CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(verbs));
+            let edit =
+                CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(privileges));
             let edit = tx.audit_stamp.stamp_creation(edit);
             Ok((id, vec![(Subject::Role(id).path(), edit)]))
         };
@@ -208,15 +200,15 @@ impl Serve<AddRole> for Agent {
 
 /// Looks up a custom role by name. Built-in roles are rejected.
 fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomRole> {
-    match access.role_named(name) {
-        Some(RoleRef::Own(id)) if id != VmAdministrator::ID => access
+    match access.role_named(name).map(|role| role.resolve()) {
+        Some(Role::Custom(id)) => access
             .custom_roles()
             .find(|role| role.id == id)
             .ok_or_else(|| not_found_error("role", name)),
-        Some(role) => {
+        Some(Role::BuiltIn(role)) => {
             let message = format!(
                 "the role {} is built in, and cannot be changed",
-                access.name_of_role(&role)
+                access.name_of_role(&role.reference())
             );
             Err(ApiError::new(ErrorCode::Refused, message)
                 .hint("create a custom role with `peerage role add NAME PRIVILEGE...`"))
@@ -228,16 +220,22 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
 impl Serve<SetRole> for Agent {
     async fn serve(&self, caller: &Caller, request: SetRole) -> ApiResult<api::Role> {
         check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        let verbs = request.rights.as_deref().map(parse_verbs).transpose()?;
+        let privileges = request.rights.as_deref().map(parse_privileges).transpose()?;
         let decide = move |tx: &AccessTxContext<'_>, SetRole { role, name, comment, .. }| {
             let role = find_custom_role(tx.access, &role)?;
             let taken = role_names(tx.access, Some(role.id));
             let name = name.map(|name| validate_new_name(&name, "role", taken)).transpose()?;
-            if verbs.is_some_and(|verbs| role.maybe.iter().any(|verb| !verbs.has(verb))) {
+            if privileges.is_some_and(|privileges| {
+                role.maybe.members().any(|privilege| !privileges.contains(privilege))
+            }) {
                 check_no_deny_rules(tx, Subject::Role(role.id))?;
             }
-            let edit =
-                CustomRole::update_edit(Some(role), name.as_deref(), comment.as_deref(), verbs);
+            let edit = CustomRole::update_edit(
+                Some(role),
+                name.as_deref(),
+                comment.as_deref(),
+                privileges,
+            );
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
         };
         updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)

@@ -9,7 +9,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Bearer, Caller, Resource, SESSION_LIFETIME_MAX, Subject, Verb, decide,
+    Access, Bearer, Caller, Privilege, Resource, SESSION_LIFETIME_MAX, Subject, decide,
     is_allowed_everywhere,
 };
 use peerage_services::access::SessionRecord;
@@ -27,12 +27,12 @@ use crate::api::{Agent, ApiResult, List, Serve, WebStatus};
 impl Serve<GetSelf> for Agent {
     async fn serve(&self, caller: &Caller, _: GetSelf) -> ApiResult<CallerInfo> {
         let policy = self.sign_in.rights().policy();
-        let held = |verb: Verb| {
-            let everywhere = is_allowed_everywhere(&policy, caller, verb);
+        let held = |privilege: Privilege| {
+            let everywhere = is_allowed_everywhere(&policy, caller, privilege);
             let on = if everywhere { Resource::Root } else { Resource::Anywhere };
-            let decision = decide(&policy, caller, verb.on(on));
+            let decision = decide(&policy, caller, privilege.on(on));
             let reason = decision.allows().then(|| decision.reason(&policy))?;
-            Some(HeldPrivilege { right: verb.to_string(), everywhere, reason })
+            Some(HeldPrivilege { right: privilege.to_string(), everywhere, reason })
         };
         Ok(CallerInfo {
             name: caller.to_string(),
@@ -41,7 +41,7 @@ impl Serve<GetSelf> for Agent {
             codes: caller
                 .user()
                 .and_then(|user| recovery_codes_left(policy.access.account(&user.id)?)),
-            rights: Verb::all().filter_map(held).collect(),
+            rights: Privilege::all().filter_map(held).collect(),
         })
     }
 }

@@ -11,7 +11,7 @@ use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
     Access, Account, AccountUpdate, AuthMethod, COMMENT_CHARS_MAX, Caller, Decision, Policy,
-    Resource, Subject, Token, User, Verb, access_name, check_password, decide,
+    Privilege, Resource, Subject, Token, User, access_name, check_password, decide,
 };
 use peerage_services::access::SignInError;
 use peerage_types::id::{NodeId, SessionId, UserId};
@@ -301,13 +301,14 @@ impl Serve<CanUser> for Agent {
         let policy = self.sign_in.rights().policy();
         let account = find_user(&policy.access, &request.user)?;
         let bad_request = |message: String| ApiError::new(ErrorCode::BadRequest, message);
-        let verb: Verb = request.right.parse().map_err(|e| bad_request(format!("{e}")))?;
+        let privilege: Privilege =
+            request.right.parse().map_err(|e| bad_request(format!("{e}")))?;
         let place = policy.access.parse_resource_path(&request.path, &policy.roster);
         place.map_err(|error| bad_request(error.to_string()))?;
         let by = AuthMethod::Session { id: SessionId([0; 16]), signer: NodeId([0; 32]) };
         let user = User { id: account.id, name: account.name.shown.clone(), by };
         let caller = Caller::User(user);
-        let decision = decide(&policy, &caller, verb.on(Resource::Path(&request.path)));
+        let decision = decide(&policy, &caller, privilege.on(Resource::Path(&request.path)));
         let hint = match &decision {
             Decision::Allowed(_) => None,
             Decision::Refused(refusal) => Some(refusal.hint()),

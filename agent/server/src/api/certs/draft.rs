@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use peerage_api::settings::Fields;
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Area, Caller, Policy, Resource, Verb};
+use peerage_model::access::{Caller, Policy, Privilege, Resource};
 use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
 use peerage_model::settings::{self, TYPE, deserialize_document};
 use serde_json::Value;
@@ -100,7 +100,7 @@ impl Draft {
             has_effect.then(|| (spec.files.clone(), spec.web, spec.nodes.clone()))
         };
         if on_hosts(&self.spec) != before.and_then(on_hosts) {
-            authorize(policy, caller, Verb::modify(Area::Cert).on(Resource::Cert("")))?;
+            authorize(policy, caller, Privilege::CertModify.on(Resource::Cert("")))?;
         }
         Ok(self)
     }

@@ -3,7 +3,7 @@
 use peerage_api::guests::{TagGuest, TagNode, Tagged};
 use peerage_api::{ApiError, ErrorCode, Wait};
 use peerage_crdt::Replica;
-use peerage_model::access::{Area, Caller, Resource, Verb, decide};
+use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::guests::{GuestKey, TagRules};
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
@@ -82,7 +82,7 @@ impl Agent {
         add: Vec<String>,
         remove: Vec<String>,
     ) -> ApiResult<()> {
-        let rules_all = Verb::modify(Area::DataCenter).on(Resource::Root);
+        let rules_all = Privilege::DataCenterModify.on(Resource::Root);
         let rules_all = decide(&self.sign_in.rights().policy(), caller, rules_all).allows();
         let decision = move |replica: &Replica, views: &Views, _: &_| {
             let hosts = guest.as_ref().map_or(vec![node], |guest| {

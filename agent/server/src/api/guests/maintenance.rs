@@ -8,7 +8,7 @@ use peerage_api::guests::{
 use peerage_api::{ApiError, ErrorCode, Output, Wait};
 use peerage_crdt::Replica;
 use peerage_jobs::JobWaiter;
-use peerage_model::access::{Area, Caller, Resource, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
 use peerage_services::guests::Drain;
@@ -169,7 +169,11 @@ impl Agent {
             ));
         }
         if migrate
-            && !is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Verb::GUEST_MIGRATE)
+            && !is_allowed_everywhere(
+                &self.sign_in.rights().policy(),
+                caller,
+                Privilege::GuestMigrate,
+            )
         {
             return Err(ApiError::new(
                 ErrorCode::Forbidden,
@@ -184,11 +188,11 @@ impl Agent {
     fn authorize_plan(&self, caller: &Caller, mut plan: DrainReport) -> ApiResult<DrainReport> {
         let policy = self.sign_in.rights().policy();
         let node = plan.node.clone();
-        let may = |verb: Verb, step: &DrainStep| {
+        let may = |privilege: Privilege, step: &DrainStep| {
             authorize(
                 &policy,
                 caller,
-                verb.on(Resource::Guest {
+                privilege.on(Resource::Guest {
                     node: &node,
                     engine: step.engine.as_str(),
                     key: &step.key,
@@ -196,9 +200,9 @@ impl Agent {
             )
         };
         let is_planned = |step: &DrainStep| step.outcome == StepOutcome::Planned;
-        let may_see = |step: &DrainStep| may(Verb::audit(Area::Guest), step).is_ok();
+        let may_see = |step: &DrainStep| may(Privilege::GuestAudit, step).is_ok();
         for step in plan.steps.iter().filter(|step| is_planned(step)) {
-            may(Verb::POWER, step).map_err(|error| match may_see(step) {
+            may(Privilege::GuestPower, step).map_err(|error| match may_see(step) {
                 true => error,
                 false => ApiError::new(
                     ErrorCode::Forbidden,

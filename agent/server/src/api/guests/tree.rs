@@ -8,7 +8,7 @@ use peerage_api::members::MemberState;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Area, Caller, Policy, Resource, Verb, decide};
+use peerage_model::access::{Caller, Policy, Privilege, Resource, decide};
 use peerage_model::guests::{
     self as rules, GuestKey, Health, Labels, Load, SourceStatus, State, hosts,
 };
@@ -17,7 +17,7 @@ use peerage_types::id::NodeId;
 
 use crate::api::{Agent, ApiResult, members};
 
-const AUDIT: Verb = Verb::audit(Area::Guest);
+const AUDIT: Privilege = Privilege::GuestAudit;
 
 /// A node of the tree, without its guests.
 pub(in crate::api) struct TreeNode {

@@ -7,7 +7,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmError, VmStorage};
-use peerage_model::access::{Area, Caller, Verb, decide};
+use peerage_model::access::{Caller, Privilege, decide};
 use peerage_model::settings::{applies_to_node, effective_fields};
 use peerage_services::vms::vm_error;
 use serde_json::Value;
@@ -16,8 +16,8 @@ use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, List, Serve, Target, VisibilityFilter};
 
 /// The privileges on a storage, any of which shows its images.
-const LISTING_VERBS: [Verb; 3] =
-    [Verb::audit(Area::Settings), Verb::SETTINGS_USE, Verb::SETTINGS_IMAGES];
+const LISTING_PRIVILEGES: [Privilege; 3] =
+    [Privilege::SettingsAudit, Privilege::SettingsUse, Privilege::SettingsImages];
 
 /// A storage as the settings describe it.
 struct ConfiguredStorage {
@@ -188,10 +188,10 @@ fn read_storages(replica: &Replica, roster: &Roster) -> Vec<ConfiguredStorage> {
 
 fn may_see_images(visibility: &VisibilityFilter, caller: &Caller, storage: &StorageId) -> bool {
     // A rule that hides a storage also hides its images.
-    if visibility.is_denied(Verb::audit(Area::Settings).on(storage.resource())) {
+    if visibility.is_denied(Privilege::SettingsAudit.on(storage.resource())) {
         return false;
     }
-    LISTING_VERBS
-        .into_iter()
-        .any(|verb| decide(&visibility.policy, caller, verb.on(storage.resource())).allows())
+    LISTING_PRIVILEGES.into_iter().any(|privilege| {
+        decide(&visibility.policy, caller, privilege.on(storage.resource())).allows()
+    })
 }

@@ -82,7 +82,7 @@ impl UploadSession {
         loop {
             sleep(CHECK_INTERVAL).await;
             let policy = self.agent.sign_in.rights().policy_for(&self.caller);
-            authorize(&policy, &self.caller, self.request.right())?;
+            authorize(&policy, &self.caller, self.request.requirement())?;
         }
     }
 

@@ -10,7 +10,7 @@ use peerage_api::rollout::{
 };
 use peerage_api::{ApiError, Detailed, ErrorCode, Operation, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
-use peerage_model::access::{Caller, Resource, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, Resource, is_allowed_everywhere};
 use peerage_model::rollout::{Progress, Rollout, RolloutRecords, RolloutState};
 use peerage_node::replica::Views;
 
@@ -126,7 +126,8 @@ impl Serve<Detailed<CancelRollout>> for Agent {
 
 impl Agent {
     fn authorize_drain(&self, caller: &Caller) -> ApiResult<()> {
-        match is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Verb::POWER) {
+        match is_allowed_everywhere(&self.sign_in.rights().policy(), caller, Privilege::GuestPower)
+        {
             true => Ok(()),
             false => Err(ApiError::new(
                 ErrorCode::Forbidden,
@@ -145,7 +146,7 @@ impl Agent {
         if let Some(status) = &mut status {
             let visibility = self.visibility_filter(caller);
             status.steps.retain(|step| {
-                !visibility.is_denied(GetRollout::VERB.on(Resource::Node(&step.id)))
+                !visibility.is_denied(GetRollout::PRIVILEGE.on(Resource::Node(&step.id)))
             });
         }
         Ok(status)
@@ -173,7 +174,7 @@ impl Agent {
             let remaining =
                 rollout.plan.nodes.iter().skip_while(|node| Some(**node) != progress.current);
             rights.authorize_on_nodes(
-                Verb::ROLLOUT,
+                Privilege::NodeRollout,
                 remaining.filter(|node| !rollout.control.skipped.contains(node)),
             )?;
             if rollout.cancelled_by.is_some() {

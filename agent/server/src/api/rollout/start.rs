@@ -10,7 +10,7 @@ use peerage_api::updates::NodeUpdates;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Actor, Replica};
-use peerage_model::access::{Caller, Verb};
+use peerage_model::access::{Caller, Privilege};
 use peerage_model::rollout::{Control, Plan, Rollout, RolloutRecords, RolloutState};
 use peerage_model::updates::{REBOOT, SHUTDOWN, UPGRADE};
 use peerage_node::membership::Membership;
@@ -53,7 +53,7 @@ impl Serve<CreateRollout> for Agent {
         let alive = membership.members.alive();
         let members = select_members(list_members(&self.node), &request.on)?;
         let nodes = Vec::from_iter(members.iter().filter_map(|member| member.id.parse().ok()));
-        self.visibility_filter(caller).authorize_on_nodes(Verb::ROLLOUT, &nodes).map_err(
+        self.visibility_filter(caller).authorize_on_nodes(Privilege::NodeRollout, &nodes).map_err(
             |error| error.hint("select only the nodes on which you may run rollouts, with --on"),
         )?;
         if request.command == SHUTDOWN && (members.len() > 1 || request.reboot) {

@@ -14,7 +14,7 @@ use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmStorage};
 use peerage_host::clock::rfc3339;
-use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 use peerage_model::backup_schedule::BackupStorage;
 use peerage_model::guests::Engine;
 use peerage_model::vm_backups::{BackupJob, BackupRecord, JOBS_MAX};
@@ -293,8 +293,8 @@ fn invalid(why: impl Display) -> ApiError {
 impl VisibilityFilter {
     /// Checks that the caller may see and back up every VM.
     fn authorize_backup_jobs(&self) -> ApiResult<()> {
-        let is_allowed = |verb| is_allowed_everywhere(&self.policy, &self.caller, verb);
-        if is_allowed(Verb::GUEST_BACKUP) && is_allowed(AUDIT) {
+        let is_allowed = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
+        if is_allowed(Privilege::GuestBackup) && is_allowed(AUDIT) {
             return Ok(());
         }
         let message = "a backup job can select any VM, so it needs guest.backup and guest.audit \

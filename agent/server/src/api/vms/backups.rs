@@ -11,7 +11,7 @@ use peerage_api::vm_backups::{
 use peerage_api::vms::{VmTask, vm_resource};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse, VmRequest};
-use peerage_model::access::{Caller, Verb, is_allowed_everywhere};
+use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, storage_path};
@@ -105,7 +105,7 @@ impl Serve<ListVmBackups> for Agent {
         }
 
         let visibility = self.visibility_filter(caller);
-        backups.retain(|backup| visibility.may_use_backup(backup, Verb::GUEST_BACKUP));
+        backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
         backups
             .sort_by_cached_key(|backup| (backup.name.clone(), Reverse(backup.id.backup.clone())));
         Ok(VmBackupList { node, storages, backups, problems })
@@ -134,7 +134,7 @@ impl Serve<RemoveVmBackup> for Agent {
 
         let RemoveVmBackup { storage, uuid, backup, .. } = request;
         let backup = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?;
-        if !self.visibility_filter(caller).may_use_backup(&backup, Verb::GUEST_MODIFY) {
+        if !self.visibility_filter(caller).may_use_backup(&backup, Privilege::GuestModify) {
             return Err(ApiError::new(
                 ErrorCode::Forbidden,
                 "deleting a backup needs the privilege guest.modify on its VM",
@@ -160,9 +160,9 @@ impl Serve<RestoreVm> for Agent {
         if is_in_place {
             let vm = vm_resource(&node, &uuid);
             visibility.authorize(AUDIT.on(vm))?;
-            visibility.authorize(Verb::GUEST_MODIFY.on(vm))?;
+            visibility.authorize(Privilege::GuestModify.on(vm))?;
             if options.start {
-                visibility.authorize(Verb::POWER.on(vm))?;
+                visibility.authorize(Privilege::GuestPower.on(vm))?;
             }
         } else {
             visibility.authorize_new_vm(&node, options.start)?;
@@ -235,7 +235,7 @@ impl Agent {
         let query = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
         let report = self.vms.query_backups(query).await?;
         for backup in report.backups {
-            if backup.id == id && visibility.may_use_backup(&backup, Verb::GUEST_BACKUP) {
+            if backup.id == id && visibility.may_use_backup(&backup, Privilege::GuestBackup) {
                 return Ok(backup);
             }
         }
@@ -253,7 +253,7 @@ impl Agent {
     ) -> ApiResult<AcceptedJob> {
         // The task is on this node, and the caller must be able to follow it.
         self.visibility_filter(caller)
-            .authorize(Verb::GUEST_BACKUP.on(vm_resource(&self.id(), &backup.id.uuid)))?;
+            .authorize(Privilege::GuestBackup.on(vm_resource(&self.id(), &backup.id.uuid)))?;
         let verifies = action == BackupAction::Verify;
         let task =
             self.vms.verify_or_remove_backup(backup, verifies, &self.caller_label(caller)).await;
@@ -265,15 +265,15 @@ impl VisibilityFilter {
     /// Returns whether the caller sees a backup's VM and has a privilege on that VM, on the node
     /// that made the backup. If that node is not a member, no rule can name the VM, so the caller
     /// needs the privileges on all of `/`.
-    fn may_use_backup(&self, backup: &VmBackup, verb: Verb) -> bool {
+    fn may_use_backup(&self, backup: &VmBackup, privilege: Privilege) -> bool {
         let node = &backup.origin.node_id;
         let is_member = node.parse().is_ok_and(|id| self.policy.roster.is_current(&id));
         if is_member {
             let vm = vm_resource(node, &backup.id.uuid);
-            self.authorize(AUDIT.on(vm)).is_ok() && self.authorize(verb.on(vm)).is_ok()
+            self.authorize(AUDIT.on(vm)).is_ok() && self.authorize(privilege.on(vm)).is_ok()
         } else {
             is_allowed_everywhere(&self.policy, &self.caller, AUDIT)
-                && is_allowed_everywhere(&self.policy, &self.caller, verb)
+                && is_allowed_everywhere(&self.policy, &self.caller, privilege)
         }
     }
 }

@@ -6,7 +6,7 @@ use peerage_api::vms::{
 };
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
-use peerage_model::access::{Caller, Verb};
+use peerage_model::access::{Caller, Privilege};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
@@ -28,7 +28,7 @@ impl Serve<ChangeVm> for Agent {
             None => vm.onboot,
         };
         if new_onboot != vm.onboot {
-            visibility.authorize(Verb::POWER.on(request.resource()))?;
+            visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
         }
 
         let ChangeVm { uuid, mut changes, dry_run, .. } = request;
@@ -117,7 +117,7 @@ impl Agent {
     /// Reads a VM of this node. A rule that hides a VM also forbids every operation on it.
     pub(super) async fn read_local_vm(&self, caller: &Caller, uuid: &VmId) -> ApiResult<VmDetails> {
         let request = GetVm { node: self.id(), uuid: uuid.clone() };
-        self.visibility_filter(caller).authorize(request.right())?;
+        self.visibility_filter(caller).authorize(request.requirement())?;
         self.serve(caller, request).await
     }
 }

@@ -5,7 +5,7 @@ use peerage_api::target::Target as Selector;
 use peerage_api::vms::{CloneVm, CreateVm, DiskOptions, ImageRef, VmName, VmOptions, VmTask};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::VmRequest;
-use peerage_model::access::{Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
 use peerage_types::id::NodeId;
 
@@ -184,11 +184,11 @@ impl VisibilityFilter {
     /// `starts` is whether the VM is started now or when its host boots.
     pub(super) fn authorize_new_vm(&self, node: &str, starts: bool) -> ApiResult<()> {
         let vm = Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: "*" };
-        self.authorize(Verb::GUEST_CREATE.on(Resource::Node(node)))?;
-        self.check_not_denied(Verb::GUEST_CREATE.on(vm))?;
+        self.authorize(Privilege::GuestCreate.on(Resource::Node(node)))?;
+        self.check_not_denied(Privilege::GuestCreate.on(vm))?;
         if starts {
-            self.authorize(Verb::POWER.on(Resource::Node(node)))?;
-            self.check_not_denied(Verb::POWER.on(vm))?;
+            self.authorize(Privilege::GuestPower.on(Resource::Node(node)))?;
+            self.check_not_denied(Privilege::GuestPower.on(vm))?;
         }
         self.check_not_denied(AUDIT.on(vm))
     }

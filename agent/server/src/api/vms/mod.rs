@@ -13,13 +13,13 @@ mod planner;
 
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_guest::vm::VmRequest;
-use peerage_model::access::{Area, Caller, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
 
 use self::planner::Planner;
 use super::{Agent, ApiResult, Serve, Target};
 
-const AUDIT: Verb = Verb::audit(Area::Guest);
+const AUDIT: Privilege = Privilege::GuestAudit;
 
 impl Serve<GetVmHost> for Agent {
     async fn serve(&self, caller: &Caller, request: GetVmHost) -> ApiResult<VmHost> {
@@ -55,11 +55,11 @@ impl Agent {
         let inventory = self.guests.inventory();
         for vm in inventory.guests.iter().filter(|guest| guest.engine == Engine::Libvirt) {
             let resource = Resource::Guest { node, engine: vm.engine.as_str(), key: vm.key() };
-            if visibility.authorize(Verb::GUEST_MODIFY.on(resource)).is_ok() {
+            if visibility.authorize(Privilege::GuestModify.on(resource)).is_ok() {
                 return Ok(());
             }
         }
-        if visibility.authorize(Verb::GUEST_CREATE.on(Resource::ThisNode)).is_ok() {
+        if visibility.authorize(Privilege::GuestCreate.on(Resource::ThisNode)).is_ok() {
             return Ok(());
         }
         visibility.authorize(AUDIT.on(Resource::Node(&self.node.name())))

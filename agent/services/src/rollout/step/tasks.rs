@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use peerage_jobs::{Job, JobSpec};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use tokio::time::sleep;
 
@@ -35,8 +35,11 @@ impl<H: RolloutHost> StepRunner<'_, H> {
     /// Begins the job of a phase, or resumes the one that an earlier agent began.
     pub(super) fn begin_job(&self, action: &str) -> Job {
         let task = TaskRecord::new(action, &self.node.name(), format!("node/{}", self.node.id()));
-        let spec =
-            JobSpec::uncancellable(task.by(&self.rollout.plan.by), Verb::ROLLOUT, CANCEL_REMEDY);
+        let spec = JobSpec::uncancellable(
+            task.by(&self.rollout.plan.by),
+            Privilege::NodeRollout,
+            CANCEL_REMEDY,
+        );
         self.guests.jobs().begin(spec.resumable(self.jobs.id_of(action)))
     }
 

@@ -8,7 +8,7 @@ use peerage_guest::vm::{
     VmOutcome, VmRequest,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::Engine;
 use peerage_model::tasks::TaskRecord;
 use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup, JobRun};
@@ -108,7 +108,7 @@ impl Vms {
         if let Requester::User(user) = &requester {
             task = task.by(user);
         }
-        let spec = JobSpec::cancellable(task, Verb::GUEST_BACKUP, CANCEL_EFFECT);
+        let spec = JobSpec::cancellable(task, Privilege::GuestBackup, CANCEL_EFFECT);
         self.0.guests.jobs().start(spec, |job| self.clone().back_up(order, requester, job))
     }
 
@@ -179,7 +179,7 @@ impl Vms {
         };
 
         let task = self.backup_task(action, &id.uuid, &name).by(user);
-        let spec = JobSpec::cancellable(task, Verb::GUEST_BACKUP, CANCEL_EFFECT);
+        let spec = JobSpec::cancellable(task, Privilege::GuestBackup, CANCEL_EFFECT);
         let vms = self.clone();
         let waiter = self.0.guests.jobs().start(spec, |job| async move {
             let report = vms.run_backup_request(request, &job).await?;

@@ -16,7 +16,7 @@ use peerage_guest::vm::{
 use peerage_guest::{EngineMigration, GuestError};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_mesh::BulkRoute;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, GuestKey};
 use peerage_model::tasks::TaskRecord;
 use peerage_node::membership::Membership;
@@ -94,8 +94,8 @@ impl Vms {
         let name = self.qualified_name(&key, &order.guest.name);
         let task = TaskRecord::new("guest.migrate", &name, subject).by(by);
         let spec = match key.engine {
-            Engine::Libvirt => JobSpec::cancellable(task, Verb::GUEST_MIGRATE, CANCEL_EFFECT),
-            _ => JobSpec::uncancellable(task, Verb::GUEST_MIGRATE, CANCEL_REMEDY),
+            Engine::Libvirt => JobSpec::cancellable(task, Privilege::GuestMigrate, CANCEL_EFFECT),
+            _ => JobSpec::uncancellable(task, Privilege::GuestMigrate, CANCEL_REMEDY),
         };
         self.0.guests.jobs().start(spec, |job| self.clone().run_migration(order, job))
     }

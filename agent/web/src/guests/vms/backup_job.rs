@@ -8,7 +8,7 @@ use peerage_api::vm_backups::{
     SetBackupJob,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::backups::render_page;
 use super::entries::{Entries, EntryError};
@@ -117,7 +117,7 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
             }
         }
     });
-    let form = view.render_denied_notice(Verb::GUEST_BACKUP.on(Resource::Root)).unwrap_or(form);
+    let form = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root)).unwrap_or(form);
     render_page(view, format!("{} {job}", labels.job).trim_end(), &form, error)
 }
 

@@ -5,7 +5,7 @@ use peerage_api::vm_backups::{
     BackupCoverage, BackupJobDetails, BackupState, GetBackupCoverage, ListBackupJobs, VmCoverage,
 };
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::widgets::{RowAction, render_warning};
 use super::{backup_job, backup_list_url};
@@ -41,7 +41,7 @@ fn render_unless_forbidden(view: &View, error: &ApiError) -> Markup {
 
 fn render_jobs(view: &View, jobs: &[BackupJobDetails], coverage: &BackupCoverage) -> Markup {
     let labels = &view.messages().vm_backups;
-    let may_write = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Root)).is_none();
+    let may_write = view.denial_reason(Privilege::GuestBackup.on(Resource::Root)).is_none();
     let columns = [labels.job, labels.schedule, labels.target, labels.storage, labels.retention]
         .map(|label| Column::new("", label));
     html! {
@@ -119,7 +119,7 @@ fn render_job(
 
 fn render_coverage(view: &View, BackupCoverage { vms, missing }: &BackupCoverage) -> Markup {
     let labels = &view.messages().vm_backups;
-    let may_browse = view.denial_reason(Verb::GUEST_BACKUP.on(Resource::Anywhere)).is_none();
+    let may_browse = view.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none();
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
         .map(|label| Column::new("", label));
     html! {

@@ -9,7 +9,7 @@ use peerage_api::vm_backups::{
     BackUpVm, BackupRef, Consistency, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
     VmBackupList,
 };
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_server::api::ApiResult;
 
 use super::backup_list_url::PATH;
@@ -62,7 +62,7 @@ async fn render_vm_page(page: &VmView, entries: &Entries, error: Option<&EntryEr
             (render_list(view, &list))
         }
     });
-    let content = html! { div.stack { (page.if_permitted(Verb::GUEST_BACKUP, panels)) } };
+    let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
     with_error_status(
         error.map(|rejection| &rejection.error),
         page.render_page(labels.backups, &Markup::default(), &content),

@@ -4,7 +4,7 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::vms::{CloneOptions, CloneVm, VmDetails, VmHost};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 
 use super::cloud_init;
 use super::entries::{Entries, EntryError, error_to_show};
@@ -70,7 +70,7 @@ async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError
             (render_draft(view, &render_fields(widgets, vm, &host), &guest_url(guest)))
         }
     });
-    let response = render_page(page, Step::Edit, &page.if_permitted(Verb::GUEST_CLONE, form));
+    let response = render_page(page, Step::Edit, &page.if_permitted(Privilege::GuestClone, form));
     with_error_status(error.map(|rejection| &rejection.error), response)
 }
 

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use peerage_api::vms::{
     ByteSize, CreateVm, Firmware, GetVmHost, ImageRef, OsType, VmHost, VmOptions,
 };
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
@@ -141,7 +141,7 @@ async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>)
 
 /// Renders the form for the chosen or preselected node, or the reason why there is no form.
 async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError>) -> Markup {
-    if let Some(denied) = view.render_denied_notice(Verb::GUEST_CREATE.on(Resource::Anywhere)) {
+    if let Some(denied) = view.render_denied_notice(Privilege::GuestCreate.on(Resource::Anywhere)) {
         return denied;
     }
     let node = match view.find_node(entries.raw("node")) {

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::vms::{ByteSize, ChangeVm, OsType, VmChanges, VmHost};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 
 use super::details::{VmStage, render_card, render_disk, render_removed_disk};
 use super::edit_kind::{EditKind, boot_devices, boot_field, removal_state};
@@ -99,7 +99,8 @@ async fn render_form(
             }
         }
     });
-    let content = html! { div.stack.page-narrow { (page.if_permitted(Verb::GUEST_MODIFY, form)) } };
+    let content =
+        html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
     let response = page.render_page(&title, &Markup::default(), &content);
     with_error_status(error.map(|rejection| &rejection.error), response)
 }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::PendingChange;
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 
 use super::details::{Row, VmStage, cloud_init_rows, hardware_rows, option_rows, render_warnings};
 use super::job::warnings_of_change;
@@ -22,7 +22,7 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     let VmView { view, guest, vm } = &page;
     let url = page.hardware_url();
     let labels = &view.messages().vms;
-    let denied = view.render_denied_notice(Verb::GUEST_MODIFY.on(guest.resource()));
+    let denied = view.render_denied_notice(Privilege::GuestModify.on(guest.resource()));
     let buttons = html! {
         div.acts {
             @if vm.template { span.tag #is-template { (labels.template) } }
@@ -64,10 +64,10 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
 pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> Markup {
     let labels = &view.messages().vms;
     let url = guest_url(guest);
-    let may = |verb: Verb, resource| view.denial_reason(verb.on(resource)).is_none();
-    let may_modify = may(Verb::GUEST_MODIFY, guest.resource());
-    let may_clone = may(Verb::GUEST_CLONE, guest.resource())
-        && may(Verb::GUEST_CREATE, Resource::Node(&guest.node_id));
+    let may = |privilege: Privilege, resource| view.denial_reason(privilege.on(resource)).is_none();
+    let may_modify = may(Privilege::GuestModify, guest.resource());
+    let may_clone = may(Privilege::GuestClone, guest.resource())
+        && may(Privilege::GuestCreate, Resource::Node(&guest.node_id));
     html! {
         @if guest.engine == Engine::Libvirt && (may_clone || may_modify) {
             details.pop #vm-menu {

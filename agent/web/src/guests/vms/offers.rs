@@ -9,7 +9,7 @@ use peerage_api::images::{ListImageStorages, ListImages};
 use peerage_api::members::MemberState;
 use peerage_api::text::url_encoded;
 use peerage_api::vms::{GetVmHost, VmHost};
-use peerage_model::access::{Resource, Verb};
+use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use tokio::time::timeout;
 
@@ -31,7 +31,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) fn eligible_nodes(view: &View) -> impl Iterator<Item = &NodeOutline> {
     view.permitted_nodes().iter().filter(|node| {
         node.state == MemberState::Alive
-            && view.denial_reason(Verb::GUEST_CREATE.on(Resource::Node(&node.id))).is_none()
+            && view.denial_reason(Privilege::GuestCreate.on(Resource::Node(&node.id))).is_none()
     })
 }
 
@@ -135,7 +135,7 @@ async fn usable_storages(view: &View, node: &str) -> Vec<String> {
     storages.retain(|storage| {
         let path = format!("storage/{}", storage.id);
         storage.nodes.iter().any(|name| name == node)
-            && view.denial_reason(Verb::SETTINGS_USE.on(Resource::Setting(&path))).is_none()
+            && view.denial_reason(Privilege::SettingsUse.on(Resource::Setting(&path))).is_none()
     });
     storages.into_iter().map(|storage| storage.id).collect()
 }

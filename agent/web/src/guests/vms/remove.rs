@@ -4,7 +4,7 @@ use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::vms::RemoveVm;
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 
 use super::details::render_removed_disk;
 use super::entries::{Entries, EntryError};
@@ -74,7 +74,8 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
             }
         }
     });
-    let content = html! { div.stack.page-narrow { (page.if_permitted(Verb::GUEST_MODIFY, form)) } };
+    let content =
+        html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
     let response = page.render_page(&format!("{remove} {}", vm.name), &Markup::default(), &content);
     with_error_status(error.map(|rejection| &rejection.error), response)
 }

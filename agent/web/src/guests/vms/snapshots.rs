@@ -8,7 +8,7 @@ use peerage_api::snapshots::{
     AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, Snapshot, SnapshotList,
     format_time_ms,
 };
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
@@ -81,7 +81,7 @@ async fn render_page(
         }
     };
 
-    let denied = view.render_denied_notice(Verb::GUEST_SNAPSHOT.on(guest.resource()));
+    let denied = view.render_denied_notice(Privilege::GuestSnapshot.on(guest.resource()));
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             (render_tree(view, &guest, &list, denied.is_none()))
@@ -134,7 +134,7 @@ fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotLis
 fn render_tree(view: &View, guest: &Guest, list: &SnapshotList, may_change: bool) -> Markup {
     let labels = &view.messages().vm_backups;
     let may_roll_back =
-        may_change && view.denial_reason(Verb::POWER.on(guest.resource())).is_none();
+        may_change && view.denial_reason(Privilege::GuestPower.on(guest.resource())).is_none();
     let columns = [view.messages().vms.name, labels.time, labels.contents, labels.description]
         .map(|label| Column::new("", label));
     html! {

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::Verb;
+use peerage_model::access::Privilege;
 use peerage_server::api::{Agent, ApiResult};
 use serde::Deserialize;
 
@@ -123,8 +123,8 @@ impl VmView {
     }
 
     /// Returns `form`, or in its place why the user may not use it.
-    pub(super) fn if_permitted(&self, verb: Verb, form: Markup) -> Markup {
-        self.view.render_denied_notice(verb.on(self.guest.resource())).unwrap_or(form)
+    pub(super) fn if_permitted(&self, privilege: Privilege, form: Markup) -> Markup {
+        self.view.render_denied_notice(privilege.on(self.guest.resource())).unwrap_or(form)
     }
 
     pub(super) fn render_stop_advice(&self) -> Markup {

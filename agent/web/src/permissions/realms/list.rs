@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{ListRealms, RealmDetails, RealmType};
 use peerage_api::{ApiError, ErrorCode};
-use peerage_model::access::{Area, Resource, Right, Verb};
+use peerage_model::access::{Privilege, Requirement, Resource};
 
 use crate::page::with_error_status;
 use crate::permissions::confirm::AccessConfirmation;
@@ -19,7 +19,7 @@ use crate::view::View;
 /// The path of the form. The parameter `realm` edits that realm, and `type` adds a realm.
 pub(super) const FORM_PATH: &str = "/edit-realm";
 
-pub(super) const MANAGE: Right<'static> = Verb::modify(Area::Access).on(Resource::Root);
+pub(super) const MANAGE: Requirement<'static> = Privilege::AccessModify.on(Resource::Root);
 
 pub(in crate::permissions) async fn render_realms_panel(view: &View) -> Markup {
     let labels = &view.messages().realms;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{RealmDetails, SyncRealm, TestRealm};
-use peerage_model::access::{Area, Caller, Realm, Resource, Verb};
+use peerage_model::access::{Caller, Privilege, Realm, Resource};
 use peerage_services::realms::{redirect_url, web_origin};
 use tokio::time::timeout;
 
@@ -82,7 +82,7 @@ impl Agent {
             .filter(|realm| realm.is_in_use() || realm.is_contested)
             .cloned()
             .collect();
-        let audit_access = Verb::audit(Area::Access).on(Resource::Access);
+        let audit_access = Privilege::AccessAudit.on(Resource::Access);
         if !realms.is_empty() && self.visibility_filter(caller).authorize(audit_access).is_err() {
             return vec![Finding::warning(
                 "skipped",

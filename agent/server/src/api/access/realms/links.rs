@@ -5,7 +5,7 @@ use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
 use peerage_api::{ApiError, Detailed, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
-    Access, Account, Area, Caller, Groups, Identity, Realm, Resource, Verb, access_name,
+    Access, Account, Caller, Groups, Identity, Privilege, Realm, Resource, access_name,
 };
 
 use super::details::{bad_request, find_realm, provider_error};
@@ -51,11 +51,7 @@ impl Serve<LinkUser> for Agent {
 
         let requester = caller.clone();
         let decide = move |tx: &AccessTxContext<'_>, request: LinkUser| {
-            authorize(
-                tx.policy,
-                &requester,
-                Verb::modify(Area::Access).on(Resource::Account(&name)),
-            )?;
+            authorize(tx.policy, &requester, Privilege::AccessModify.on(Resource::Account(&name)))?;
             if find_realm(tx.access, &request.realm)? != realm {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
@@ -77,7 +73,7 @@ impl Serve<UnlinkUser> for Agent {
             authorize(
                 tx.policy,
                 &requester,
-                Verb::modify(Area::Access).on(Resource::Account(&request.user)),
+                Privilege::AccessModify.on(Resource::Account(&request.user)),
             )?;
             let account = find_user(tx.access, &request.user)?;
             let link = tx.access.realms().link(&account.id);
