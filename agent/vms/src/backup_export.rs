@@ -21,10 +21,11 @@ use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
 use crate::error::{AtPath as _, optional};
 use crate::freeze::while_frozen;
 use crate::hypervisor::BACKUP_JOB_TIMEOUT;
+use crate::image_tool::CacheMode;
 use crate::sockets::Sockets;
 use crate::state::{EXPORT, FORMAT, LOCK_TIMEOUT, LockMode};
-use crate::storage::chain::open_verified;
-use crate::storage::qemu_img::{CacheMode, QemuImg};
+use crate::storage::qemu_img::QemuImg;
+use crate::storage::volumes;
 use crate::worker::Worker;
 
 /// How often the end of libvirt's job is looked for.
@@ -170,7 +171,7 @@ impl<'a> Export<'a> {
         let channel = &self.worker.channel;
         let since = self.since;
         let qemu_img = QemuImg::new(channel, &disk.path())?;
-        let layers = open_verified(&disk.chain)?;
+        let layers = volumes::open(self.worker, &disk.chain)?;
         let socket = sockets.path(DataChannel::Copy);
         thread::scope(|scope| {
             let server = scope.spawn(move || {

@@ -10,9 +10,8 @@ use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 
-use crate::storage::chain::open_verified;
-use crate::storage::files;
-use crate::storage::qemu_img::QemuImg;
+use crate::image_tool::ImageEdit;
+use crate::storage::volumes;
 use crate::worker::Worker;
 
 /// How the names of peerage's bitmaps and checkpoints begin.
@@ -72,8 +71,7 @@ impl<'a> DiskEditor<'a> {
                 Ok(parse_metadata(&info["image"], &info["dirty-bitmaps"]))
             }
             None => {
-                let qemu_img = QemuImg::new(&self.worker.channel, &disk.path())?;
-                let image = qemu_img.info(&open_verified(&disk.chain)?)?;
+                let image = self.worker.images.info(&volumes::open(self.worker, &disk.chain)?)?;
                 Ok(parse_metadata(&image, &image["format-specific"]["data"]["bitmaps"]))
             }
         }
@@ -81,7 +79,7 @@ impl<'a> DiskEditor<'a> {
 
     /// Adds a bitmap to a disk that is not open.
     pub(crate) fn add_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
-        self.edit(disk, &["bitmap", "--add"], &[name])
+        self.edit(disk, ImageEdit::AddBitmap(name))
     }
 
     /// Removes peerage's bitmaps that are invalid, or for which `is_obsolete` holds.
@@ -104,7 +102,7 @@ impl<'a> DiskEditor<'a> {
                 self.run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))?;
                 Ok(())
             }
-            None => self.edit(disk, &["bitmap", "--remove"], &[name]),
+            None => self.edit(disk, ImageEdit::RemoveBitmap(name)),
         }
     }
 
@@ -125,7 +123,7 @@ impl<'a> DiskEditor<'a> {
     pub(crate) fn snapshot_closed(&self, disks: &[Disk], name: &str) -> Result<()> {
         for disk in disks {
             if !self.is_open(disk) {
-                self.edit(disk, &["snapshot", "-c", name], &[])?;
+                self.edit(disk, ImageEdit::TakeSnapshot(name))?;
             }
         }
         Ok(())
@@ -137,18 +135,18 @@ impl<'a> DiskEditor<'a> {
     /// to roll back a disk that has one.
     pub(crate) fn apply_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         self.remove_bitmaps(disk, |_| true)?;
-        self.edit(disk, &["snapshot", "-a", name], &[])
+        self.edit(disk, ImageEdit::ApplySnapshot(name))
     }
 
     /// Deletes a snapshot, if the disk has it. A disk that is lost is skipped, since the snapshots
     /// must go before a restore in place.
     pub(crate) fn delete_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         if !self.is_open(disk)
-            && let Err(why) = open_verified(&disk.chain)
+            && let Err(why) = volumes::open(self.worker, &disk.chain)
         {
             // This fails if the storage is only unavailable, so that the deletion is retried.
-            if let Some(file) = disk.chain.volume.as_file() {
-                files::exists(file)?;
+            if disk.capabilities().snapshots != SnapshotMethod::None {
+                self.worker.driver(&disk.chain.volume).exists()?;
             }
             self.worker.channel.warn(why);
             return Ok(());
@@ -164,7 +162,7 @@ impl<'a> DiskEditor<'a> {
                 self.run_qmp("blockdev-snapshot-delete-internal-sync", arguments)?;
                 Ok(())
             }
-            None => self.edit(disk, &["snapshot", "-d", name], &[]),
+            None => self.edit(disk, ImageEdit::DeleteSnapshot(name)),
         }
     }
 
@@ -177,10 +175,9 @@ impl<'a> DiskEditor<'a> {
         self.worker.hypervisor.run_qmp(self.id, command, arguments)
     }
 
-    /// Runs qemu-img on a disk that is not open, with these arguments before and after the image.
-    fn edit(&self, disk: &Disk, before: &[&str], after: &[&str]) -> Result<()> {
-        let qemu_img = QemuImg::new(&self.worker.channel, &disk.path())?;
-        qemu_img.edit(&open_verified(&disk.chain)?, before, after)
+    /// Changes the image of a disk that is not open.
+    fn edit(&self, disk: &Disk, edit: ImageEdit<'_>) -> Result<()> {
+        self.worker.images.edit(&volumes::open(self.worker, &disk.chain)?, edit)
     }
 }
 

@@ -21,8 +21,9 @@ use crate::host_system::{HostSystem, LocalSystem};
 use crate::migration_journal::find_lock;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
-use crate::storage::files::DiskAccess;
-use crate::storage::{chain, files, volumes};
+use crate::storage::drivers::HostDrivers;
+use crate::storage::{files, volumes};
+use crate::storage_driver::{DiskAccess, StorageDrivers as _};
 
 /// Runs the hook with its arguments: the state directory, the UUID, and libvirt's operation. The
 /// domain's XML is on standard input.
@@ -114,11 +115,10 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     }
 
     for disk in spec.disks.iter().filter(|disk| domain.uses(disk)) {
-        chain::open_verified(&disk.chain)?;
-        if let Some(file) = disk.chain.volume.as_file() {
-            files::check_locks(file)?;
-            files::give_to_qemu(file, qemu_user, DiskAccess::ReadWrite)?;
-        }
+        let driver = HostDrivers.driver(&disk.chain.volume);
+        driver.open(&disk.chain)?;
+        driver.check_locks()?;
+        driver.give_to_qemu(qemu_user, DiskAccess::ReadWrite)?;
     }
 
     // libvirt leaves out a CD that does not exist.

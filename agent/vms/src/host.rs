@@ -15,8 +15,7 @@ use rustix::fs::OFlags;
 
 use crate::bridges::HostBridge;
 use crate::storage::cleanup_marks::check_unmarked;
-use crate::storage::qemu_img::QemuImg;
-use crate::storage::{chain, files, image_files, locations, lvm};
+use crate::storage::{chain, files, image_files, locations};
 use crate::worker::{Worker, is_listed};
 
 /// More cores would need an emulated IOMMU.
@@ -137,17 +136,11 @@ impl PlanHost for Host<'_> {
         let volume = unused.unwrap_or(preferred);
 
         // Fail while planning if qemu-img is not available.
-        QemuImg::new(&self.worker.channel, storage)?;
-        check_unmarked(&volume, vm, index)?;
-        let exists = match &volume {
-            Volume::File(file) => {
-                files::check_locks(file)?;
-                files::exists(file)?
-            }
-            Volume::Logical(logical) => lvm::find(&logical.group, &logical.name)?.is_some(),
-        };
+        self.worker.images.check_installed()?;
+        check_unmarked(self.worker, &volume, vm, index)?;
+        self.worker.driver(&volume).check_locks()?;
         // Undoing the operation would delete the existing volume.
-        if exists {
+        if self.worker.driver(&volume).exists()? {
             fail!(Exists, "{} exists, but is not a disk of this VM: move it away", volume.path());
         }
         Ok(volume)

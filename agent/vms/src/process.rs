@@ -20,6 +20,8 @@ use crate::libvirt::Libvirt;
 use crate::operations::remove::Disks;
 use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload};
 use crate::state::StateDir;
+use crate::storage::drivers::HostDrivers;
+use crate::storage::qemu_img::QemuImgTool;
 use crate::vm::Vm;
 use crate::worker::Worker;
 use crate::{backup, migration, snapshots};
@@ -70,13 +72,16 @@ fn serve(
     if !request.is_read_only() && request != VmRequest::Recover {
         create_state_dir(&allowlist_path).at(state.0.display())?;
     }
+    let images = QemuImgTool { channel: channel.clone(), stall_timeout: policy.stall_timeout() };
     let worker = Worker {
         policy,
         context,
+        channel,
         state,
         hypervisor: Box::new(Libvirt::new()?),
         system: Box::new(LocalSystem),
-        channel,
+        drivers: Box::new(HostDrivers),
+        images: Arc::new(images),
     };
     dispatch(&worker, request, frames)
 }

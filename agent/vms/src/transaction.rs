@@ -177,9 +177,9 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     }
     for disk in garbage {
         worker.channel.report(format_args!("deleting the volume {}", disk.path()));
-        volumes::remove(&disk.chain.volume)?;
+        worker.driver(&disk.chain.volume).remove()?;
     }
-    spec_copies::remove_stale(&other, spec.as_ref())?;
+    spec_copies::remove_stale(worker, &other, spec.as_ref())?;
     dependents::release(&other, spec.as_ref())?;
 
     let Some(spec) = spec else {
@@ -190,7 +190,8 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
         return worker.state.remove(id);
     };
     for disk in volumes::unzeroed(&spec, &other) {
-        volumes::zero_from(worker, &disk.chain.volume, disk.chain.size.0, false)?;
+        let driver = worker.driver(&disk.chain.volume);
+        driver.zero_new_space(worker.driver_context(), disk.chain.size)?;
     }
     update_storages(worker, &spec, qemu_user);
     worker.state.write(id, &Record { format, qemu_user, spec: Some(spec), other: None })
@@ -210,7 +211,7 @@ fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {
 /// warning: the VM is whole without these, and a full storage must not block its next change.
 fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) {
     let results = [
-        volumes::give_to_qemu(spec, qemu_user),
+        volumes::give_to_qemu(worker, spec, qemu_user),
         spec_copies::write(worker, spec),
         dependents::claim(&[spec], &worker.context.node),
     ];

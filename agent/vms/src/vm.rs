@@ -8,7 +8,7 @@ use peerage_vm::{Result, fail};
 
 use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
-use crate::storage::chain::observed_size;
+use crate::storage::volumes;
 use crate::worker::Worker;
 
 /// What to do about changes that were made to a definition outside of peerage.
@@ -89,11 +89,11 @@ impl Vm {
 
     /// Returns the spec for a snapshot or a backup: with only the used disks, at their current
     /// sizes.
-    pub(crate) fn used_spec(&self) -> Result<VmSpec> {
+    pub(crate) fn used_spec(&self, worker: &Worker) -> Result<VmSpec> {
         self.check_own_disks()?;
         let mut disks: Vec<Disk> = self.used_disks().cloned().collect();
         for disk in &mut disks {
-            disk.chain.size = observed_size(&disk.chain)?;
+            disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
         }
         Ok(VmSpec { disks, ..self.spec.clone() })
     }

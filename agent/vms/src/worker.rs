@@ -6,12 +6,15 @@ use std::time::UNIX_EPOCH;
 
 use peerage_guest::vm::{ByteSize, VmContext};
 use peerage_helper::vms::VmPolicy;
+use peerage_vm::spec::Volume;
 use wildmatch::WildMatch;
 
 use crate::channel::Channel;
 use crate::host_system::HostSystem;
 use crate::hypervisor::Hypervisor;
+use crate::image_tool::ImageTool;
 use crate::state::StateDir;
+use crate::storage_driver::{DriverContext, StorageDriver, StorageDrivers};
 
 /// The default of `max_disk`.
 const DISK_MAX: ByteSize = ByteSize::gib(16 * 1024);
@@ -30,9 +33,19 @@ pub(crate) struct Worker {
     pub(crate) state: StateDir,
     pub(crate) hypervisor: Box<dyn Hypervisor>,
     pub(crate) system: Box<dyn HostSystem>,
+    pub(crate) drivers: Box<dyn StorageDrivers>,
+    pub(crate) images: Arc<dyn ImageTool>,
 }
 
 impl Worker {
+    pub(crate) fn driver<'a>(&'a self, volume: &'a Volume) -> Box<dyn StorageDriver + 'a> {
+        self.drivers.driver(volume)
+    }
+
+    pub(crate) fn driver_context(&self) -> DriverContext<'_> {
+        DriverContext { channel: &self.channel, images: self.images.as_ref() }
+    }
+
     pub(crate) fn run_mode(&self) -> RunMode {
         if self.context.is_dry_run { RunMode::DryRun } else { RunMode::Real }
     }

@@ -321,11 +321,6 @@ impl Volume {
             }
         }
     }
-
-    /// Returns the file, if it is one.
-    pub fn as_file(&self) -> Option<&FileRef> {
-        if let Self::File(file) = self { Some(file) } else { None }
-    }
 }
 
 impl Disk {

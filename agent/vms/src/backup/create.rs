@@ -217,7 +217,7 @@ fn draft_manifest(
     order: &BackupOrder,
     storage: &StorageThread,
 ) -> Result<(BackupName, Manifest)> {
-    let spec = vm.used_spec()?;
+    let spec = vm.used_spec(worker)?;
     let context = worker.context.clone();
     for disk in vm.spec.disks.iter().filter(|disk| spec.disk_on(&disk.volume_id()).is_none()) {
         worker

@@ -20,6 +20,7 @@ use serde_json::Value;
 
 use crate::channel::Channel;
 use crate::error::{AtPath as _, optional};
+use crate::image_tool::ImageTool;
 use crate::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
 use crate::storage::files::IfMissing;
 use crate::storage::{files, locations};
@@ -44,6 +45,7 @@ pub(super) struct Repository {
     vm: VmId,
     lock: Option<File>,
     pub(super) channel: Arc<Channel>,
+    pub(super) images: Arc<dyn ImageTool>,
     /// Set when the storage answers. The main thread clears it, to detect a stall.
     pub(super) has_progressed: Arc<AtomicBool>,
 }
@@ -62,6 +64,7 @@ impl Repository {
             vm: vm.clone(),
             lock: None,
             channel: worker.channel.clone(),
+            images: worker.images.clone(),
             has_progressed: Arc::default(),
         })
     }

@@ -22,7 +22,7 @@ use crate::operations::create::{FinalState, build};
 use crate::operations::remove::check_deletable;
 use crate::state::LockMode;
 use crate::state_files::StateFiles;
-use crate::storage::chain::{fingerprint, open_volume};
+use crate::storage::chain::fingerprint;
 use crate::storage::{files, space};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
@@ -121,7 +121,7 @@ fn replace(
     let old_disks: Vec<&Disk> = current
         .disks
         .iter()
-        .filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(disk))
+        .filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(worker, disk))
         .collect();
 
     // The same goes for a lost storage. It may only be unmounted, so its volumes are left to the
@@ -129,8 +129,8 @@ fn replace(
     let mut disks_to_delete = Vec::new();
     let mut kept_volumes = Vec::new();
     for disk in old_disks {
-        match open_volume(&disk.chain.volume, OFlags::RDONLY) {
-            Ok(_) => disks_to_delete.push(disk),
+        match worker.driver(&disk.chain.volume).activate() {
+            Ok(()) => disks_to_delete.push(disk),
             Err(why) => {
                 plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
                 kept_volumes.push(disk.volume_id());
@@ -154,9 +154,9 @@ fn replace(
     Ok(restored_spec.to_details())
 }
 
-/// Returns whether a disk's file is known to be missing, on a storage that is available.
-fn is_lost(disk: &Disk) -> bool {
-    disk.chain.volume.as_file().is_some_and(|file| files::exists(file) == Ok(false))
+/// Returns whether a disk's volume is known to be missing, on a storage that is available.
+fn is_lost(worker: &Worker, disk: &Disk) -> bool {
+    worker.driver(&disk.chain.volume).exists() == Ok(false)
 }
 
 /// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.

@@ -6,14 +6,15 @@ use peerage_guest::vm::{BackupName, ImageFormat, VmErrorKind};
 use peerage_vm::backup::{Catalog, Manifest, disk_file};
 use peerage_vm::image_header::check_qcow2;
 use peerage_vm::spec::FileRef;
+use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::repository::{Repository, VERDICT, Verdict};
 use crate::error::AtPath as _;
-use crate::storage::chain::{Layer, read_header};
+use crate::image_tool::Layer;
+use crate::storage::chain::read_header;
 use crate::storage::files;
-use crate::storage::qemu_img::QemuImg;
 use crate::worker::now_ms;
 
 const BUFFER_BYTES: usize = 1 << 20;
@@ -101,9 +102,9 @@ impl Repository {
                 Err(why) => fail!(Failed, "{path} cannot be used: {why}"),
             }
 
-            let qemu_img = QemuImg::new(&self.channel, &path)?;
-            let layer = Layer { file, path, format: ImageFormat::Qcow2, size: disk.chain.size };
-            qemu_img.check(&[layer])?;
+            let source = DiskSource::File(image);
+            let layer = Layer { source, file, format: ImageFormat::Qcow2, size: disk.chain.size };
+            self.images.check(&[layer], &path)?;
             self.note_progress()?;
         }
         Ok(())

@@ -21,7 +21,7 @@ use crate::sockets::Sockets;
 use crate::state::{LOCK_TIMEOUT, LockMode, Record};
 use crate::state_files;
 use crate::storage::cleanup_marks::CleanupMark;
-use crate::storage::{chain, dependents, files, spec_copies, volumes};
+use crate::storage::{dependents, spec_copies, volumes};
 use crate::transaction::define;
 use crate::worker::Worker;
 
@@ -155,7 +155,7 @@ impl<'a> Side<'a> {
     }
 
     fn mark(&self, spec: &VmSpec, disk: &Disk) -> CleanupMark {
-        CleanupMark::new(&spec.id, disk, &self.journal.state.id)
+        CleanupMark::new(self.worker, &spec.id, disk, &self.journal.state.id)
     }
 
     fn vm(&self) -> &VmId {
@@ -304,7 +304,7 @@ impl<'a> Side<'a> {
     fn start(&self) -> Result<()> {
         if let Some(spec) = self.read_spec()? {
             for disk in spec.attached_disks() {
-                chain::open_verified(&disk.chain)?;
+                volumes::open(self.worker, &disk.chain)?;
             }
         }
 
@@ -355,7 +355,7 @@ impl<'a> Side<'a> {
         dependents::claim(&[&spec], &self.worker.context.node)?;
 
         // The VM is whole without these two updates, and a full storage must not keep it locked.
-        let disks_updated = volumes::give_to_qemu(&spec, qemu_user);
+        let disks_updated = volumes::give_to_qemu(self.worker, &spec, qemu_user);
         let copies_updated = spec_copies::take_over(self.worker, &spec);
         if let Err(why) = disks_updated {
             self.worker.channel.warn(why);
@@ -434,16 +434,16 @@ impl<'a> Side<'a> {
                 disk.path(),
                 worker.context.node
             ));
-            volumes::remove(&disk.chain.volume)?;
+            worker.driver(&disk.chain.volume).remove()?;
         }
 
         if state.phase.is_of_source() {
-            spec_copies::remove_stale(spec, Some(&remaining))?;
+            spec_copies::remove_stale(worker, spec, Some(&remaining))?;
             dependents::release(spec, Some(&remaining))?;
         } else {
             // The records on the storages are still the source's, so only empty directories go.
-            for file in spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file()) {
-                files::remove_parent(file);
+            for disk in &spec.disks {
+                worker.driver(&disk.chain.volume).remove_empty_parent();
             }
         }
 

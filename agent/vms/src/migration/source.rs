@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
@@ -14,7 +13,7 @@ use peerage_guest::vm::{
     MigrationChecks, MigrationPhase, MigrationState, VmError, VmErrorKind, VmEvent, VmId,
 };
 use peerage_vm::migration::{Offer, advance, downtime_ms, sanitize_cookie};
-use peerage_vm::spec::{Chain, Disk, VmSpec, Volume};
+use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
@@ -30,13 +29,10 @@ use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode};
 use crate::state_files::SentFiles;
 use crate::storage::probes::Probes;
 use crate::storage::qemu_img::QemuImg;
-use crate::storage::{chain, dependents, files, lvm, spec_copies};
+use crate::storage::{dependents, files, spec_copies, volumes};
 use crate::vm::{ExternalEdits, Vm};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
-
-/// The unit of `st_blocks` (stat(2)).
-const STAT_BLOCK_BYTES: u64 = 512;
 
 /// Checks a migration and, unless it is a dry run, carries it out.
 pub(crate) fn send(
@@ -58,7 +54,7 @@ pub(crate) fn send(
     // Both sides check the migration. The probes must exist until the target has answered.
     let mut source_checks = check_vm(worker, &vm);
     let offer = build_offer(worker, &vm, departure)?;
-    let probes = Probes::write(&offer.spec, &offer.id);
+    let probes = Probes::write(worker, &offer.spec, &offer.id);
     link.send(&Message::Offer(offer.clone().into()));
     let (mut checks, copied, shared) = match link.receive()? {
         Message::Answer { checks, copied, shared } => (checks, copied, shared),
@@ -227,8 +223,9 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     let mut spec = vm.spec.clone();
     let mut allocated = BTreeMap::new();
     for disk in &mut spec.disks {
-        disk.chain.size = chain::observed_size(&disk.chain)?;
-        allocated.insert(disk.index, allocated_bytes(&disk.chain)?);
+        disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
+        let driver = worker.driver(&disk.chain.volume);
+        allocated.insert(disk.index, driver.allocated_bytes(&disk.chain)?);
     }
 
     let run_state = worker.hypervisor.run_state(&spec.id)?;
@@ -252,22 +249,6 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         qemu_version: worker.hypervisor.migration().qemu_version()?,
         spec,
     })
-}
-
-/// Estimates the size of a copy. `qemu-img measure` cannot open a disk that is in use.
-fn allocated_bytes(chain: &Chain) -> Result<u64> {
-    if let Volume::Logical(logical) = &chain.volume {
-        return match lvm::find(&logical.group, &logical.name)? {
-            Some(report) => Ok(report.used),
-            None => Ok(chain.size.0),
-        };
-    }
-
-    let mut bytes = 0;
-    for layer in &chain::open_verified(chain)? {
-        bytes += layer.file.metadata().at(&layer.path)?.blocks() * STAT_BLOCK_BYTES;
-    }
-    Ok(bytes)
 }
 
 /// Sends the VM, and waits for the target's vote. Returns since when a running VM has been paused.
@@ -398,7 +379,7 @@ fn copy_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     drop(agent_end);
 
     let qemu_img = QemuImg::new(&worker.channel, &disk.name())?;
-    let layers = chain::open_verified(&disk.chain)?;
+    let layers = volumes::open(worker, &disk.chain)?;
     qemu_img.send(&layers, qemu_end.into(), &disk.name())
 }
 

@@ -23,15 +23,14 @@ use super::link::{Link, Message};
 use super::side::Side;
 use super::source::idle_disks;
 use super::target_host::TargetHost;
-use crate::error::AtPath as _;
+use crate::image_tool::{CacheMode, Layer};
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::operations::create::{NAMES_TIMEOUT, check_room};
 use crate::sockets::Sockets;
 use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, Record};
 use crate::state_files::{self, StateFiles};
-use crate::storage::chain::Layer;
-use crate::storage::qemu_img::{CacheMode, QemuImg};
-use crate::storage::{chain, volumes};
+use crate::storage::qemu_img::QemuImg;
+use crate::storage::volumes;
 use crate::transaction::define;
 use crate::worker::Worker;
 
@@ -216,7 +215,7 @@ impl Transfer<'_> {
         if let Some(running) = running {
             self.prepared = Some(self.prepare_qemu(running)?);
             for disk in running.attached_disks().filter(|disk| copied.contains(&disk.index)) {
-                mirrored_layers.extend(chain::open_verified(&disk.chain)?);
+                mirrored_layers.extend(volumes::open(self.worker, &disk.chain)?);
             }
         }
 
@@ -236,7 +235,7 @@ impl Transfer<'_> {
 
         // The source's QEMU has flushed each mirror before it closed it.
         for layer in &mirrored_layers {
-            layer.file.sync_all().at(&layer.path)?;
+            layer.sync()?;
         }
         changed_files.write(self.worker, spec)
     }
@@ -244,11 +243,11 @@ impl Transfer<'_> {
     /// Receives an idle disk through qemu-nbd, and syncs it.
     fn receive_disk(&self, disk: &Disk) -> Result<()> {
         self.link.send(&Message::Listening);
-        let layers = chain::open_verified(&disk.chain)?;
+        let layers = volumes::open(self.worker, &disk.chain)?;
         let socket = self.sockets.path(DataChannel::Copy);
         let server = QemuImg::new(&self.worker.channel, &disk.path())?;
         server.receive(&layers, &socket, &disk.name(), CacheMode::of(disk))?;
-        layers[0].file.sync_all().at(disk.path())
+        layers[0].sync()
     }
 
     /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the

@@ -14,11 +14,8 @@ use peerage_vm::spec::{Chain, Volume};
 use crate::bridges::has_uplink;
 use crate::host::{Host, free_memory};
 use crate::migration_journal as journal;
-use crate::storage::{chain, files, locations, lvm, probes, space};
+use crate::storage::{locations, probes};
 use crate::worker::Worker;
-
-/// The granularity of the size of a disk in a file.
-const SECTOR_BYTES: u64 = 512;
 
 pub(super) struct TargetHost<'a> {
     worker: &'a Worker,
@@ -67,13 +64,16 @@ impl ArrivalHost for TargetHost<'_> {
     }
 
     fn sees_probe(&self, storage: &str) -> bool {
-        // Either use leads to the same root directory, but the storage may allow only one of them.
-        for purpose in [StorageUse::Disks, StorageUse::Isos] {
-            if let Ok(content) = locations::content_dir(self.worker, storage, purpose) {
-                return probes::exists(&content.dir, &self.offer.spec.id, &self.offer.id);
-            }
-        }
-        false
+        let vm = &self.offer.spec.id;
+        // Any volume leads to its storage's markers, but the storage may allow only CD images.
+        let volume = if let Ok(volume) = self.disk_volume(storage, vm, 0) {
+            volume
+        } else if let Ok(isos) = locations::content_dir(self.worker, storage, StorageUse::Isos) {
+            Volume::File(isos)
+        } else {
+            return false;
+        };
+        probes::exists(self.worker, &volume, vm, &self.offer.id)
     }
 
     fn is_marked_shared(&self, id: &str) -> bool {
@@ -85,23 +85,14 @@ impl ArrivalHost for TargetHost<'_> {
     }
 
     fn verify(&self, chain: &Chain) -> Result<()> {
-        chain::open_verified(chain)?;
-        if let Some(file) = chain.volume.as_file() {
-            files::check_locks(file)?;
-        }
-        Ok(())
+        let driver = self.worker.driver(&chain.volume);
+        driver.open(chain)?;
+        driver.check_locks()
     }
 
     fn capacity(&self, volume: &Volume) -> Result<Capacity> {
-        Ok(match volume {
-            Volume::File(file) => {
-                Capacity { free: space::free_bytes(&file.dir)?, granularity: SECTOR_BYTES }
-            }
-            Volume::Logical(logical) => Capacity {
-                free: lvm::free_bytes(logical)?,
-                granularity: lvm::extent_bytes(&logical.group)?,
-            },
-        })
+        let driver = self.worker.driver(volume);
+        Ok(Capacity { free: driver.free_bytes()?, granularity: driver.granularity()? })
     }
 
     fn has_file(&self, path: &str) -> bool {

@@ -17,7 +17,6 @@ use peerage_vm::{Result, fail};
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
 use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record, SEED};
-use crate::storage::chain::observed_size;
 use crate::storage::{dependents, files, locations, lvm, spec_copies, volumes};
 use crate::transaction::{define, settle};
 use crate::vm::{Vm, plan_details};
@@ -96,7 +95,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 /// Removes the outdated copies of the spec and the outdated claims, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
     // The copies may be those of another host, which `settle` would not replace.
-    spec_copies::remove_stale(spec, None)?;
+    spec_copies::remove_stale(worker, spec, None)?;
     if let Some(old) = old {
         dependents::release(old, Some(spec))?;
     }
@@ -212,19 +211,17 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
     };
 
     let mut chain = match old_disk {
-        Some(disk) if observed_size(&disk.chain).is_ok() => disk.chain,
+        Some(disk) if volumes::observed_size(worker, &disk.chain).is_ok() => disk.chain,
         _ => {
             let volume = locate_volume(worker, drive)?;
             dependents::check_unused(worker, &[&volume], Some(id))?;
             Chain { volume, format: drive.format, size: ByteSize(0), bases: Vec::new() }
         }
     };
-    chain.size = observed_size(&chain)?;
-    if let Some(file) = chain.volume.as_file() {
-        files::check_locks(file)?;
-    }
+    chain.size = volumes::observed_size(worker, &chain)?;
+    worker.driver(&chain.volume).check_locks()?;
 
-    let is_direct = chain.volume.as_file().is_none_or(volumes::allows_direct_io);
+    let is_direct = worker.driver(&chain.volume).allows_direct_io();
     disks.push(Disk {
         index,
         instance,

@@ -13,7 +13,6 @@ use crate::disk_metadata::DiskEditor;
 use crate::hook::check_open_files;
 use crate::host::Host;
 use crate::state::LockMode;
-use crate::storage::chain::observed_size;
 use crate::storage::{dependents, space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
@@ -32,7 +31,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         if changes.grow_disks.iter().any(|growth| growth.disk == disk.name()) {
             // Someone may have grown the disk with virsh. Starting from the recorded size could
             // then shrink it.
-            disk.chain.size = observed_size(&disk.chain)?;
+            disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
         }
     }
 
@@ -143,9 +142,9 @@ fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>)
     if disk.capabilities().live_growth == LiveGrowth::ByQemu && is_open(live, disk) {
         resize_live(worker, id, disk)?;
     } else {
-        volumes::grow(worker, &disk.chain)?;
+        worker.driver(&disk.chain.volume).grow(worker.driver_context(), &disk.chain)?;
     }
-    disk.chain.size = observed_size(&disk.chain)?;
+    disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use peerage_vm::{Result, fail};
 use crate::error::{AtPath as _, optional};
 use crate::host::{Host, free_memory};
 use crate::state::{LOCK_TIMEOUT, LockMode};
-use crate::storage::{chain, space};
+use crate::storage::{space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, plan_details};
 use crate::vm_lock::lock_vm;
@@ -55,7 +55,7 @@ pub(crate) fn clone(
     }
     source.check_unchanged(ExternalEdits::Refuse)?;
     for disk in source.spec.disks.iter_mut().filter(|disk| !disk.is_detached) {
-        disk.chain.size = chain::observed_size(&disk.chain)?;
+        disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
     }
     let host = Host::new(worker)?;
     let plan = plan_clone(&host, &source.spec, name, options)?;

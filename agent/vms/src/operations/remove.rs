@@ -9,11 +9,8 @@ use peerage_guest::vm::{VmDetails, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
-use rustix::fs::OFlags;
-use rustix::process::{FlockType, fcntl_getlk};
 
 use crate::state::{FORMAT, LockMode, Record, SEED, TOMBSTONE};
-use crate::storage::chain::open_volume;
 use crate::storage::{dependents, spec_copies};
 use crate::transaction::settle;
 use crate::vm::Vm;
@@ -103,16 +100,13 @@ fn report_kept_volumes(worker: &Worker, vm: &Vm) {
 /// Checks, while the VM is still whole, that these disks are there and that nothing else uses them.
 pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<()> {
     for volume in disks.iter().map(|disk| &disk.chain.volume) {
+        let driver = worker.driver(volume);
         // A file that is missing may only be on a file system that is not mounted.
-        let opened = match open_volume(volume, OFlags::RDONLY) {
-            Ok(opened) => opened,
-            Err(why) => {
-                fail!(Refused, "{why}; to go on without deleting this disk, use --keep-disks")
-            }
-        };
+        if let Err(why) = driver.activate() {
+            fail!(Refused, "{why}; to go on without deleting this disk, use --keep-disks");
+        }
         dependents::check_unused(worker, &[volume], Some(id))?;
-        // QEMU holds fcntl locks while it has an image open, and a share passes them between hosts.
-        if matches!(fcntl_getlk(&opened, &FlockType::WriteLock.into()), Ok(Some(_))) {
+        if driver.is_in_use()? {
             fail!(
                 Refused,
                 "{} is open in another process, perhaps on another host: stop that, or use \

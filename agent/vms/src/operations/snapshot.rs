@@ -66,7 +66,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
 }
 
 fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
-    let spec = vm.used_spec()?;
+    let spec = vm.used_spec(worker)?;
     let id = &vm.spec.id;
     let name = &snapshot.name;
     let editor = DiskEditor::new(worker, id)?;
@@ -81,7 +81,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
             );
         }
     }
-    check_space(vm, &spec, snapshot)?;
+    check_space(worker, vm, &spec, snapshot)?;
     if worker.context.is_dry_run {
         return Ok(());
     }
@@ -99,15 +99,15 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
 
 /// Checks the free space. QEMU chooses the disk that gets the memory, so every disk's storage needs
 /// room for the memory.
-fn check_space(vm: &Vm, spec: &VmSpec, snapshot: &Snapshot) -> Result<()> {
+fn check_space(worker: &Worker, vm: &Vm, spec: &VmSpec, snapshot: &Snapshot) -> Result<()> {
     let memory_bytes = match &vm.live {
         Some(live) if snapshot.memory => live.platform.memory.0,
         _ => 0,
     };
     for disk in &spec.disks {
-        let Some(file) = disk.chain.volume.as_file() else { continue };
-        let label = file.dir.storage.as_ref().unwrap_or(&file.dir.root);
-        space::require(label, space::free_bytes(&file.dir)?, memory_bytes + OVERHEAD.0)?;
+        let volume = &disk.chain.volume;
+        let free = worker.driver(volume).free_bytes()?;
+        space::require(volume.storage_label(), free, memory_bytes + OVERHEAD.0)?;
     }
     Ok(())
 }

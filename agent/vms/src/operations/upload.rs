@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER;
 use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_guest::vm::{Image, ImageFormat, ImageRef, VmEvent, VmId};
 use peerage_vm::image_header::HEADER_BYTES;
-use peerage_vm::spec::{Chain, FileRef, Volume};
+use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use ring::digest::{Context, SHA256};
 use rustix::fs::{Advice, OFlags, fadvise, fchmod};
@@ -20,7 +20,6 @@ use crate::channel::cancelled;
 use crate::error::{AtPath as _, optional};
 use crate::state::{LOCK_TIMEOUT, LockMode, UPLOAD};
 use crate::storage::files::IfMissing;
-use crate::storage::qemu_img::QemuImg;
 use crate::storage::{chain, dependents, files, image_files, locations, space};
 use crate::worker::Worker;
 
@@ -184,14 +183,8 @@ impl Upload<'_> {
     fn publish(&self, file: &FileRef, sha256: String) -> Result<Image> {
         let image = self.inspect()?;
         if let Some(format @ ImageFormat::Qcow2) = image.format {
-            let chain = Chain {
-                volume: Volume::File(self.partial.clone()),
-                format,
-                size: image.virtual_size,
-                bases: Vec::new(),
-            };
-            QemuImg::new(&self.worker.channel, self.image.as_str())?
-                .check(&chain::open_verified(&chain)?)?;
+            let layers = chain::open_verified(&self.partial, format, &[])?;
+            self.worker.images.check(&layers, self.image.as_str())?;
         }
 
         let _lock = dependents::lock(&file.dir)?;

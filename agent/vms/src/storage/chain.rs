@@ -1,21 +1,22 @@
-//! Opens a volume with its backing files, and checks that they are the chain that the spec has.
+//! Opens an image with its backing files, and checks that they are the chain that the spec has.
 //!
 //! A qcow2 header can name any file as its backing file. Without this check, whoever can write to a
 //! storage could make QEMU read other files of this host.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, ImageFormat};
 use peerage_vm::image_header::{HEADER_BYTES, check_qcow2, l1_table};
-use peerage_vm::spec::{Base, Chain, Volume};
+use peerage_vm::spec::{Base, FileRef};
+use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use ring::digest::{SHA256, digest};
 use rustix::fs::OFlags;
 
-use super::{files, lvm};
+use super::files;
 use crate::error::AtPath as _;
+use crate::image_tool::Layer;
 
 /// The largest L1 table that QEMU opens.
 const L1_BYTES_MAX: u64 = 32 << 20;
@@ -25,29 +26,6 @@ const L1_ENTRY_BYTES: usize = 8;
 
 /// How much of a digest a fingerprint keeps. Any JSON reader keeps a number of this size exact.
 const FINGERPRINT_BYTES: usize = 6;
-
-/// An open volume or backing file.
-pub(crate) struct Layer {
-    pub(crate) file: File,
-    pub(crate) path: String,
-    pub(crate) format: ImageFormat,
-    /// The size that a guest sees.
-    pub(crate) size: ByteSize,
-}
-
-/// Opens a file, or the device of a logical volume. An inactive logical volume is activated first.
-pub(crate) fn open_volume(volume: &Volume, flags: OFlags) -> Result<File> {
-    match volume {
-        Volume::File(file) => files::open(file, flags),
-        Volume::Logical(logical) => {
-            let path = volume.path();
-            if !Path::new(&path).exists() {
-                lvm::activate(logical)?;
-            }
-            rustix::fs::open(&path, flags | OFlags::CLOEXEC, 0.into()).map(File::from).at(&path)
-        }
-    }
-}
 
 /// Returns the first bytes of a file or device, and its length.
 pub(crate) fn read_header(mut file: &File, path: &str) -> Result<(Vec<u8>, u64)> {
@@ -60,26 +38,29 @@ pub(crate) fn read_header(mut file: &File, path: &str) -> Result<(Vec<u8>, u64)>
 
 /// Opens the layers of a chain, from the top down. Fails if a base has changed, or if a header
 /// names any file other than the next layer.
-pub(crate) fn open_verified(chain: &Chain) -> Result<Vec<Layer>> {
-    let top = open_layer(&chain.volume, chain.format, None, chain.bases.first())?;
+pub(crate) fn open_verified(
+    file: &FileRef,
+    format: ImageFormat,
+    bases: &[Base],
+) -> Result<Vec<Layer>> {
+    let top = open_layer(file, format, None, bases.first())?;
     let mut layers = vec![top];
-    for (index, base) in chain.bases.iter().enumerate() {
-        let volume = Volume::File(base.file.clone());
-        let next_base = chain.bases.get(index + 1);
-        layers.push(open_layer(&volume, base.format, Some(base.fingerprint), next_base)?);
+    for (index, base) in bases.iter().enumerate() {
+        let next_base = bases.get(index + 1);
+        layers.push(open_layer(&base.file, base.format, Some(base.fingerprint), next_base)?);
     }
     Ok(layers)
 }
 
 /// Opens one layer read-only, and checks its fingerprint and its header.
 fn open_layer(
-    volume: &Volume,
+    image: &FileRef,
     format: ImageFormat,
     expected_fingerprint: Option<u64>,
     next_base: Option<&Base>,
 ) -> Result<Layer> {
-    let file = open_volume(volume, OFlags::RDONLY)?;
-    let path = volume.path();
+    let file = files::open(image, OFlags::RDONLY)?;
+    let path = image.path();
     let (header, mut size) = read_header(&file, &path)?;
 
     if let Some(expected) = expected_fingerprint
@@ -92,24 +73,13 @@ fn open_layer(
     }
 
     if format == ImageFormat::Qcow2 {
-        let backing = if let Some(overlay) = volume.as_file()
-            && let Some(base) = next_base
-        {
-            Some(overlay.backing_name(&base.file))
-        } else {
-            None
-        };
+        let backing = next_base.map(|base| image.backing_name(&base.file));
         size = match check_qcow2(&header, backing.as_deref()) {
             Ok(virtual_size) => virtual_size,
             Err(why) => fail!(Refused, "{path} cannot be used: {why}"),
         };
     }
-    Ok(Layer { file, path, format, size: ByteSize(size) })
-}
-
-/// Returns the size that a guest sees now.
-pub(crate) fn observed_size(chain: &Chain) -> Result<ByteSize> {
-    Ok(open_verified(chain)?[0].size)
+    Ok(Layer { file, source: DiskSource::File(image.clone()), format, size: ByteSize(size) })
 }
 
 /// Returns the length of a raw file, or a digest of the offsets in the L1 table of a qcow2 image.

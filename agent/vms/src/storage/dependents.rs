@@ -104,14 +104,14 @@ pub(crate) fn check_unused(
     volumes: &[&Volume],
     owner: Option<&VmId>,
 ) -> Result<()> {
-    for file in volumes.iter().filter_map(|volume| volume.as_file()) {
-        check_unclaimed(file)?;
+    for volume in volumes {
+        worker.driver(volume).check_unclaimed()?;
     }
     check_other_vms(worker, volumes, owner)
 }
 
 /// Checks that no claim on a file's storage lists the file.
-fn check_unclaimed(file: &FileRef) -> Result<()> {
+pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
     let mut users = claims(&file.dir)?;
     users.retain(|(_, claim)| claim.files.contains(&file.file));
     let Some((record, Claim { node, .. })) = users.first() else { return Ok(()) };

@@ -17,10 +17,12 @@ use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
 use rustix::fs::{AtFlags, OFlags, fchmod, fcntl_setfl, fsync, openat, unlinkat};
 use rustix::io::Errno;
+use rustix::process::{FlockType, fcntl_getlk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{AtPath as _, optional};
+use crate::storage_driver::DiskAccess;
 
 /// Maximum size of peerage's own records on a storage, in bytes.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
@@ -32,13 +34,6 @@ const WRITE: u32 = 0o2;
 /// The positions of the owner's and the group's permission bits in a mode.
 const OWNER_SHIFT: u32 = 6;
 const GROUP_SHIFT: u32 = 3;
-
-/// What QEMU may do with a disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskAccess {
-    ReadOnly,
-    ReadWrite,
-}
 
 /// What to do if a directory does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,6 +166,12 @@ pub(crate) fn remove_json(file: &FileRef) -> Result<()> {
     let temporary = file.dir.file(format!("{}.new", file.file));
     remove(&temporary)?;
     remove(file)
+}
+
+/// Returns whether another process has locked a file or a device. QEMU holds fcntl locks while it
+/// has an image open, and a share passes them between hosts.
+pub(crate) fn is_locked(file: &File) -> bool {
+    matches!(fcntl_getlk(file, &FlockType::WriteLock.into()), Ok(Some(_)))
 }
 
 /// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.

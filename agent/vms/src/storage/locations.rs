@@ -101,14 +101,17 @@ pub(crate) fn image_file(worker: &Worker, image: &ImageRef) -> Result<FileRef> {
 /// Returns the volume of a VM's disk, which is named after the VM's UUID.
 pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Result<Volume> {
     let storage = find(worker, id, StorageUse::Disks)?;
-    if let StorageBackend::Lvm { group, pool } = storage.backend.clone() {
-        let name = format!("vm-{vm}-disk{index}");
-        let volume = LogicalVolume { storage: Some(id.to_owned()), group, pool, name };
-        return Ok(Volume::Logical(volume));
+    match storage.backend.clone() {
+        StorageBackend::Lvm { group, pool } => {
+            let name = format!("vm-{vm}-disk{index}");
+            Ok(Volume::Logical(LogicalVolume { storage: Some(id.to_owned()), group, pool, name }))
+        }
+        // `find` has refused an unsupported storage.
+        StorageBackend::Directory { .. } | StorageBackend::Unsupported => {
+            let FileRef { dir, file } = content_dir(worker, id, StorageUse::Disks)?;
+            Ok(Volume::File(dir.file(format!("{file}/{vm}/disk{index}.qcow2"))))
+        }
     }
-
-    let FileRef { dir, file } = content_dir(worker, id, StorageUse::Disks)?;
-    Ok(Volume::File(dir.file(format!("{file}/{vm}/disk{index}.qcow2"))))
 }
 
 /// Resolves root's symbolic links in the directories above a path.

@@ -6,6 +6,7 @@
 pub(crate) mod chain;
 pub(crate) mod cleanup_marks;
 pub(crate) mod dependents;
+pub(crate) mod drivers;
 pub(crate) mod files;
 pub(crate) mod image_files;
 pub(crate) mod locations;

@@ -1,14 +1,13 @@
-//! Tests whether two hosts share a storage: the source creates a file with a random name, and the
-//! target looks for it.
+//! Tests whether two hosts share a storage: the source creates a marker with a random name, and
+//! the target looks for it.
 
 use std::time::Duration;
 
 use peerage_guest::vm::{MigrationId, VmId};
-use peerage_vm::spec::{FileRef, StorageDir, VmSpec};
-use rustix::fs::OFlags;
+use peerage_vm::spec::{VmSpec, Volume};
 
-use super::dependents::DIR;
-use super::files;
+use crate::storage_driver::MarkerStore;
+use crate::worker::Worker;
 
 const EXTENSION: &str = ".probe";
 
@@ -16,58 +15,53 @@ const EXTENSION: &str = ".probe";
 const STALE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// The probes on a VM's storages, which are removed when this is dropped.
-pub(crate) struct Probes(Vec<FileRef>);
+pub(crate) struct Probes {
+    storages: Vec<Box<dyn MarkerStore>>,
+    name: String,
+}
 
 impl Probes {
     /// Creates the probes. A storage that cannot be written counts as not shared.
-    pub(crate) fn write(spec: &VmSpec, migration: &MigrationId) -> Self {
-        let disk_files = spec.disks.iter().filter_map(|disk| disk.chain.volume.as_file());
-        let mut probes = Vec::new();
-        for FileRef { dir, .. } in disk_files.chain(&spec.cd) {
-            if dir.storage.is_none() {
-                continue;
-            }
-            remove_stale(dir);
-            let probe = probe_file(dir, &spec.id, migration);
-            if files::open(&probe, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL).is_ok() {
-                probes.push(probe);
+    pub(crate) fn write(worker: &Worker, spec: &VmSpec, migration: &MigrationId) -> Self {
+        let name = probe_name(&spec.id, migration);
+        let cd = spec.cd.clone().map(Volume::File);
+        let mut storages = Vec::new();
+        for volume in spec.disks.iter().map(|disk| &disk.chain.volume).chain(&cd) {
+            let Some(markers) = worker.driver(volume).markers() else { continue };
+            remove_stale(markers.as_ref());
+            if markers.create(&name).is_ok() {
+                storages.push(markers);
             }
         }
-        Self(probes)
+        Self { storages, name }
     }
 }
 
 impl Drop for Probes {
     fn drop(&mut self) {
-        for probe in &self.0 {
+        for markers in &self.storages {
             // A later migration removes a leftover probe once it is stale.
-            let _ = files::remove(probe);
+            let _ = markers.remove(&self.name);
         }
     }
 }
 
-/// Returns whether this host sees the source's probe on a storage.
-pub(crate) fn exists(dir: &StorageDir, vm: &VmId, migration: &MigrationId) -> bool {
-    files::exists(&probe_file(dir, vm, migration)) == Ok(true)
+/// Returns whether this host sees the source's probe on the storage of a volume.
+pub(crate) fn exists(worker: &Worker, volume: &Volume, vm: &VmId, migration: &MigrationId) -> bool {
+    let Some(markers) = worker.driver(volume).markers() else { return false };
+    markers.exists(&probe_name(vm, migration)) == Ok(true)
 }
 
-fn probe_file(dir: &StorageDir, vm: &VmId, migration: &MigrationId) -> FileRef {
-    dir.file(format!("{DIR}/{vm}.{migration}{EXTENSION}"))
+fn probe_name(vm: &VmId, migration: &MigrationId) -> String {
+    format!("{vm}.{migration}{EXTENSION}")
 }
 
-fn remove_stale(dir: &StorageDir) {
-    let Ok(names) = files::list(dir, DIR) else { return };
+fn remove_stale(markers: &dyn MarkerStore) {
+    let Ok(names) = markers.names() else { return };
     for name in names.iter().filter(|name| name.ends_with(EXTENSION)) {
-        let probe = dir.file(format!("{DIR}/{name}"));
-        if probe_age(&probe).is_some_and(|age| age > STALE_AFTER) {
+        if markers.age(name).is_some_and(|age| age > STALE_AFTER) {
             // The next migration tries again.
-            let _ = files::remove(&probe);
+            let _ = markers.remove(name);
         }
     }
-}
-
-fn probe_age(probe: &FileRef) -> Option<Duration> {
-    let file = files::open(probe, OFlags::RDONLY).ok()?;
-    let modified = file.metadata().ok()?.modified().ok()?;
-    modified.elapsed().ok()
 }

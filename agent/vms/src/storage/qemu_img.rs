@@ -18,14 +18,14 @@ use landlock::{
 use peerage_base::process::Runner;
 use peerage_guest::vm::{ByteSize, ImageFormat, VmError, VmErrorKind};
 use peerage_helper::program::{clean_command, require_installed};
-use peerage_vm::spec::Disk;
+use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::channel::{Channel, cancelled};
-use crate::storage::chain::Layer;
+use crate::image_tool::{CacheMode, ImageEdit, ImageTool, Layer};
 
 /// A backstop for a copy of many terabytes. A job can be cancelled before that.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -68,6 +68,64 @@ struct Exit {
     output: String,
 }
 
+/// The [`ImageTool`] that runs qemu-img.
+pub(crate) struct QemuImgTool {
+    pub(crate) channel: Arc<Channel>,
+    /// How long a copy may make no progress.
+    pub(crate) stall_timeout: Duration,
+}
+
+impl QemuImgTool {
+    fn on(&self, subject: &Layer) -> Result<QemuImg> {
+        QemuImg::new(&self.channel, &subject.source.name())
+    }
+}
+
+impl ImageTool for QemuImgTool {
+    fn check_installed(&self) -> Result<()> {
+        require_installed("qemu-img").map_err(|why| VmErrorKind::Refused.error(why))
+    }
+
+    fn create(&self, image: &Layer, backing: Option<(&str, ImageFormat)>) -> Result<()> {
+        self.on(image)?.create(&image.file, image.size, backing)
+    }
+
+    fn copy(&self, source: &[Layer], target: &[Layer], cache: CacheMode) -> Result<()> {
+        self.on(&target[0])?.convert(source, target, cache, self.stall_timeout)
+    }
+
+    fn grow(&self, layers: &[Layer], size: ByteSize) -> Result<()> {
+        self.on(&layers[0])?.grow(layers, size)
+    }
+
+    fn measure(&self, layers: &[Layer]) -> Result<u64> {
+        self.on(&layers[0])?.measure(layers)
+    }
+
+    fn check(&self, layers: &[Layer], subject: &str) -> Result<()> {
+        QemuImg::new(&self.channel, subject)?.check(layers)
+    }
+
+    fn info(&self, layers: &[Layer]) -> Result<Value> {
+        self.on(&layers[0])?.info(layers)
+    }
+
+    fn edit(&self, layers: &[Layer], edit: ImageEdit<'_>) -> Result<()> {
+        let qemu_img = self.on(&layers[0])?;
+        match edit {
+            ImageEdit::AddBitmap(name) => qemu_img.edit(layers, &["bitmap", "--add"], &[name]),
+            ImageEdit::RemoveBitmap(name) => {
+                qemu_img.edit(layers, &["bitmap", "--remove"], &[name])
+            }
+            ImageEdit::TakeSnapshot(name) => qemu_img.edit(layers, &["snapshot", "-c", name], &[]),
+            ImageEdit::ApplySnapshot(name) => qemu_img.edit(layers, &["snapshot", "-a", name], &[]),
+            ImageEdit::DeleteSnapshot(name) => {
+                qemu_img.edit(layers, &["snapshot", "-d", name], &[])
+            }
+        }
+    }
+}
+
 /// One run of qemu-img or qemu-nbd.
 pub(crate) struct QemuImg {
     channel: Arc<Channel>,
@@ -100,7 +158,7 @@ impl QemuImg {
     }
 
     /// Formats an empty file as qcow2.
-    pub(crate) fn create(
+    fn create(
         mut self,
         file: &File,
         size: ByteSize,
@@ -117,7 +175,7 @@ impl QemuImg {
     }
 
     /// Copies to a volume that reads as zeros.
-    pub(crate) fn convert(
+    fn convert(
         mut self,
         source: &[Layer],
         target: &[Layer],
@@ -224,7 +282,7 @@ impl QemuImg {
     }
 
     /// Returns the information on the top layer.
-    pub(crate) fn info(mut self, layers: &[Layer]) -> Result<Value> {
+    fn info(mut self, layers: &[Layer]) -> Result<Value> {
         let image = self.pass_chain(&layers[..1], FileAccess::ReadOnly)?;
         let output = self.run(&["info", "--output=json", &image])?;
         // Warnings can precede the JSON.
@@ -233,20 +291,20 @@ impl QemuImg {
     }
 
     /// Changes the snapshots or bitmaps of the top layer, whose name goes between the arguments.
-    pub(crate) fn edit(mut self, layers: &[Layer], before: &[&str], after: &[&str]) -> Result<()> {
+    fn edit(mut self, layers: &[Layer], before: &[&str], after: &[&str]) -> Result<()> {
         let image = self.pass_chain(&layers[..1], FileAccess::ReadWrite)?;
         self.run(&[before, &[&image], after].concat())?;
         layers[0].file.sync_all().map_err(|error| self.failed(error))
     }
 
     /// Grows a volume. qemu-img refuses to shrink it, or to touch one that QEMU has open.
-    pub(crate) fn grow(mut self, layers: &[Layer], size: ByteSize) -> Result<()> {
+    fn grow(mut self, layers: &[Layer], size: ByteSize) -> Result<()> {
         let image = self.pass_chain(layers, FileAccess::ReadWrite)?;
         self.run(&["resize", "-q", &image, &size.0.to_string()]).map(drop)
     }
 
     /// Returns how many bytes a copy needs.
-    pub(crate) fn measure(mut self, layers: &[Layer]) -> Result<u64> {
+    fn measure(mut self, layers: &[Layer]) -> Result<u64> {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
         let output = self.run(&["measure", "--output=json", "-O", "qcow2", &image])?;
         let measurement: Value = serde_json::from_str(&output).unwrap_or_default();
@@ -254,7 +312,7 @@ impl QemuImg {
     }
 
     /// Checks the tables of a qcow2 image, which also finds a truncated one.
-    pub(crate) fn check(mut self, layers: &[Layer]) -> Result<()> {
+    fn check(mut self, layers: &[Layer]) -> Result<()> {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
         let exit = self.run_confined(&["check", "-q", &image])?;
         if !matches!(exit.code, Some(0 | ONLY_LEAKS)) {
@@ -279,8 +337,10 @@ impl QemuImg {
         // The description of a layer contains that of its backing file, so start at the bottom.
         let mut below = Value::Null;
         for (depth, layer) in layers.iter().enumerate().rev() {
-            let metadata = layer.file.metadata().map_err(|error| self.failed(error))?;
-            let driver = if metadata.is_file() { "file" } else { "host_device" };
+            let driver = match layer.source {
+                DiskSource::File(_) => "file",
+                DiskSource::Block(_) => "host_device",
+            };
             let access = if depth == 0 { top_access } else { FileAccess::ReadOnly };
             let filename = self.pass(&layer.file, access)?;
             let file = json!({"driver": driver, "filename": filename});
@@ -421,25 +481,4 @@ fn take_progress_line(output: &mut String) -> Option<f64> {
     let percent: f64 = percent.parse().unwrap_or(0.0);
     *output = format!("{}{after}", before.trim_end());
     Some(percent)
-}
-
-/// Whether I/O goes through the host's page cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheMode {
-    Direct,
-    Writeback,
-}
-
-impl CacheMode {
-    pub(crate) fn of(disk: &Disk) -> Self {
-        if disk.is_direct { Self::Direct } else { Self::Writeback }
-    }
-
-    /// Returns QEMU's name for the mode.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Direct => "none",
-            Self::Writeback => "writeback",
-        }
-    }
 }

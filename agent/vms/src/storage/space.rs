@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::ByteSize;
 use peerage_vm::plan::{Fill, Plan};
-use peerage_vm::spec::{Chain, StorageDir, VmSpec, Volume};
+use peerage_vm::spec::{Chain, StorageDir, VmSpec};
 use peerage_vm::storage::Allocation;
 use peerage_vm::{Result, fail};
 
-use super::qemu_img::QemuImg;
-use super::{chain, files, lvm};
+use super::files;
 use crate::error::AtPath as _;
 use crate::storage::files::IfMissing;
 use crate::worker::Worker;
@@ -64,16 +63,13 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
         let needed = if is_thick {
             growth
         } else if let Some((_, Fill::Copy(source))) = fill {
-            allocated_bytes(worker, source)?
+            worker.driver(&source.volume).measure_copy(worker.driver_context(), source)?
         } else {
             OVERHEAD.0
         };
 
-        let (free, location) = match volume {
-            Volume::File(file) => (free_bytes(&file.dir)?, &file.dir.root),
-            Volume::Logical(logical) => (lvm::free_bytes(logical)?, &logical.group),
-        };
-        let storage = volume.storage().unwrap_or(location);
+        let free = worker.driver(volume).free_bytes()?;
+        let storage = volume.storage_label();
         let total = needed_by_storage.entry(storage.to_owned()).or_default();
         *total = total.saturating_add(needed);
         require(storage, free, *total)?;
@@ -88,18 +84,4 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
         }
     }
     Ok(())
-}
-
-/// Returns how many bytes a sparse copy of `source` takes.
-fn allocated_bytes(worker: &Worker, source: &Chain) -> Result<u64> {
-    match &source.volume {
-        Volume::Logical(logical) => match lvm::find(&logical.group, &logical.name)? {
-            Some(report) => Ok(report.used),
-            None => Ok(source.size.0),
-        },
-        Volume::File(file) => {
-            let qemu_img = QemuImg::new(&worker.channel, &file.path())?;
-            qemu_img.measure(&chain::open_verified(source)?)
-        }
-    }
 }

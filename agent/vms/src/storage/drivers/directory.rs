@@ -1,0 +1,221 @@
+//! The driver for image files in a directory, which may be on a share.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use peerage_guest::vm::{ByteSize, VmId};
+use peerage_vm::Result;
+use peerage_vm::capabilities::QemuUser;
+use peerage_vm::plan::Fill;
+use peerage_vm::spec::{Chain, FileRef, StorageDir};
+use peerage_vm::storage::DiskSource;
+use rustix::fs::{IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+use serde_json::Value;
+
+use crate::error::AtPath as _;
+use crate::image_tool::Layer;
+use crate::storage::chain::open_verified;
+use crate::storage::dependents::DIR;
+use crate::storage::{dependents, files, space};
+use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
+
+/// The type of a Btrfs file system (statfs(2)).
+const BTRFS_MAGIC: u32 = 0x9123_683e;
+
+/// The granularity of the size of a disk in a file.
+const SECTOR_BYTES: u64 = 512;
+
+/// The unit of `st_blocks` (stat(2)).
+const STAT_BLOCK_BYTES: u64 = 512;
+
+pub(super) struct DirectoryDriver<'v> {
+    pub(super) file: &'v FileRef,
+}
+
+impl DirectoryDriver<'_> {
+    fn spec_file(&self, vm: &VmId) -> FileRef {
+        self.file.sibling(&format!("{vm}.json"))
+    }
+}
+
+impl StorageDriver for DirectoryDriver<'_> {
+    fn exists(&self) -> Result<bool> {
+        files::exists(self.file)
+    }
+
+    fn activate(&self) -> Result<()> {
+        files::open(self.file, OFlags::RDONLY).map(drop)
+    }
+
+    fn open(&self, chain: &Chain) -> Result<Vec<Layer>> {
+        open_verified(self.file, chain.format, &chain.bases)
+    }
+
+    fn create(
+        &self,
+        context: DriverContext<'_>,
+        chain: &Chain,
+        _fill: &Fill,
+        qemu_user: QemuUser,
+    ) -> Result<()> {
+        let file = files::open(self.file, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+        disable_copy_on_write(&file);
+        self.give_to_qemu(qemu_user, DiskAccess::ReadWrite)?;
+
+        let source = DiskSource::File(self.file.clone());
+        let image = Layer { source, file, format: chain.format, size: chain.size };
+        if let Some(base) = chain.bases.first() {
+            let backing_name = self.file.backing_name(&base.file);
+            context.images.create(&image, Some((&backing_name, base.format)))?;
+        } else {
+            context.images.create(&image, None)?;
+        }
+        files::sync_parents(self.file);
+        Ok(())
+    }
+
+    fn grow(&self, context: DriverContext<'_>, chain: &Chain) -> Result<()> {
+        context.images.grow(&self.open(chain)?, chain.size)
+    }
+
+    fn zero_new_space(&self, _context: DriverContext<'_>, _old_size: ByteSize) -> Result<()> {
+        // A file system never exposes the data of deleted files.
+        Ok(())
+    }
+
+    fn remove(&self) -> Result<()> {
+        files::remove(self.file)
+    }
+
+    fn remove_empty_parent(&self) {
+        files::remove_parent(self.file);
+    }
+
+    fn give_to_qemu(&self, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
+        files::give_to_qemu(self.file, qemu_user, access)
+    }
+
+    fn allows_direct_io(&self) -> bool {
+        let Ok(opened) = files::open(self.file, OFlags::RDONLY | OFlags::DIRECT) else {
+            return false;
+        };
+        if !is_on_btrfs(&opened) {
+            return true;
+        }
+        // With checksums, a guest that changes a buffer in flight makes the block unreadable. Btrfs
+        // keeps none for a file without copy on write.
+        ioctl_getflags(&opened).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
+    }
+
+    fn check_locks(&self) -> Result<()> {
+        files::check_locks(self.file)
+    }
+
+    fn is_in_use(&self) -> Result<bool> {
+        Ok(files::is_locked(&files::open(self.file, OFlags::RDONLY)?))
+    }
+
+    fn check_unclaimed(&self) -> Result<()> {
+        dependents::check_unclaimed(self.file)
+    }
+
+    fn markers(&self) -> Option<Box<dyn MarkerStore>> {
+        let dir = &self.file.dir;
+        // A file outside of the storages is adopted only from a local file system.
+        if dir.storage.is_some() { Some(Box::new(MarkerFiles(dir.clone()))) } else { None }
+    }
+
+    fn free_bytes(&self) -> Result<u64> {
+        space::free_bytes(&self.file.dir)
+    }
+
+    fn granularity(&self) -> Result<u64> {
+        Ok(SECTOR_BYTES)
+    }
+
+    fn allocated_bytes(&self, chain: &Chain) -> Result<u64> {
+        let mut bytes = 0;
+        for layer in self.open(chain)? {
+            bytes += layer.file.metadata().at(layer.source.name())?.blocks() * STAT_BLOCK_BYTES;
+        }
+        Ok(bytes)
+    }
+
+    fn measure_copy(&self, context: DriverContext<'_>, chain: &Chain) -> Result<u64> {
+        context.images.measure(&self.open(chain)?)
+    }
+
+    fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()> {
+        files::write_json(&self.spec_file(vm), copy)
+    }
+
+    fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value> {
+        files::read_json(&self.spec_file(vm)).ok()
+    }
+
+    fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {
+        files::remove_json(&self.spec_file(vm))?;
+        // The directory of an adopted disk is not the VM's own.
+        let (parent, _) = self.file.split();
+        if parent.ends_with(vm.as_str()) {
+            self.remove_empty_parent();
+        }
+        Ok(())
+    }
+}
+
+/// The markers of a storage, as empty files beside its claims.
+struct MarkerFiles(StorageDir);
+
+impl MarkerFiles {
+    fn file(&self, name: &str) -> FileRef {
+        self.0.file(format!("{DIR}/{name}"))
+    }
+}
+
+impl MarkerStore for MarkerFiles {
+    fn create(&self, name: &str) -> Result<()> {
+        files::open(&self.file(name), OFlags::WRONLY | OFlags::CREATE).map(drop)
+    }
+
+    fn sync(&self, name: &str) -> Result<()> {
+        files::sync_parents(&self.file(name));
+        Ok(())
+    }
+
+    fn exists(&self, name: &str) -> Result<bool> {
+        files::exists(&self.file(name))
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        files::remove(&self.file(name))
+    }
+
+    fn names(&self) -> Result<Vec<String>> {
+        files::list(&self.0, DIR)
+    }
+
+    fn age(&self, name: &str) -> Option<Duration> {
+        let file = files::open(&self.file(name), OFlags::RDONLY).ok()?;
+        let modified = file.metadata().ok()?.modified().ok()?;
+        modified.elapsed().ok()
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.file(name).path()
+    }
+}
+
+/// Turns off Btrfs's copy on write for an empty file. qcow2 has its own copy on write, and the two
+/// together fragment a disk.
+fn disable_copy_on_write(empty: &File) {
+    if is_on_btrfs(empty) {
+        // The disk also works without the flag, and `allows_direct_io` checks whether it is set.
+        let _ = ioctl_setflags(empty, IFlags::NOCOW);
+    }
+}
+
+fn is_on_btrfs(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|file_system| file_system.f_type as u32 == BTRFS_MAGIC)
+}

@@ -1,0 +1,139 @@
+//! The interface to a kind of storage. `storage::drivers` implements it, and
+//! [`peerage_vm::storage`] has the capabilities, which the planners need too.
+//!
+//! No method has a default, so a new driver cannot lack a safety check without saying so.
+
+use std::time::Duration;
+
+use peerage_guest::vm::{ByteSize, VmId};
+use peerage_vm::Result;
+use peerage_vm::capabilities::QemuUser;
+use peerage_vm::plan::Fill;
+use peerage_vm::spec::{Chain, Volume};
+use serde_json::Value;
+
+use crate::channel::Channel;
+use crate::image_tool::{ImageTool, Layer};
+
+/// Chooses the driver of a volume.
+pub(crate) trait StorageDrivers {
+    /// Returns the driver, without touching the storage.
+    fn driver<'a>(&'a self, volume: &'a Volume) -> Box<dyn StorageDriver + 'a>;
+}
+
+/// The operations of a storage on one volume. An argument `chain` has that volume on top.
+///
+/// An unavailable storage is an error, and is never reported as a missing volume. A driver knows
+/// only what the VM's record says, since the hook and a recovery work without the settings.
+pub(crate) trait StorageDriver {
+    /// Returns whether the volume exists.
+    fn exists(&self) -> Result<bool>;
+
+    /// Makes the volume ready to be read, whatever its contents. Fails if it is missing.
+    fn activate(&self) -> Result<()>;
+
+    /// Activates the volume, and opens its layers from the top down. Fails unless they are those of
+    /// `chain`.
+    fn open(&self, chain: &Chain) -> Result<Vec<Layer>>;
+
+    /// Creates the volume, with at least the size of `chain`. Fails if it exists. It reads as its
+    /// bases, as the origin of a [`Fill::Snapshot`], or else as zeros. The caller makes a copy.
+    fn create(
+        &self,
+        context: DriverContext<'_>,
+        chain: &Chain,
+        fill: &Fill,
+        qemu_user: QemuUser,
+    ) -> Result<()>;
+
+    /// Grows the volume to at least the size of `chain`. The new space reads as zeros.
+    fn grow(&self, context: DriverContext<'_>, chain: &Chain) -> Result<()>;
+
+    /// Zeroes what an interrupted growth has added, if the storage needs zeroing.
+    fn zero_new_space(&self, context: DriverContext<'_>, old_size: ByteSize) -> Result<()>;
+
+    /// Deletes the volume. Succeeds if it is already gone.
+    fn remove(&self) -> Result<()>;
+
+    /// Removes what was created to contain the volume, if that is empty. A leftover is harmless.
+    fn remove_empty_parent(&self);
+
+    /// Lets QEMU open the volume.
+    fn give_to_qemu(&self, qemu_user: QemuUser, access: DiskAccess) -> Result<()>;
+
+    /// Returns whether QEMU can bypass the host's page cache.
+    fn allows_direct_io(&self) -> bool;
+
+    /// Checks that something stops two hosts from writing to the volume, which need not exist.
+    fn check_locks(&self) -> Result<()>;
+
+    /// Returns whether a QEMU on any host is seen to have the volume open.
+    fn is_in_use(&self) -> Result<bool>;
+
+    /// Checks that no linked clone or CD drive on any host depends on the volume.
+    fn check_unclaimed(&self) -> Result<()>;
+
+    /// Returns the markers of the volume's storage. Returns `None` only if no other host can reach
+    /// the volume: a migration then always copies it, and deletes a copy without a cleanup mark.
+    fn markers(&self) -> Option<Box<dyn MarkerStore>>;
+
+    /// Returns the free bytes on the storage. Refuses a storage that is not safe for new data.
+    fn free_bytes(&self) -> Result<u64>;
+
+    /// Returns the number of bytes to a multiple of which a volume's size is rounded up.
+    fn granularity(&self) -> Result<u64>;
+
+    /// Returns the bytes that the volume and its bases take. The volume may be in use.
+    fn allocated_bytes(&self, chain: &Chain) -> Result<u64>;
+
+    /// Returns the bytes that a sparse copy takes. The volume must not be in use.
+    fn measure_copy(&self, context: DriverContext<'_>, chain: &Chain) -> Result<u64>;
+
+    /// Stores the copy of a VM's spec. The VM has one copy for all volumes in a location.
+    fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()>;
+
+    /// Returns the copy of a VM's spec, if it is readable and another host could have written it.
+    fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value>;
+
+    /// Removes the copy of a VM's spec, if it exists.
+    fn remove_spec_copy(&self, vm: &VmId) -> Result<()>;
+}
+
+/// Named, empty objects on a storage, which every host that shares the storage sees. They serve as
+/// the probes and the cleanup marks of migrations.
+pub(crate) trait MarkerStore {
+    /// Creates a marker, unless it exists.
+    fn create(&self, name: &str) -> Result<()>;
+
+    /// Makes a new marker durable.
+    fn sync(&self, name: &str) -> Result<()>;
+
+    /// Returns whether a marker exists. Fails if the storage is unavailable.
+    fn exists(&self, name: &str) -> Result<bool>;
+
+    /// Removes a marker, if it exists.
+    fn remove(&self, name: &str) -> Result<()>;
+
+    /// Returns the names of all markers, perhaps among other names.
+    fn names(&self) -> Result<Vec<String>>;
+
+    /// Returns the time since a marker was created, if that is known.
+    fn age(&self, name: &str) -> Option<Duration>;
+
+    /// Returns where a user finds a marker.
+    fn path(&self, name: &str) -> String;
+}
+
+/// What a driver needs of the worker for long operations.
+#[derive(Clone, Copy)]
+pub(crate) struct DriverContext<'w> {
+    pub(crate) channel: &'w Channel,
+    pub(crate) images: &'w dyn ImageTool,
+}
+
+/// What QEMU may do with a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskAccess {
+    ReadOnly,
+    ReadWrite,
+}
