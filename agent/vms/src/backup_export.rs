@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{ByteSize, Consistency, DataChannel, VmErrorKind, VmId};
 use peerage_vm::backup::{PullBackup, checkpoint_xml};
+use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use crate::freeze::while_frozen;
 use crate::hypervisor::BACKUP_JOB_TIMEOUT;
 use crate::image_tool::CacheMode;
 use crate::sockets::Sockets;
-use crate::state::{EXPORT, FORMAT, LOCK_TIMEOUT, LockMode};
+use crate::state::{EXPORT, LOCK_TIMEOUT, LockMode};
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
 use crate::worker::Worker;
@@ -46,13 +47,18 @@ pub(crate) enum Freeze {
 /// The directories of an export. They are recorded before they are created.
 #[derive(Serialize, Deserialize)]
 struct Journal {
-    format: u32,
     /// For the socket of the VM's QEMU.
     qemu_sockets: String,
     /// For the socket of qemu-nbd.
     own_sockets: String,
     /// For the old data of the blocks that the VM overwrites during the backup.
     scratch: String,
+}
+
+impl Stored for Journal {
+    fn lowest_format(&self) -> u32 {
+        FIRST_FORMAT
+    }
 }
 
 /// An export whose journal is on disk. It holds the export lock, which keeps a recovery away.
@@ -82,7 +88,6 @@ impl<'a> Export<'a> {
 
         let scratch_root = worker.policy.backups.scratch.as_ref().unwrap_or(&worker.state.0);
         let journal = Journal {
-            format: FORMAT,
             qemu_sockets: random_socket_dir(),
             own_sockets: random_socket_dir(),
             scratch: format!("{}/{}.scratch", scratch_root.display(), spec.id),

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use peerage_engines::RunState;
 use peerage_guest::vm::{Consistency, VmId};
+use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::migration_journal::boot_id;
-use crate::state::{FORMAT, FREEZE, LOCK_TIMEOUT, LockMode};
+use crate::state::{FREEZE, LOCK_TIMEOUT, LockMode};
 use crate::worker::Worker;
 
 /// How long the guest agent may take for a status, and for a freeze or a thaw, in seconds.
@@ -27,16 +28,20 @@ const THAW_INTERVAL: Duration = Duration::from_secs(1);
 /// The QEMU process whose guest may be frozen.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct FreezeMark {
-    format: u32,
     name: String,
     boot: String,
     pid: Option<i32>,
 }
 
+impl Stored for FreezeMark {
+    fn lowest_format(&self) -> u32 {
+        FIRST_FORMAT
+    }
+}
+
 impl FreezeMark {
     fn new(worker: &Worker, name: &str) -> Self {
         Self {
-            format: FORMAT,
             name: name.to_owned(),
             boot: boot_id(),
             pid: worker.system.qemu_pid(name).map(|pid| pid.as_raw_nonzero().get()),

@@ -45,7 +45,7 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     } else {
         None
     };
-    let Some(Record { spec, other, qemu_user, .. }) = state.read(&id)? else { return Ok(()) };
+    let Some(Record { spec, other, qemu_user }) = state.read(&id)? else { return Ok(()) };
     if let Some(phase) = find_lock(&state, &id)?
         && !migration_allows_start(phase, &domain)
     {

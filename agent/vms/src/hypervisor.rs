@@ -129,7 +129,8 @@ pub(crate) trait LiveMigration {
     /// Starts the target's QEMU, and returns the cookie for Perform.
     fn prepare_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String>;
 
-    /// Sends the disks and the memory, and returns the cookie for Finish. The source is then paused.
+    /// Sends the disks and the memory, and returns the cookie for Finish. The source is then
+    /// paused.
     fn perform_migration(&self, parameters: &MigrationParameters, cookie: &str) -> Result<String>;
 
     /// Waits until the target's QEMU has loaded everything, and leaves it paused.

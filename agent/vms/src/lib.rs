@@ -29,6 +29,8 @@ mod state;
 mod state_files;
 mod storage;
 mod storage_driver;
+#[cfg(test)]
+mod tests;
 mod transaction;
 mod vm;
 mod vm_lock;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use peerage_guest::vm::{MigrationId, MigrationPhase, MigrationState, VmId};
 use peerage_helper::vms::MIGRATION_EXTENSION;
 use peerage_vm::Result;
+use peerage_vm::format::{FIRST_FORMAT, Stored};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, optional};
@@ -20,7 +21,6 @@ const WORKERS_LOCK: &str = "migration-workers";
 /// The record of one migration. Its JSON is a stored format. The VM's own record has the spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Journal {
-    pub(crate) format: u32,
     #[serde(flatten)]
     pub(crate) state: MigrationState,
     /// The indexes of the disks of which each side has its own volume. No other disk is ever
@@ -34,14 +34,19 @@ pub(crate) struct Journal {
     pub(crate) boot: String,
 }
 
+impl Stored for Journal {
+    fn lowest_format(&self) -> u32 {
+        FIRST_FORMAT
+    }
+}
+
 impl Journal {
     pub(crate) fn read(state: &StateDir, id: &MigrationId) -> Result<Option<Self>> {
         state.read_json(id, MIGRATION_EXTENSION)
     }
 
     pub(crate) fn write(&self, state: &StateDir) -> Result<()> {
-        let id = &self.state.id;
-        state.write_file(id, MIGRATION_EXTENSION, &serde_json::to_vec_pretty(self).at(id)?)
+        state.write_json(&self.state.id, MIGRATION_EXTENSION, self)
     }
 
     /// Deletes the record durably, since the other side deletes its record once it learns that this
@@ -117,11 +122,13 @@ fn lock_name(id: &MigrationId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::WithFormat;
 
     #[test]
     fn journal_of_format_1_is_read_whole() {
         let golden: serde_json::Value =
             serde_json::from_str(include_str!("golden/migration-1.json")).unwrap();
-        assert_eq!(serde_json::to_value(Journal::deserialize(&golden).unwrap()).unwrap(), golden);
+        let journal = Journal::deserialize(&golden).unwrap();
+        assert_eq!(serde_json::to_value(WithFormat::new(&journal)).unwrap(), golden);
     }
 }

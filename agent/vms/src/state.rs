@@ -12,6 +12,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_guest::vm::VmId;
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::format::{FIRST_FORMAT, NEWEST_FORMAT, Stored, lowest_format_of};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use serde::de::DeserializeOwned;
@@ -34,9 +35,6 @@ pub(crate) const SAVED_PREFIX: &str = "snapshot-";
 /// A file has this extension until it is complete and is renamed into place.
 const TEMPORARY: &str = "new";
 
-/// The number of the format of records, and of their copies on storages.
-pub(crate) const FORMAT: u32 = 1;
-
 /// How long an operation waits for another on the same VM.
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,7 +42,6 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 /// The spec of a VM, and the write-ahead log of its current transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    pub(crate) format: u32,
     /// The user and group that run QEMU on this host. The hook must not ask libvirt for them.
     pub(crate) qemu_user: QemuUser,
     /// The committed spec. `None` before the VM is whole, and once its removal is decided.
@@ -54,10 +51,30 @@ pub(crate) struct Record {
     pub(crate) other: Option<VmSpec>,
 }
 
+impl Stored for Record {
+    fn lowest_format(&self) -> u32 {
+        lowest_format_of(self.specs())
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockMode {
     Shared,
     Exclusive,
+}
+
+/// A value as it is written, with the lowest format that holds it.
+#[derive(Serialize)]
+pub(crate) struct WithFormat<'v, T> {
+    format: u32,
+    #[serde(flatten)]
+    value: &'v T,
+}
+
+impl<'v, T: Stored> WithFormat<'v, T> {
+    pub(crate) fn new(value: &'v T) -> Self {
+        Self { format: value.lowest_format(), value }
+    }
 }
 
 pub(crate) struct StateDir(pub(crate) PathBuf);
@@ -77,7 +94,7 @@ impl StateDir {
         self.read_json(id, RECORD_EXTENSION)
     }
 
-    /// Reads a JSON file, if it exists. Fails unless its field `format` is [`FORMAT`].
+    /// Reads a JSON file, if it exists. Fails unless this version knows its format.
     pub(crate) fn read_json<T: DeserializeOwned>(
         &self,
         id: &VmId,
@@ -86,7 +103,8 @@ impl StateDir {
         let path = self.path(id, extension);
         let Some(bytes) = optional(fs::read(&path).at(&path))? else { return Ok(None) };
         let value: serde_json::Value = serde_json::from_slice(&bytes).at(&path)?;
-        if value["format"] != FORMAT {
+        let is_known = (FIRST_FORMAT..=NEWEST_FORMAT).any(|format| value["format"] == format);
+        if !is_known {
             fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
         }
         serde_json::from_value(value).at(&path)
@@ -100,9 +118,10 @@ impl StateDir {
         &self,
         id: &VmId,
         extension: &str,
-        value: &impl Serialize,
+        value: &(impl Serialize + Stored),
     ) -> Result<()> {
-        self.write_file(id, extension, &serde_json::to_vec_pretty(value).at(id)?)
+        let json = serde_json::to_vec_pretty(&WithFormat::new(value)).at(id)?;
+        self.write_file(id, extension, &json)
     }
 
     pub(crate) fn has(&self, id: &VmId, extension: &str) -> bool {
@@ -220,6 +239,6 @@ mod tests {
         let golden: serde_json::Value =
             serde_json::from_str(include_str!("golden/record-1.json")).unwrap();
         let record = Record::deserialize(&golden).unwrap();
-        assert_eq!(serde_json::to_value(record).unwrap(), golden);
+        assert_eq!(serde_json::to_value(WithFormat::new(&record)).unwrap(), golden);
     }
 }

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 
 use data_encoding::BASE64;
+use peerage_vm::format::{Stored, lowest_format_of};
 use peerage_vm::image_header::check_qcow2;
 use peerage_vm::spec::{Disk, FileRef, FirmwareFile, StorageDir, VmSpec};
 use peerage_vm::{Result, fail};
@@ -16,7 +17,7 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{AtPath as _, optional};
-use crate::state::{FORMAT, SEED, STAGED_FIRMWARE};
+use crate::state::{SEED, STAGED_FIRMWARE};
 use crate::storage::files;
 use crate::storage::files::IfMissing;
 use crate::worker::Worker;
@@ -39,9 +40,14 @@ pub(crate) const FIRMWARE_FILES: [(Kind, &str); 2] =
 /// The firmware state that takes effect if a transaction commits these disks.
 #[derive(Serialize, Deserialize)]
 struct StagedFirmware {
-    format: u32,
     disks: Vec<Disk>,
     files: StateFiles,
+}
+
+impl Stored for StagedFirmware {
+    fn lowest_format(&self) -> u32 {
+        lowest_format_of(&self.disks)
+    }
 }
 
 /// The contents of the files that exist, in Base64.
@@ -122,7 +128,7 @@ impl StateFiles {
 
     /// Stores the files for [`apply_staged`].
     pub(crate) fn stage(self, worker: &Worker, spec: &VmSpec) -> Result<()> {
-        let staged = StagedFirmware { format: FORMAT, disks: spec.disks.clone(), files: self };
+        let staged = StagedFirmware { disks: spec.disks.clone(), files: self };
         worker.state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
     }
 
@@ -174,7 +180,7 @@ fn sync_existing(file: &FileRef) -> Result<()> {
 /// Writes the staged firmware state if it belongs to the committed `spec`, and discards it
 /// otherwise.
 pub(crate) fn apply_staged(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let Some(StagedFirmware { disks, files, .. }) =
+    let Some(StagedFirmware { disks, files }) =
         worker.state.read_json(&spec.id, STAGED_FIRMWARE)?
     else {
         return Ok(());

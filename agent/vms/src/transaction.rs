@@ -53,7 +53,7 @@ use peerage_vm::{Result, fail};
 
 use crate::error::{AtPath as _, optional};
 use crate::hypervisor::parse_live_domain;
-use crate::state::{FORMAT, Record, SEED};
+use crate::state::{Record, SEED};
 use crate::state_files;
 use crate::storage::{dependents, spec_copies, volumes};
 use crate::worker::Worker;
@@ -76,12 +76,7 @@ impl<'w> Transaction<'w> {
         qemu_user: QemuUser,
     ) -> Result<Self> {
         worker.system.install_hook(&worker.state)?;
-        let record = Record {
-            format: FORMAT,
-            qemu_user,
-            spec: old.cloned(),
-            other: Some(plan.spec.clone()),
-        };
+        let record = Record { qemu_user, spec: old.cloned(), other: Some(plan.spec.clone()) };
         worker.state.write(&plan.spec.id, &record)?;
         Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
     }
@@ -156,8 +151,7 @@ impl<'w> Transaction<'w> {
 
 /// Ends a VM's transaction, if it has one. The caller holds the VM's lock.
 pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
-    let Some(Record { spec, other: Some(other), qemu_user, format }) = worker.state.read(id)?
-    else {
+    let Some(Record { spec, other: Some(other), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
     let state = worker.hypervisor.state(id)?;
@@ -194,7 +188,7 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
         driver.zero_new_space(worker.driver_context(), disk.chain.size)?;
     }
     update_storages(worker, &spec, qemu_user);
-    worker.state.write(id, &Record { format, qemu_user, spec: Some(spec), other: None })
+    worker.state.write(id, &Record { qemu_user, spec: Some(spec), other: None })
 }
 
 /// Returns the disks of `other` that the committed spec does not have.

@@ -8,6 +8,7 @@ pub mod backup;
 pub mod capabilities;
 pub mod cloud_init;
 pub mod domain;
+pub mod format;
 pub mod image_header;
 pub mod migration;
 pub mod mounts;

@@ -14,9 +14,9 @@ use peerage_guest::vm::{
     BackupName, BackupOrder, BackupOrigin, BackupReport, Consistency, JobOrder, VmErrorKind,
 };
 use peerage_vm::backup::{
-    BackupFile, CHAIN_LENGTH_MAX, Catalog, CatalogEntry, MANIFEST_FORMAT, Manifest, backup_name,
-    disk_file,
+    BackupFile, CHAIN_LENGTH_MAX, Catalog, CatalogEntry, Manifest, backup_name, disk_file,
 };
+use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
@@ -242,7 +242,8 @@ fn draft_manifest(
 
     let job = order.job.as_ref();
     let manifest = Manifest {
-        format: MANIFEST_FORMAT,
+        // The commit sets the format, once the contents are known.
+        format: FIRST_FORMAT,
         origin: BackupOrigin {
             time_ms,
             cluster: context.cluster,

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use peerage_guest::vm::{BackupName, StorageUse, VmError, VmErrorKind, VmId};
-use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, MANIFEST_FORMAT, Manifest, disk_file};
+use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, disk_file};
+use peerage_vm::format::{NEWEST_FORMAT, Stored as _};
 use peerage_vm::plan::DISKS_MAX;
 use peerage_vm::spec::{Disk, FileRef, StorageDir};
 use peerage_vm::{Result, fail};
@@ -181,7 +182,7 @@ impl Repository {
         let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
         let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
         let path = self.file(name, MANIFEST).path();
-        if value["format"].as_u64().is_some_and(|format| format > u64::from(MANIFEST_FORMAT)) {
+        if value["format"].as_u64().is_some_and(|format| format > u64::from(NEWEST_FORMAT)) {
             fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
         }
 
@@ -256,7 +257,8 @@ impl Repository {
 
     /// Commits a backup: writes the manifest into the mark, and then renames the mark.
     pub(super) fn commit(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
-        let json = serde_json::to_vec_pretty(manifest).at(name)?;
+        let manifest = Manifest { format: manifest.lowest_format(), ..manifest.clone() };
+        let json = serde_json::to_vec_pretty(&manifest).at(name)?;
         let manifest_file = self.write(name, MARK, &json)?;
 
         let mut checksums = checksum_line(MANIFEST, &manifest_file);

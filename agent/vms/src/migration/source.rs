@@ -25,7 +25,7 @@ use crate::host::Host;
 use crate::libvirt::qemu_pid;
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::sockets::Sockets;
-use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode};
+use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files::SentFiles;
 use crate::storage::probes::Probes;
 use crate::storage::qemu_img::QemuImg;
@@ -89,7 +89,7 @@ pub(crate) fn send(
         problem: None,
     };
     let was_running = offer.running.is_some() && !offer.is_paused;
-    let journal = Journal { format: FORMAT, state, copied, shared, was_running, boot: boot_id() };
+    let journal = Journal { state, copied, shared, was_running, boot: boot_id() };
     let mut side = begin_exclusively(worker, &link, journal)?;
     drop(vm_lock);
 

@@ -27,7 +27,7 @@ use crate::image_tool::{CacheMode, Layer};
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::operations::create::{NAMES_TIMEOUT, check_room};
 use crate::sockets::Sockets;
-use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, Record};
+use crate::state::{LOCK_TIMEOUT, LockMode, Record};
 use crate::state_files::{self, StateFiles};
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
@@ -90,7 +90,7 @@ pub(crate) fn receive(
         problem: None,
     };
     let was_running = offer.running.is_some() && !offer.is_paused;
-    let journal = Journal { format: FORMAT, state, copied, shared, was_running, boot: boot_id() };
+    let journal = Journal { state, copied, shared, was_running, boot: boot_id() };
     let mut side = Side::begin(worker, &link, journal)?;
 
     // Now that the journal exists, an error must lead to the cleanup below, and not return early.
@@ -151,7 +151,7 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
 }
 
 fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
-    let record = Record { format: FORMAT, qemu_user, spec: Some(spec.clone()), other: None };
+    let record = Record { qemu_user, spec: Some(spec.clone()), other: None };
     worker.state.write(&spec.id, &record)
 }
 

@@ -16,7 +16,7 @@ use peerage_vm::{Result, fail};
 
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
-use crate::state::{FORMAT, LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record, SEED};
+use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record, SEED};
 use crate::storage::{dependents, files, locations, lvm, spec_copies, volumes};
 use crate::transaction::{define, settle};
 use crate::vm::{Vm, plan_details};
@@ -68,8 +68,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     }
 
     // Both specs have the same disks, so a recovery rolls forward and deletes none.
-    let record =
-        Record { format: FORMAT, qemu_user, spec: Some(spec.clone()), other: Some(spec.clone()) };
+    let record = Record { qemu_user, spec: Some(spec.clone()), other: Some(spec.clone()) };
     worker.state.write(id, &record)?;
     // The adoption is undone only if libvirt certainly still has the former definition.
     if let Err(error) = define(worker, &spec)

@@ -10,7 +10,7 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
 
-use crate::state::{FORMAT, LockMode, Record, SEED, TOMBSTONE};
+use crate::state::{LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::{dependents, spec_copies};
 use crate::transaction::settle;
 use crate::vm::Vm;
@@ -61,12 +61,7 @@ pub(crate) fn remove(
     worker.channel.check_cancelled()?;
     // The tombstone counts only once the record has no spec.
     worker.state.write_file(id, TOMBSTONE, &[])?;
-    let record = Record {
-        format: FORMAT,
-        qemu_user: QemuUser::default(),
-        spec: None,
-        other: Some(former.clone()),
-    };
+    let record = Record { qemu_user: QemuUser::default(), spec: None, other: Some(former.clone()) };
     worker.state.write(id, &record)?;
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");

@@ -16,7 +16,7 @@ use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::snapshots::intent::{self, Action};
 use crate::snapshots::list::{SavedVm, list, read_record, read_records};
-use crate::state::{FORMAT, LockMode, SNAPSHOT_INTENT};
+use crate::state::{LockMode, SNAPSHOT_INTENT};
 use crate::state_files::StateFiles;
 use crate::storage::{dependents, space};
 use crate::vm::{ExternalEdits, Vm};
@@ -140,7 +140,7 @@ fn take(
     }
 
     let files = StateFiles::read_firmware(worker, spec)?;
-    let saved = SavedVm { format: FORMAT, files, spec: spec.clone() };
+    let saved = SavedVm { files, spec: spec.clone() };
     let record = read_record(worker, id, name)?;
     worker.state.write_json(id, &SavedVm::extension(&record), &saved)?;
     worker.state.remove_file(id, SNAPSHOT_INTENT)

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::VmId;
+use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::snapshot::rolled_back_spec;
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
 use super::list::{SavedVm, read_records};
 use crate::disk_metadata::DiskEditor;
-use crate::state::{FORMAT, Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
+use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;
@@ -26,14 +27,19 @@ pub(crate) enum Action {
 
 #[derive(Serialize, Deserialize)]
 struct Intent {
-    format: u32,
     action: Action,
     name: String,
 }
 
+impl Stored for Intent {
+    fn lowest_format(&self) -> u32 {
+        FIRST_FORMAT
+    }
+}
+
 /// Stores an intent for [`finish`]. The caller holds the VM's lock.
 pub(crate) fn record(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
-    let intent = Intent { format: FORMAT, action, name: name.to_owned() };
+    let intent = Intent { action, name: name.to_owned() };
     worker.state.write_json(id, SNAPSHOT_INTENT, &intent)
 }
 
@@ -45,7 +51,7 @@ pub(crate) fn is_rolling_back(state: &StateDir, id: &VmId) -> Result<bool> {
 
 /// Carries out the VM's intent, if it has one. The caller holds the VM's lock.
 pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
-    let Some(Intent { action, name, .. }) = worker.state.read_json(id, SNAPSHOT_INTENT)? else {
+    let Some(Intent { action, name }) = worker.state.read_json(id, SNAPSHOT_INTENT)? else {
         return Ok(());
     };
     if let Err(why) = carry_out(worker, id, action, &name) {

@@ -2,6 +2,7 @@
 
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
 use peerage_guest::vm::{Firmware, SnapshotName, VmId};
+use peerage_vm::format::Stored;
 use peerage_vm::snapshot::parse_snapshot;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::SnapshotMethod;
@@ -19,10 +20,15 @@ const SNAPSHOTS_MAX: usize = 100;
 /// What a snapshot has outside of the disks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedVm {
-    pub(crate) format: u32,
     /// The spec, with only the disks that have the snapshot.
     pub(crate) spec: VmSpec,
     pub(crate) files: StateFiles,
+}
+
+impl Stored for SavedVm {
+    fn lowest_format(&self) -> u32 {
+        self.spec.lowest_format()
+    }
 }
 
 impl SavedVm {

@@ -9,8 +9,8 @@ use peerage_vm::storage::Allocation;
 use peerage_vm::{Result, fail};
 
 use super::files;
+use super::files::IfMissing;
 use crate::error::AtPath as _;
-use crate::storage::files::IfMissing;
 use crate::worker::Worker;
 
 /// A hundredth of a file system is left to running VMs, but at most this.

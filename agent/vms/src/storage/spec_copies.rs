@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::VmId;
 use peerage_model::guests::machine_id_hash;
+use peerage_vm::format::Stored as _;
 use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::storage::VolumeLocation;
 use peerage_vm::{Result, fail};
 use serde_json::json;
 
-use crate::state::FORMAT;
 use crate::worker::Worker;
 
 /// Writes a copy into each directory and volume group that has a disk.
@@ -26,7 +26,7 @@ pub(crate) fn write(worker: &Worker, spec: &VmSpec) -> Result<()> {
 /// Writes the copies, and overwrites those of another node. That node must have released the VM.
 pub(crate) fn take_over(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let copy = json!({
-        "format": FORMAT,
+        "format": spec.lowest_format(),
         "node": worker.context.node,
         "host": host_id(),
         "spec": spec.without_secrets(),

@@ -6,16 +6,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use peerage_guest::vm::{BackupName, BackupOrigin};
 use serde::{Deserialize, Serialize};
 
+use crate::format::Stored;
 use crate::spec::{Disk, VmSpec};
 use crate::{Result, fail};
-
-/// The number of the format.
-pub const MANIFEST_FORMAT: u32 = 1;
 
 /// What a backup contains. It is written last, so a backup without one is incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// [`MANIFEST_FORMAT`].
+    /// Its [lowest format](Stored::lowest_format).
     pub format: u32,
     /// Where and how it was made.
     #[serde(flatten)]
@@ -28,6 +26,12 @@ pub struct Manifest {
     pub spec: VmSpec,
     /// The other files in its directory.
     pub files: BTreeMap<String, BackupFile>,
+}
+
+impl Stored for Manifest {
+    fn lowest_format(&self) -> u32 {
+        self.spec.lowest_format()
+    }
 }
 
 /// A file of a backup.

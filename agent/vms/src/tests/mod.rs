@@ -1,0 +1,3 @@
+//! Tests that span several modules of the worker. They need neither root nor libvirt.
+
+mod formats;

@@ -1,0 +1,39 @@
+//! The format numbers of stored data: a VM's record, the other files of the state directory, and
+//! the manifest of a backup.
+//!
+//! A reader refuses a format that it does not know, but silently drops unknown fields. So a value
+//! gets a new format exactly when an earlier release would lose something by reading it. All other
+//! values keep the old number, and stay usable on nodes that are not upgraded yet.
+
+use crate::spec::{Disk, VmSpec, Volume};
+
+/// The format that release 0.3 reads and writes.
+pub const FIRST_FORMAT: u32 = 1;
+
+/// The newest format that this version reads.
+pub const NEWEST_FORMAT: u32 = 1;
+
+/// A value that is stored with a format number.
+pub trait Stored {
+    /// Returns the lowest format that holds all of this value.
+    fn lowest_format(&self) -> u32;
+}
+
+impl Stored for VmSpec {
+    fn lowest_format(&self) -> u32 {
+        lowest_format_of(&self.disks)
+    }
+}
+
+impl Stored for Disk {
+    fn lowest_format(&self) -> u32 {
+        match self.chain.volume {
+            Volume::File(_) | Volume::Logical(_) => FIRST_FORMAT,
+        }
+    }
+}
+
+/// Returns the lowest format that holds all of these values.
+pub fn lowest_format_of<'v, T: Stored + 'v>(values: impl IntoIterator<Item = &'v T>) -> u32 {
+    values.into_iter().map(T::lowest_format).max().unwrap_or(FIRST_FORMAT)
+}
