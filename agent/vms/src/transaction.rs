@@ -192,7 +192,7 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
 }
 
 /// Returns the disks of `other` that the committed spec does not have.
-fn garbage_disks<'s>(other: &'s VmSpec, committed: Option<&VmSpec>) -> Vec<&'s Disk> {
+pub(crate) fn garbage_disks<'s>(other: &'s VmSpec, committed: Option<&VmSpec>) -> Vec<&'s Disk> {
     let Some(committed) = committed else { return other.disks.iter().collect() };
     other.disks.iter().filter(|disk| committed.disk_on(&disk.volume_id()).is_none()).collect()
 }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::chain::read_header;
 use super::files;
 use crate::error::{AtPath as _, optional};
+use crate::state::StateDir;
 use crate::worker::Worker;
 
 /// The directory of the claims, which no setting can move.
@@ -142,17 +143,21 @@ pub(crate) fn check_other_vms(
     if volumes.is_empty() || !worker.hypervisor.is_accessible() {
         return Ok(());
     }
-    check_other_records(worker, volumes, owner)?;
+    check_other_records(&worker.state, volumes, owner)?;
     check_other_domains(worker, volumes, owner)
 }
 
 /// Checks the specs in this host's records, including those of unfinished transactions.
-fn check_other_records(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
-    for id in worker.state.list(RECORD_EXTENSION)? {
+pub(crate) fn check_other_records(
+    state: &StateDir,
+    volumes: &[&Volume],
+    owner: Option<&VmId>,
+) -> Result<()> {
+    for id in state.list(RECORD_EXTENSION)? {
         if Some(&id) == owner {
             continue;
         }
-        let Some(record) = worker.state.read(&id)? else { continue };
+        let Some(record) = state.read(&id)? else { continue };
         for spec in record.specs() {
             if let Some(disk) = volumes.iter().find_map(|volume| spec.disk_on(&volume.id())) {
                 fail!(

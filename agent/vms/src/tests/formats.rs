@@ -4,6 +4,15 @@
 //! So this compares the declarations themselves.
 
 use std::collections::BTreeSet;
+use std::fs;
+
+use peerage_guest::vm::VmErrorKind;
+use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_vm::format::NEWEST_FORMAT;
+use serde_json::{Value, json};
+
+use super::fixtures::record;
+use crate::state::StateDir;
 
 /// The types that are stored as whole files.
 const ROOTS: &str = "Claim FreezeMark Intent Journal Manifest Record SavedVm StagedFirmware";
@@ -52,6 +61,23 @@ fn stored_types_change_only_with_a_decision_about_their_format() {
         changes += &format!("+{line}\n");
     }
     assert!(changes.is_empty(), "{ADVICE}\n{changes}");
+}
+
+#[test]
+fn record_is_written_in_its_lowest_format_and_a_newer_one_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = StateDir(dir.path().to_owned());
+    let id = record().spec.unwrap().id;
+    let path = state.path(&id, RECORD_EXTENSION);
+
+    state.write(&id, &record()).unwrap();
+    let mut stored: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    assert_eq!(stored["format"], 1);
+    assert_eq!(state.read(&id), Ok(Some(record())));
+
+    stored["format"] = json!(NEWEST_FORMAT + 1);
+    fs::write(&path, stored.to_string()).unwrap();
+    assert_eq!(state.read(&id).unwrap_err().kind, VmErrorKind::Refused);
 }
 
 /// Returns a line for each type that the roots contain, and for each of its fields or variants.

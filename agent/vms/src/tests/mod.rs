@@ -1,3 +1,5 @@
 //! Tests that span several modules of the worker. They need neither root nor libvirt.
 
+mod fixtures;
 mod formats;
+mod volume_ids;
