@@ -12,7 +12,7 @@ use peerage_api::members::Member;
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::settings::{Fields, SetFields};
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation};
+use peerage_api::{ApiError, ErrorCode, Item, Listed, Operation, RequestResult};
 use peerage_model::access::{Caller, Privilege, RealmType, Requirement, Resource, decide};
 use peerage_server::api::{
     Agent, ApiResult, List, NodeOutline, Reply, ReplyShape, Serve, VisibilityFilter,
@@ -137,6 +137,15 @@ impl View {
         Agent: Serve<O>,
     {
         self.agent.serve_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
+    }
+
+    /// Like [`call`](Self::call), but keeps the field and the cause of an error.
+    pub(super) async fn submit<O>(&self, operation: O) -> RequestResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Agent: Serve<O>,
+    {
+        self.agent.submit_form(&*self.authorized_caller(O::METHOD.is_read_only())?, operation).await
     }
 
     /// Checks whether a write would be accepted, without making it.

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
+use futures_util::TryFutureExt as _;
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, Operation};
+use peerage_api::{ApiError, ErrorCode, Operation, RequestResult};
 use peerage_base::task::spawn;
 use peerage_host::config::Config;
 use peerage_host::links::LinksHandle;
@@ -24,7 +25,7 @@ use peerage_services::task_copies::TaskCopies;
 use peerage_services::vms::Vms;
 use tokio::sync::Semaphore;
 
-use super::{ApiResult, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
+use super::{ApiResult, Handle, Reply, ReplyShape, Serve, VisibilityFilter, authorize_operation};
 
 /// Maximum number of concurrent queries that are sent to all members. Each query opens a stream to
 /// every member.
@@ -197,7 +198,7 @@ impl Agent {
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record(caller, request).await
+        self.serve_and_record(caller, request).await.map_err(ApiError::from)
     }
 
     /// Returns the visibility filter for the caller's current privileges.
@@ -208,6 +209,28 @@ impl Agent {
     /// Returns the service that authenticates callers.
     pub fn sign_in(&self) -> &SignIn {
         &self.sign_in
+    }
+}
+
+impl<O: Operation> Serve<O> for Agent
+where
+    O::Answer: ReplyShape,
+    Self: Handle<O>,
+{
+    fn serve(
+        &self,
+        caller: &Caller,
+        operation: O,
+    ) -> impl Future<Output = ApiResult<Reply<O>>> + Send {
+        self.handle(caller, operation).err_into::<ApiError>()
+    }
+
+    fn serve_with_details(
+        &self,
+        caller: &Caller,
+        operation: O,
+    ) -> impl Future<Output = RequestResult<Reply<O>>> + Send {
+        self.handle(caller, operation)
     }
 }
 

@@ -12,7 +12,10 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use peerage_api::encoding::{EncodedRequest, encode_error};
-use peerage_api::{ApiError, ErrorCode, FiniteResponse, HumanDuration, Operation, Output, ROOT};
+use peerage_api::{
+    ApiError, ErrorCause, ErrorCode, FiniteResponse, HumanDuration, Operation, Output,
+    RequestError, RequestResult,
+};
 use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
@@ -100,6 +103,13 @@ impl OutgoingCall {
     /// # Errors
     /// The error that the node returns, or any error of [`send`](Self::send).
     pub(super) async fn request<O: RemoteOperation>(self, operation: &O) -> ApiResult<Output<O>> {
+        self.request_with_details(operation).await.map_err(ApiError::from)
+    }
+
+    async fn request_with_details<O: RemoteOperation>(
+        self,
+        operation: &O,
+    ) -> RequestResult<Output<O>> {
         let name = self.node.name.clone();
         let body = self.exchange(EncodedRequest::new(operation)?).await?;
         serde_json::from_slice(&body)
@@ -107,7 +117,7 @@ impl OutgoingCall {
     }
 
     /// Returns the body of a successful response. This is not generic, so it is compiled only once.
-    async fn exchange(self, encoded: EncodedRequest) -> ApiResult<Bytes> {
+    async fn exchange(self, encoded: EncodedRequest) -> RequestResult<Bytes> {
         let name = self.node.name.clone();
         let mut request = Request::builder().method(encoded.method.name()).uri(encoded.uri);
         for (name, value) in encoded.headers {
@@ -129,7 +139,7 @@ impl OutgoingCall {
         };
         match head.status.is_success() {
             true => Ok(body),
-            false => Err(serde_json::from_slice(&body)
+            false => Err(RequestError::decode(&body)
                 .unwrap_or_else(|error| unreadable_error(ErrorCode::Failed, &name, &error))),
         }
     }
@@ -243,8 +253,21 @@ impl Agent {
         node: OtherNode,
         operation: &O,
     ) -> ApiResult<Output<O>> {
+        self.forward(caller, node, operation).await.map_err(ApiError::from)
+    }
+
+    /// Like [`ask_upgraded`](Self::ask_upgraded), but keeps the field and the cause of an error.
+    pub(super) async fn forward<O: RemoteOperation>(
+        &self,
+        caller: &Caller,
+        node: OtherNode,
+        operation: &O,
+    ) -> RequestResult<Output<O>> {
         let name = node.name.clone();
-        self.ask(caller, node, operation).await.map_err(|error| explain_missing_route(error, &name))
+        let call = self.call(caller, node).await?;
+        call.request_with_details(operation)
+            .await
+            .map_err(|error| explain_missing_route(error, &name))
     }
 
     /// Builds the error for an unresponsive node, with its state and when it was last seen.
@@ -267,11 +290,8 @@ impl Agent {
     }
 }
 
-/// Recognizes an unknown route by its hint, in which every release suggests other routes.
-fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
-    if error.code != ErrorCode::NotFound
-        || !error.hint.as_ref().is_some_and(|hint| hint.contains(ROOT))
-    {
+fn explain_missing_route(error: RequestError, name: &str) -> RequestError {
+    if error.cause != Some(ErrorCause::UnknownRoute) {
         return error;
     }
     ApiError::new(
@@ -279,10 +299,11 @@ fn explain_missing_route(error: ApiError, name: &str) -> ApiError {
         format!("{name} runs an older version, which does not support this"),
     )
     .hint(format!("upgrade peerage on {name}"))
+    .into()
 }
 
-fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> ApiError {
-    ApiError::new(code, format!("the answer of {name} cannot be read: {error}"))
+fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> RequestError {
+    ApiError::new(code, format!("the answer of {name} cannot be read: {error}")).into()
 }
 
 fn just_joined_error() -> ApiError {

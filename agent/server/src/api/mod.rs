@@ -85,7 +85,7 @@ pub(crate) use rights::require_allowed;
 pub use rights::{VisibilityFilter, authorize, authorize_operation};
 pub use schema::describe_section;
 pub use serve::{
-    ApiResult, FileDownload, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
+    ApiResult, FileDownload, Handle, ItemStream, Reply, ReplyShape, Serve, StreamLimits, StreamStep,
 };
 
 pub(crate) use calls::CallStream;

@@ -7,7 +7,7 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use peerage_api::{ApiError, ErrorCode, Operation, TaskSpec};
+use peerage_api::{ApiError, ErrorCode, Operation, RequestResult, TaskSpec};
 use peerage_model::access::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::tasks::RunningTask;
@@ -50,7 +50,7 @@ impl Agent {
         &'a self,
         caller: &'a Caller,
         request: O,
-    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
+    ) -> BoxFuture<'a, RequestResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
@@ -64,13 +64,27 @@ impl Agent {
     /// # Errors
     /// Any error of the authorization or of the operation.
     #[doc(hidden)]
-    pub async fn serve_form<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
+    pub async fn submit_form<O>(&self, caller: &Caller, request: O) -> RequestResult<Reply<O>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
         self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await
+    }
+
+    /// Like [`submit_form`](Self::submit_form), without the field and the cause of an error.
+    ///
+    /// # Errors
+    /// Any error of the authorization or of the operation.
+    #[doc(hidden)]
+    pub async fn serve_form<O>(&self, caller: &Caller, request: O) -> ApiResult<Reply<O>>
+    where
+        O: Operation<Answer: ReplyShape>,
+        Self: Serve<O>,
+    {
+        authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
+        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await.map_err(ApiError::from)
     }
 
     /// This is compiled for each operation, so all that does not depend on its type is in
@@ -80,7 +94,7 @@ impl Agent {
         caller: &'a Caller,
         request: O,
         unrecorded: &'static [ErrorCode],
-    ) -> BoxFuture<'a, ApiResult<Reply<O>>>
+    ) -> BoxFuture<'a, RequestResult<Reply<O>>>
     where
         O: Operation<Answer: ReplyShape>,
         Self: Serve<O>,
@@ -97,7 +111,7 @@ impl Agent {
             };
             let mut reply = None;
             let handler = async {
-                reply = Some(self.serve(caller, request).await?);
+                reply = Some(self.serve_with_details(caller, request).await?);
                 Ok(())
             };
             run_and_record(Box::pin(handler), recorded, unrecorded).await?;
@@ -180,10 +194,10 @@ impl Agent {
 
 /// Runs a handler, and ends the request's task with the result. The `unrecorded` errors discard it.
 async fn run_and_record(
-    handler: BoxFuture<'_, ApiResult<()>>,
+    handler: BoxFuture<'_, RequestResult<()>>,
     recorded: Option<RecordedRequest>,
     unrecorded: &[ErrorCode],
-) -> ApiResult<()> {
+) -> RequestResult<()> {
     let Some(RecordedRequest { mut task, fields, is_rate_limited }) = recorded else {
         return handler.await;
     };

@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use peerage_api::ApiError;
+use peerage_api::{ApiError, RequestError};
 use serde::Serialize;
 
 /// Serializes a value to JSON.
@@ -25,6 +25,11 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> Response {
 
 /// Converts an API error to an HTTP response.
 pub fn error_response(error: &ApiError) -> Response {
+    request_error_response(&error.clone().into())
+}
+
+/// Converts an error to an HTTP response that includes its field and its cause.
+pub(super) fn request_error_response(error: &RequestError) -> Response {
     let mut bytes = to_json_bytes(error);
     bytes.push(b'\n');
     let status = StatusCode::from_u16(error.code.http_status());

@@ -12,7 +12,9 @@ use futures_util::future::BoxFuture;
 use peerage_api::consoles::{OpenGuestConsole, OpenNodeShell};
 use peerage_api::images::UploadImage;
 use peerage_api::openapi::OPENAPI;
-use peerage_api::{ApiError, ErrorCode, Method, Operation, Outline, ROOT, operations};
+use peerage_api::{
+    ApiError, ErrorCause, ErrorCode, Method, Operation, Outline, ROOT, RequestResult, operations,
+};
 use peerage_model::access::Privilege;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +24,7 @@ use tower_http::compression::CompressionLayer;
 use super::duplex::DuplexRoutes;
 use super::forward::{ForwardLimiters, forwarding_routes};
 use super::identify::identify_caller;
-use super::json::error_response;
+use super::json::{error_response, request_error_response};
 use super::memory_budget::MemoryBudget;
 use super::request::{
     RawRequest, RequestCaller, decode_and_authorize, limit_page_memory, read_request,
@@ -110,23 +112,20 @@ impl RouterState {
         &self,
         requester: &RequestCaller,
         fields: Value,
-    ) -> Result<Response, ApiError>
+    ) -> RequestResult<Response>
     where
         Agent: Serve<O>,
     {
         let operation = decode_and_authorize::<O>(fields, requester)?;
         let ready = O::Answer::acquire_permit::<O>(&self.limits, requester.limiter_key).await?;
         let reply = self.agent.serve_and_record(&requester.caller, operation).await?;
-        O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await
+        Ok(O::Answer::build_response::<O>(&self.limits, requester, ready, reply).await?)
     }
 }
 
 /// The type-erased handler of one operation.
-type ErasedHandler = for<'a> fn(
-    &'a RouterState,
-    &'a RequestCaller,
-    Value,
-) -> BoxFuture<'a, Result<Response, ApiError>>;
+type ErasedHandler =
+    for<'a> fn(&'a RouterState, &'a RequestCaller, Value) -> BoxFuture<'a, RequestResult<Response>>;
 
 /// Adds a route for a type-erased handler.
 fn add_route(
@@ -155,7 +154,7 @@ fn add_route(
             .await?;
             handle_operation(&router_state, &requester, fields).await
         };
-        answered.await.unwrap_or_else(|error| error_response(&error))
+        answered.await.unwrap_or_else(|error| request_error_response(&error))
     };
     let route = on(filter, handler);
     let router = match PATH_ALIASES.iter().find(|(path, _)| *path == outline.path) {
@@ -173,7 +172,8 @@ async fn path_not_found_response(uri: Uri) -> Response {
         "try {ROOT}status, {ROOT}members or {ROOT}settings; if a newer CLI sent this request, \
          upgrade this node"
     );
-    error_response(&ApiError::new(ErrorCode::NotFound, message).hint(hint))
+    let error = ApiError::new(ErrorCode::NotFound, message).hint(hint);
+    request_error_response(&error.caused_by(ErrorCause::UnknownRoute))
 }
 
 async fn method_not_allowed_response(request: Request) -> Response {

@@ -1,0 +1,130 @@
+//! The error of a request, with what a program needs to react to it: the field and the cause.
+//!
+//! [`ApiError`] is released and cannot gain fields, so this type wraps it.
+
+use std::ops::Deref;
+
+use peerage_types::released;
+use serde::{Deserialize, Serialize};
+
+use crate::{ApiError, ErrorCode};
+
+/// The result of a request whose errors can name a field or a cause.
+pub type RequestResult<T> = Result<T, RequestError>;
+
+/// An [`ApiError`] with its field and its cause. Without them, both have the same JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct RequestError {
+    /// The code, the message and the hint.
+    #[serde(flatten)]
+    pub error: ApiError,
+    /// The field to correct, by its name in the request or in the document that it writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
+    /// Distinguishes errors that share a code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<ErrorCause>,
+}
+
+/// The causes on which a caller branches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErrorCause {
+    /// The agent has no such route.
+    UnknownRoute,
+    /// The VM exists, but peerage has neither created nor adopted it.
+    UnmanagedVm,
+    /// A cause that a newer version has introduced.
+    #[serde(other)]
+    Unknown,
+}
+
+impl RequestError {
+    /// Decodes the error response of another node, which may be too old to send a cause.
+    ///
+    /// # Errors
+    /// The body is not an error in JSON.
+    pub fn decode(body: &[u8]) -> serde_json::Result<Self> {
+        let mut decoded: Self = serde_json::from_slice(body)?;
+        if decoded.cause.is_none() {
+            decoded.cause = released_cause(&decoded.error);
+        }
+        Ok(decoded)
+    }
+}
+
+fn released_cause(error: &ApiError) -> Option<ErrorCause> {
+    let hint = error.hint.as_deref().unwrap_or_default();
+    match error.code {
+        ErrorCode::NotFound if released::is_unknown_route(hint) => Some(ErrorCause::UnknownRoute),
+        ErrorCode::Refused if released::is_unmanaged_vm(&error.message) => {
+            Some(ErrorCause::UnmanagedVm)
+        }
+        _ => None,
+    }
+}
+
+impl ApiError {
+    /// Names the field that this error is about.
+    #[doc(hidden)]
+    pub fn at(self, field: impl Into<String>) -> RequestError {
+        RequestError { error: self, field: Some(field.into()), cause: None }
+    }
+
+    /// Adds the cause of this error.
+    #[doc(hidden)]
+    pub fn caused_by(self, cause: ErrorCause) -> RequestError {
+        RequestError { error: self, field: None, cause: Some(cause) }
+    }
+}
+
+impl Deref for RequestError {
+    type Target = ApiError;
+
+    fn deref(&self) -> &ApiError {
+        &self.error
+    }
+}
+
+impl From<ApiError> for RequestError {
+    fn from(error: ApiError) -> Self {
+        Self { error, field: None, cause: None }
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        error.error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn field_is_an_addition_to_the_released_json() {
+        let plain = ApiError::new(ErrorCode::BadRequest, "too short");
+        assert_eq!(json!(RequestError::from(plain.clone())), json!(plain));
+
+        let located = plain.clone().at("password");
+        let body = serde_json::to_vec(&located).unwrap();
+        assert_eq!(RequestError::decode(&body).unwrap(), located);
+        assert_eq!(serde_json::from_slice::<ApiError>(&body).unwrap(), plain);
+    }
+
+    #[test]
+    fn cause_is_decoded_from_older_and_newer_nodes() {
+        let cause = |body: &str| RequestError::decode(body.as_bytes()).unwrap().cause;
+        let older = r#"{"code":"not_found","message":"","hint":"try /api/v1/status"}"#;
+        assert_eq!(cause(older), Some(ErrorCause::UnknownRoute));
+        let newer = r#"{"code":"refused","message":"","hint":null,"cause":"fenced"}"#;
+        assert_eq!(cause(newer), Some(ErrorCause::Unknown));
+        assert_eq!(cause(r#"{"code":"not_found","message":"","hint":null}"#), None);
+    }
+}
