@@ -4,6 +4,7 @@ use peerage_guest::vm::ByteSize;
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
+use crate::models::CpuModel;
 use crate::xml::{parse, select, value};
 use crate::{Result, fail};
 
@@ -98,6 +99,10 @@ impl Capabilities {
             uefi: has_text(domain, "os/enum/value", "efi"),
             tpm: has_text(domain, "devices/tpm/enum/value", "emulator"),
         })
+    }
+
+    pub(crate) fn can_run(&self, cpu: &CpuModel) -> bool {
+        self.cpus.iter().any(|usable| usable == cpu.as_str())
     }
 }
 

@@ -6,6 +6,7 @@ use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, PendingChange};
 use roxmltree::Node;
 
 use crate::Result;
+use crate::models::{CpuModel, DiskBus};
 use crate::obstacles::find_obstacles;
 use crate::render::{SEED_ALIAS, VLAN_MARK, domain_xml};
 use crate::spec::{CDROM, Disk, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
@@ -48,7 +49,7 @@ pub struct Drive {
     /// Its name in libvirt, such as `vda`.
     pub target: String,
     /// Its bus.
-    pub bus: String,
+    pub bus: DiskBus,
     /// The address of a VirtIO disk.
     pub address: Option<PciAddress>,
     /// Its place in the boot order.
@@ -163,7 +164,8 @@ impl Domain {
     pub fn running_spec(&self, spec: &VmSpec) -> VmSpec {
         let Platform { memory, cores, cpu, .. } = self.platform.clone();
         // libvirt has replaced host-model with a model and a list of features.
-        let cpu = if spec.platform.cpu == "host-model" { spec.platform.cpu.clone() } else { cpu };
+        let cpu =
+            if spec.platform.cpu == CpuModel::HostModel { spec.platform.cpu.clone() } else { cpu };
         let mut disks = spec.disks.clone();
         for disk in &mut disks {
             disk.is_detached = !self.uses(disk);
@@ -196,8 +198,8 @@ impl Domain {
             ("boot".to_owned(), self.boot(spec).join(",")),
         ]);
         // libvirt replaces host-model with a model when the domain starts.
-        if spec.platform.cpu != "host-model" {
-            items.insert("cpu".to_owned(), platform.cpu.clone());
+        if spec.platform.cpu != CpuModel::HostModel {
+            items.insert("cpu".to_owned(), platform.cpu.to_string());
         }
 
         if let Some(cd) = &self.cd
@@ -259,14 +261,14 @@ fn parse_platform(root: Node<'_, '_>) -> Platform {
 
     let memory_kib: u64 = number(root, "memory").unwrap_or(0);
     let cpu = match value(root, "cpu@mode") {
-        Some("host-passthrough") => "host",
-        Some("host-model") => "host-model",
-        _ => value(root, "cpu/model").unwrap_or("qemu64"),
+        Some("host-passthrough") => CpuModel::Host,
+        Some("host-model") => CpuModel::HostModel,
+        _ => value(root, "cpu/model").unwrap_or("qemu64").into(),
     };
     Platform {
         memory: ByteSize(memory_kib.saturating_mul(1024)),
         cores: number(root, "vcpu").unwrap_or(1),
-        cpu: cpu.to_owned(),
+        cpu,
         machine: text(root, "os/type@machine").unwrap_or_default(),
         kvm: has_value("@type", "kvm"),
         os: if has_value("clock@offset", "localtime") { OsType::Windows } else { OsType::Linux },
@@ -301,7 +303,7 @@ fn parse_drive(node: Node<'_, '_>) -> Drive {
         path: source(node).unwrap_or_default(),
         format: if is_qcow2 { ImageFormat::Qcow2 } else { ImageFormat::Raw },
         target: text(node, "target@dev").unwrap_or_default(),
-        bus: text(node, "target@bus").unwrap_or_default(),
+        bus: value(node, "target@bus").unwrap_or_default().into(),
         address: parse_pci_address(node),
         boot_order: number(node, "boot@order"),
     }
@@ -321,7 +323,7 @@ fn parse_port(node: Node<'_, '_>, position: u8) -> Port {
         tag: tag.parse().ok(),
         mac: text(node, "mac@address").unwrap_or_default(),
         mtu: number(node, "mtu@size"),
-        model: text(node, "model@type").unwrap_or_default(),
+        model: value(node, "model@type").unwrap_or_default().into(),
         address: parse_pci_address(node),
     };
     Port { nic, tap: text(node, "target@dev"), boot_order: number(node, "boot@order") }

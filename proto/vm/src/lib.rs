@@ -11,6 +11,7 @@ pub mod domain;
 pub mod format;
 pub mod image_header;
 pub mod migration;
+pub mod models;
 pub mod mounts;
 mod obstacles;
 mod paths;

@@ -2,6 +2,7 @@
 
 use roxmltree::Node;
 
+use crate::models::DiskBus;
 use crate::render::SEED_ALIAS;
 use crate::xml::{select, value};
 
@@ -126,7 +127,7 @@ fn check_drives(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
             continue;
         }
         if let Some(bus) = value(disk, "target@bus")
-            && !list_contains("virtio,sata,scsi", bus)
+            && !DiskBus::from(bus).is_supported()
         {
             obstacles.push(format!("<disk>[{},bus={bus}]", name(disk)));
         }

@@ -2,6 +2,7 @@
 
 use peerage_guest::vm::{Firmware, OsType};
 
+use crate::models::{CpuModel, DiskBus};
 use crate::spec::{CDROM, Disk, FileRef, FirmwareFile, Nic, PciAddress, Platform, VmSpec};
 use crate::storage::DiskSource;
 use crate::xml::{Element, element};
@@ -95,7 +96,7 @@ fn devices(spec: &VmSpec, seed_path: &str) -> Element {
         devices.push(interface(nic).children(boot_order(spec, &nic.name())));
     }
 
-    let has_scsi = spec.attached_disks().any(|disk| disk.bus == "scsi");
+    let has_scsi = spec.attached_disks().any(|disk| disk.bus == DiskBus::Scsi);
     element("devices")
         .children(devices)
         .markup_if(has_scsi, SCSI_CONTROLLER)
@@ -104,8 +105,13 @@ fn devices(spec: &VmSpec, seed_path: &str) -> Element {
 }
 
 /// Returns the XML that changes the medium in the drive of a running VM.
-pub fn medium_xml(file: Option<&FileRef>, target: &str, bus: &str, order: Option<u32>) -> String {
-    cd_drive(file, target, bus)
+pub fn medium_xml(
+    file: Option<&FileRef>,
+    target: &str,
+    bus: &DiskBus,
+    order: Option<u32>,
+) -> String {
+    cd_drive(file, target, bus.as_str())
         .children(order.map(|order| element("boot").set("order", order)))
         .to_string()
 }
@@ -148,11 +154,11 @@ fn flash(name: &'static str, file: &FirmwareFile) -> Element {
 }
 
 fn cpu(platform: &Platform) -> Element {
-    let cpu = match platform.cpu.as_str() {
-        "host" => element("cpu").set("mode", "host-passthrough"),
-        "host-model" => element("cpu").set("mode", "host-model"),
+    let cpu = match &platform.cpu {
+        CpuModel::Host => element("cpu").set("mode", "host-passthrough"),
+        CpuModel::HostModel => element("cpu").set("mode", "host-model"),
         // The host's list of usable models was checked, which is more exact than libvirt's check.
-        model => element("cpu")
+        CpuModel::Named(model) => element("cpu")
             .set("mode", "custom")
             .set("check", "none")
             .child(element("model").set("fallback", "forbid").text(model)),
@@ -184,7 +190,7 @@ fn hard_disk(disk: &Disk) -> Element {
     let disk_address = match disk.address {
         Some(pci_address) => Some(address(pci_address)),
         // libvirt would put the eighth SCSI disk on a second controller, of another model.
-        None if disk.bus == "scsi" => {
+        None if disk.bus == DiskBus::Scsi => {
             Some(element("address").set("type", "drive").set("unit", disk.index))
         }
         None => None,

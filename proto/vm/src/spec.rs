@@ -8,12 +8,10 @@ use peerage_guest::vm::{
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
+use crate::models::{CpuModel, DiskBus, NicModel};
 
 /// The name of the CD drive in a boot order.
 pub const CDROM: &str = "cdrom";
-
-/// The buses that a disk can be on.
-pub(crate) const DISK_BUSES: [&str; 3] = ["virtio", "sata", "scsi"];
 
 /// The formats that a flash image can have.
 const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
@@ -62,8 +60,8 @@ pub struct Platform {
     pub memory: ByteSize,
     /// The number of cores.
     pub cores: u32,
-    /// A CPU model, `host` or `host-model`.
-    pub cpu: String,
+    /// The CPU model.
+    pub cpu: CpuModel,
     /// The machine type, with its version.
     pub machine: String,
     /// Whether it uses KVM.
@@ -168,8 +166,8 @@ pub struct Disk {
     pub instance: Option<u32>,
     /// Its data.
     pub chain: Chain,
-    /// `virtio`, `sata` or `scsi`.
-    pub bus: String,
+    /// Its bus.
+    pub bus: DiskBus,
     /// The address of a VirtIO disk.
     pub address: Option<PciAddress>,
     /// Whether it bypasses the host's page cache, which not every file system allows.
@@ -194,7 +192,7 @@ pub struct Nic {
     /// Its MTU.
     pub mtu: Option<u32>,
     /// QEMU's model.
-    pub model: String,
+    pub model: NicModel,
     /// Its address, from which Linux derives the name of the interface.
     pub address: Option<PciAddress>,
 }
@@ -331,7 +329,8 @@ impl Disk {
 
     /// Returns its name in libvirt, such as `vda`. The CD drive is `sda`.
     pub fn target(&self) -> String {
-        let (prefix, first_letter) = if self.bus == "virtio" { ("vd", b'a') } else { ("sd", b'b') };
+        let (prefix, first_letter) =
+            if self.bus == DiskBus::Virtio { ("vd", b'a') } else { ("sd", b'b') };
         format!("{prefix}{}", char::from(first_letter + self.index))
     }
 
@@ -393,7 +392,7 @@ impl VmSpec {
             running: false,
             memory,
             cores,
-            cpu,
+            cpu: cpu.to_string(),
             machine,
             kvm,
             os,

@@ -38,6 +38,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/vm/src/backup/manifest.rs"),
     include_str!("../../../../proto/vm/src/capabilities.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
+    include_str!("../../../../proto/vm/src/models.rs"),
     include_str!("../../../../proto/vm/src/spec.rs"),
 ];
 

@@ -14,8 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, ImageFile, NICS_MAX, PlanHost};
 use crate::spec::{
-    Chain, DEFAULT_MTU, DISK_BUSES, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS, VmSpec,
-    Volume,
+    Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS, VmSpec, Volume,
 };
 use crate::storage::Allocation;
 use crate::{Result, fail};
@@ -139,9 +138,6 @@ fn format_version(version: u64) -> String {
     format!("{}.{}.{}", version / 1_000_000, version / 1000 % 1000, version % 1000)
 }
 
-/// The CPU models that stand for the CPU of the host.
-const HOST_CPUS: [&str; 2] = ["host", "host-model"];
-
 /// Which hardware of a VM a spec describes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hardware {
@@ -203,7 +199,7 @@ impl Planner<'_> {
 
     /// Refuses the hardware that ties a VM to its source.
     fn check_portability(&mut self, spec: &VmSpec) {
-        if self.is_live() && HOST_CPUS.contains(&spec.platform.cpu.as_str()) {
+        if self.is_live() && spec.platform.cpu.depends_on_host() {
             let check = CheckKind::Cpu.failed(
                 "the VM uses the source's own CPU, whose features the target may lack: migrate it \
                  while it is stopped, or give it a named model with `peerage guest set --cpu`",
@@ -260,12 +256,12 @@ impl Planner<'_> {
             );
         }
 
-        let is_host_cpu = HOST_CPUS.contains(&cpu.as_str());
+        let is_host_cpu = cpu.depends_on_host();
         if is_host_cpu && self.is_live() {
             // `check_portability` reports it.
             return Ok(());
         }
-        if !is_host_cpu && !capabilities.cpus.contains(cpu) {
+        if !is_host_cpu && !capabilities.can_run(cpu) {
             fail!(
                 Refused,
                 "the target cannot run the CPU model {cpu}: choose an older one with `peerage \
@@ -357,7 +353,7 @@ impl Planner<'_> {
         let is_valid = nic.index < NICS_MAX
             && mac(&nic.mac).is_some()
             && nic.tag.is_none_or(|tag| VLAN_TAGS.contains(&tag))
-            && is_plain_path(&nic.model);
+            && is_plain_path(nic.model.as_str());
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
@@ -434,7 +430,7 @@ impl Planner<'_> {
         let name = disk.name();
         let is_valid = disk.index < DISKS_MAX
             && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
-            && DISK_BUSES.contains(&disk.bus.as_str());
+            && disk.bus.is_supported();
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }

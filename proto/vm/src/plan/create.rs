@@ -4,6 +4,7 @@ use peerage_guest::vm::{ByteSize, CloudInitOptions, Firmware, OsType, VmId, VmNa
 
 use super::draft::{DiskContent, Draft, EMULATION_WARNING, Plan, PlanHost};
 use crate::capabilities::Capabilities;
+use crate::models::CpuModel;
 use crate::spec::{CDROM, Platform, VmSpec};
 use crate::{Result, fail};
 
@@ -94,13 +95,13 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn default_cpu(capabilities: &Capabilities) -> String {
-    for model in DEFAULT_CPUS {
-        if capabilities.cpus.iter().any(|usable| usable == model) {
-            return model.to_owned();
+pub(super) fn default_cpu(capabilities: &Capabilities) -> CpuModel {
+    for model in DEFAULT_CPUS.map(CpuModel::from) {
+        if capabilities.can_run(&model) {
+            return model;
         }
     }
-    "qemu64".to_owned()
+    CpuModel::from("qemu64")
 }
 
 /// The default hardware for an operating system.

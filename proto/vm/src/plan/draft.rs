@@ -10,6 +10,7 @@ use peerage_model::guests::mac;
 
 use crate::capabilities::{Capabilities, Limits};
 use crate::cloud_init::CloudInit;
+use crate::models::{DiskBus, NicModel};
 use crate::spec::{
     Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VLAN_TAGS, VmSpec,
     Volume,
@@ -186,7 +187,7 @@ impl<'h> Draft<'h> {
                 usable.join(", ")
             );
         };
-        self.spec.platform.cpu.clone_from(model);
+        self.spec.platform.cpu = model.as_str().into();
         Ok(())
     }
 
@@ -268,10 +269,11 @@ impl<'h> Draft<'h> {
         let bus = match self.spec.disks.first() {
             // The guest has a driver for the bus of its first disk.
             Some(first_disk) => first_disk.bus.clone(),
-            None if is_windows => "sata".to_owned(),
-            None => "virtio".to_owned(),
+            None if is_windows => DiskBus::Sata,
+            None => DiskBus::Virtio,
         };
-        let address = if bus == "virtio" { self.free_address(NICS_MAX + index) } else { None };
+        let address =
+            if bus == DiskBus::Virtio { self.free_address(NICS_MAX + index) } else { None };
         self.spec.disks.push(Disk {
             index,
             instance: Some(self.host.random() as u32),
@@ -374,7 +376,7 @@ impl<'h> Draft<'h> {
             tag: None,
             mac: self.new_mac(),
             mtu: None,
-            model: if is_windows { "e1000e" } else { "virtio" }.to_owned(),
+            model: if is_windows { NicModel::E1000e } else { NicModel::Virtio },
             address: self.free_address(index),
         };
         self.connect_nic(nic, options)
@@ -401,7 +403,7 @@ impl<'h> Draft<'h> {
             _ => fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"),
         };
 
-        if mtu < DEFAULT_MTU && nic.model != "virtio" {
+        if mtu < DEFAULT_MTU && nic.model != NicModel::Virtio {
             self.warnings.push(format!(
                 "set the MTU of net{} to {mtu} inside the guest, because \
                 only a VirtIO card passes it on",

@@ -11,8 +11,9 @@ use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
 use super::create::default_cpu;
 use super::draft::{DISKS_MAX, DiskContent, Draft, NICS_MAX, Plan, PlanHost};
 use crate::cloud_init::CloudInit;
+use crate::models::CpuModel;
 use crate::paths::{is_firmware_path, is_plain_path};
-use crate::spec::{Chain, DISK_BUSES, Disk, Nic, VmSpec};
+use crate::spec::{Chain, Disk, Nic, VmSpec};
 use crate::{Result, fail};
 
 /// A backup, as far as the plan needs it.
@@ -137,9 +138,9 @@ fn check_devices(source: &RestoreSource<'_>) -> Result<()> {
     let VmSpec { disks, nics, .. } = source.spec;
     let disks_match_files = disks.iter().map(|disk| &disk.index).eq(source.chains.keys());
     let are_disks_valid =
-        disks.iter().all(|disk| disk.index < DISKS_MAX && DISK_BUSES.contains(&disk.bus.as_str()));
+        disks.iter().all(|disk| disk.index < DISKS_MAX && disk.bus.is_supported());
     let are_nics_valid = nics.is_sorted_by(|a, b| a.index < b.index)
-        && nics.iter().all(|nic| nic.index < NICS_MAX && is_plain_path(&nic.model));
+        && nics.iter().all(|nic| nic.index < NICS_MAX && is_plain_path(nic.model.as_str()));
     if !(disks_match_files && are_disks_valid && are_nics_valid) {
         fail!(Refused, "the backup has devices that peerage does not support");
     }
@@ -181,7 +182,7 @@ fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
     draft.set_cores(saved.cores.min(limits.cores))?;
     let platform = &mut draft.spec.platform;
     platform.kvm &= capabilities.kvm;
-    if saved.cpu != "host-model" && !capabilities.cpus.contains(&saved.cpu) {
+    if saved.cpu != CpuModel::HostModel && !capabilities.can_run(&saved.cpu) {
         platform.cpu = default_cpu(capabilities);
     }
     if !capabilities.machines.contains(&saved.machine) {
@@ -200,7 +201,7 @@ fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
         ("memory", saved.memory.aligned().to_string(), platform.memory.to_string()),
         ("cores", saved.cores.to_string(), platform.cores.to_string()),
         ("kvm", saved.kvm.to_string(), platform.kvm.to_string()),
-        ("cpu", saved.cpu, platform.cpu.clone()),
+        ("cpu", saved.cpu.to_string(), platform.cpu.to_string()),
         ("machine", saved.machine, platform.machine.clone()),
     ];
     for (item, old, new) in items {

@@ -184,7 +184,7 @@ fn restored_vm_has_its_own_identity_and_fits_a_smaller_host() {
     );
     assert!(!spec.onboot && spec.cd.is_none() && !spec.platform.kvm);
     assert_eq!(
-        (spec.platform.memory, &*spec.platform.cpu, &*spec.platform.machine),
+        (spec.platform.memory, spec.platform.cpu.as_str(), &*spec.platform.machine),
         (ByteSize::gib(8), "Nehalem", "pc-q35-7.2")
     );
     assert_eq!(warnings.iter().filter(|warning| warning.contains("cannot provide")).count(), 4);

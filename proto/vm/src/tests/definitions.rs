@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::fixtures::{TestHost, assert_refused, domain};
 use crate::domain::Domain;
+use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::mounts::Mount;
 use crate::render::domain_xml;
 use crate::xml::{parse, select, value};
@@ -144,4 +145,18 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
         ["/mnt/ab/x", "/x"].map(|path| Mount::containing(table, path).unwrap().is_remote()),
         [true, false]
     );
+}
+
+#[test]
+fn any_name_of_a_model_or_bus_is_stored_unchanged() {
+    let known = ["host", "host-model", "virtio", "sata", "scsi", "e1000e"];
+    for name in known.into_iter().chain(["Westmere", "Host", "ide", "rtl8139", "other", ""]) {
+        let stored = json!([name, name, name]);
+        let read: (CpuModel, DiskBus, NicModel) = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(read, (name.into(), name.into(), name.into()));
+        assert_eq!(json!(read), stored);
+
+        let (cpu, bus, card) = read;
+        assert_eq!([cpu.as_str(), bus.as_str(), card.as_str()], [name; 3]);
+    }
 }
