@@ -9,6 +9,7 @@ pub mod capabilities;
 pub mod cloud_init;
 pub mod domain;
 pub mod format;
+mod hardware;
 pub mod image_header;
 pub mod migration;
 pub mod models;

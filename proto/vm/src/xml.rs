@@ -32,6 +32,14 @@ pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
     }
 }
 
+pub(crate) fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
+    value(node, path).map(str::to_owned)
+}
+
+pub(crate) fn number<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
+    value(node, path)?.parse().ok()
+}
+
 /// An element under construction. Names are constants, and every value is escaped.
 pub(crate) struct Element {
     name: &'static str,

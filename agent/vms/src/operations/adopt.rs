@@ -221,15 +221,7 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
     worker.driver(&chain.volume).check_locks()?;
 
     let is_direct = worker.driver(&chain.volume).allows_direct_io();
-    disks.push(Disk {
-        index,
-        instance,
-        chain,
-        bus: drive.bus.clone(),
-        address: drive.address,
-        is_direct,
-        is_detached: false,
-    });
+    disks.push(Disk { instance, is_direct, ..drive.to_disk(index, chain) });
     Ok(())
 }
 

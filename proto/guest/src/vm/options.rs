@@ -53,6 +53,16 @@ pub enum OsType {
     Windows,
 }
 
+impl OsType {
+    /// Returns the size of a new disk for which none is given.
+    pub fn default_disk_size(self) -> ByteSize {
+        match self {
+            Self::Linux => ByteSize::gib(32),
+            Self::Windows => ByteSize::gib(64),
+        }
+    }
+}
+
 /// The firmware of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

@@ -276,15 +276,7 @@ impl Planner<'_> {
     fn localize_machine(&mut self, id: &VmId, platform: &mut Platform) -> Result<()> {
         let capabilities = self.host.plan_host().capabilities();
         let machine = platform.machine.clone();
-        if !capabilities.machines.contains(&machine) {
-            fail!(
-                Refused,
-                "the target's QEMU does not have the machine type {machine}: upgrade it"
-            );
-        }
-        if platform.tpm && !capabilities.tpm {
-            fail!(Refused, "the target cannot emulate a TPM: install the package swtpm-tools");
-        }
+        platform.check_migration_target(capabilities)?;
 
         if platform.firmware == Firmware::Bios {
             platform.clear_firmware_files();
@@ -353,7 +345,7 @@ impl Planner<'_> {
         let is_valid = nic.index < NICS_MAX
             && mac(&nic.mac).is_some()
             && nic.tag.is_none_or(|tag| VLAN_TAGS.contains(&tag))
-            && is_plain_path(nic.model.as_str());
+            && nic.has_valid_settings();
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
@@ -430,7 +422,7 @@ impl Planner<'_> {
         let name = disk.name();
         let is_valid = disk.index < DISKS_MAX
             && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
-            && disk.bus.is_supported();
+            && disk.has_valid_settings();
         if !is_valid {
             fail!(Refused, "{name} has settings that the target does not accept");
         }

@@ -20,16 +20,7 @@ pub fn plan_change(
     changes: &VmChanges,
 ) -> Result<Plan> {
     let mut draft = Draft::new(host, spec.clone());
-    if let Some(memory) = changes.memory {
-        draft.set_memory(memory)?;
-    }
-    if let Some(cores) = changes.cores {
-        draft.set_cores(cores)?;
-    }
-    if let Some(cpu) = &changes.cpu {
-        draft.set_cpu(cpu)?;
-    }
-
+    draft.spec.platform.change(changes, host.capabilities(), host.limits())?;
     change_disks(&mut draft, spec, live, changes)?;
     change_nics(&mut draft, changes)?;
     if let Some(iso) = &changes.iso {

@@ -41,8 +41,7 @@ pub fn plan_clone(
         ..source.clone()
     };
     let mut draft = Draft::new(host, spec);
-    draft.set_memory(source.platform.memory)?;
-    draft.set_cores(source.platform.cores)?;
+    draft.spec.platform.prepare_clone(host.limits())?;
     if source.platform.firmware != Firmware::Bios {
         draft.assign_nvram();
     }
@@ -58,7 +57,8 @@ pub fn plan_clone(
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
     for nic in &source.nics {
-        let connection = NicOptions { network: nic.network.clone(), tag: nic.tag, mac: None };
+        let connection =
+            NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
         let nic = Nic { mac: draft.new_mac(), ..nic.clone() };
         draft.connect_nic(nic, &connection)?;
     }

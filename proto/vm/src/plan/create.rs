@@ -1,16 +1,10 @@
 //! Plans a new VM from the user's options, and the defaults for its operating system.
 
-use peerage_guest::vm::{ByteSize, CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
+use peerage_guest::vm::{CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
 use super::draft::{DiskContent, Draft, EMULATION_WARNING, Plan, PlanHost};
-use crate::capabilities::Capabilities;
-use crate::models::CpuModel;
 use crate::spec::{CDROM, Platform, VmSpec};
 use crate::{Result, fail};
-
-/// The default CPU models, of which the first usable one is taken. They run on Intel and on AMD, so
-/// a VM can move between hosts, and they have the x86-64-v2 level that current guests need.
-const DEFAULT_CPUS: [&str; 2] = ["Westmere", "Nehalem"];
 
 /// Plans a VM.
 ///
@@ -22,7 +16,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         name: name.to_string(),
         title: None,
         description: None,
-        platform: default_platform(host, options)?,
+        platform: Platform::new(options, host.capabilities(), host.limits())?,
         disks: Vec::new(),
         nics: Vec::new(),
         cd: None,
@@ -35,11 +29,6 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     };
 
     let mut draft = Draft::new(host, spec);
-    draft.set_memory(options.memory.unwrap_or(draft.spec.platform.memory))?;
-    draft.set_cores(options.cores.unwrap_or(draft.spec.platform.cores))?;
-    if let Some(cpu) = &options.cpu {
-        draft.set_cpu(cpu)?;
-    }
     if draft.spec.platform.firmware != Firmware::Bios {
         draft.assign_nvram();
     }
@@ -93,59 +82,4 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
         draft.add_disk(disk, DiskContent::Empty)?;
     }
     Ok(())
-}
-
-pub(super) fn default_cpu(capabilities: &Capabilities) -> CpuModel {
-    for model in DEFAULT_CPUS.map(CpuModel::from) {
-        if capabilities.can_run(&model) {
-            return model;
-        }
-    }
-    CpuModel::from("qemu64")
-}
-
-/// The default hardware for an operating system.
-struct Preset {
-    memory: ByteSize,
-    cores: u32,
-    firmware: Firmware,
-    tpm: bool,
-}
-
-fn default_platform(host: &dyn PlanHost, options: &VmOptions) -> Result<Platform> {
-    let capabilities = host.capabilities();
-    let limits = host.limits();
-    let preset = match options.os {
-        OsType::Linux => {
-            Preset { memory: ByteSize::gib(2), cores: 1, firmware: Firmware::Bios, tpm: false }
-        }
-        OsType::Windows => {
-            Preset { memory: ByteSize::gib(4), cores: 2, firmware: Firmware::UefiSecure, tpm: true }
-        }
-    };
-
-    let firmware = options.firmware.unwrap_or(preset.firmware);
-    if firmware != Firmware::Bios && !capabilities.uefi {
-        fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
-    }
-    if preset.tpm && !capabilities.tpm {
-        fail!(
-            Refused,
-            "this node cannot emulate a TPM: install the package swtpm-tools, and restart libvirt"
-        );
-    }
-
-    Ok(Platform {
-        memory: preset.memory.min(limits.memory),
-        cores: preset.cores.min(limits.cores),
-        cpu: default_cpu(capabilities),
-        machine: capabilities.machine.clone(),
-        kvm: capabilities.kvm,
-        os: options.os,
-        firmware,
-        nvram: None,
-        loader: None,
-        nvram_template: None,
-        tpm: preset.tpm,
-    })
 }

@@ -3,17 +3,15 @@
 use std::ops::Range;
 
 use peerage_guest::vm::{
-    ByteSize, CloudInitOptions, DiskOptions, ImageFormat, ImageRef, NicOptions, OsType, VmId,
-    VmName,
+    ByteSize, CloudInitOptions, DiskOptions, ImageFormat, ImageRef, NicOptions, VmId, VmName,
 };
-use peerage_model::guests::mac;
 
 use crate::capabilities::{Capabilities, Limits};
 use crate::cloud_init::CloudInit;
+use crate::hardware::nic::is_usable_prefix;
 use crate::models::{DiskBus, NicModel};
 use crate::spec::{
-    Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VLAN_TAGS, VmSpec,
-    Volume,
+    Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VmSpec, Volume,
 };
 use crate::storage::{CloneLink, VolumeId};
 use crate::{Result, fail};
@@ -30,7 +28,6 @@ pub const EMULATION_WARNING: &str =
 /// The slots of the root bus for cards, and then for disks. The chipset uses none of them.
 const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
 
-const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 const BASES_MAX: usize = 8;
 
 const MAC_BYTES: usize = 6;
@@ -144,53 +141,6 @@ impl<'h> Draft<'h> {
         Ok(Plan { spec, fills, warnings })
     }
 
-    pub(super) fn set_memory(&mut self, memory: ByteSize) -> Result<()> {
-        let memory = memory.aligned();
-        let limit = self.host.limits().memory;
-        if !(MEMORY_MIN..=limit).contains(&memory) {
-            fail!(
-                Invalid,
-                "the memory must be between {MEMORY_MIN} and {limit} on this node, and is {memory}"
-            );
-        }
-        self.spec.platform.memory = memory;
-        Ok(())
-    }
-
-    pub(super) fn set_cores(&mut self, cores: u32) -> Result<()> {
-        let limit = self.host.limits().cores;
-        if !(1..=limit).contains(&cores) {
-            fail!(
-                Invalid,
-                "the number of cores must be between 1 and {limit} on this node, and is {cores}"
-            );
-        }
-        self.spec.platform.cores = cores;
-        Ok(())
-    }
-
-    /// Sets the CPU model. Also accepts Proxmox VE's names for the levels of x86-64.
-    pub(super) fn set_cpu(&mut self, name: &str) -> Result<()> {
-        let model = match name.to_ascii_lowercase().as_str() {
-            "x86-64-v2" => "Nehalem",
-            "x86-64-v2-aes" => "Westmere",
-            _ => name,
-        };
-        if model == "host" && !self.spec.platform.kvm {
-            fail!(Invalid, "the CPU model host needs KVM, and this VM is emulated");
-        }
-        let usable = &self.host.capabilities().cpus;
-        let Some(model) = usable.iter().find(|cpu| cpu.eq_ignore_ascii_case(model)) else {
-            fail!(
-                Invalid,
-                "this node cannot run the CPU model {name:?}; it can run: {}",
-                usable.join(", ")
-            );
-        };
-        self.spec.platform.cpu = model.as_str().into();
-        Ok(())
-    }
-
     /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
     pub(super) fn assign_nvram(&mut self) {
         let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
@@ -248,15 +198,33 @@ impl<'h> Draft<'h> {
         content: DiskContent<'_>,
     ) -> Result<()> {
         let index = self.free_disk_index()?;
-        let is_windows = self.spec.platform.os == OsType::Windows;
+        let vm = self.spec.clone();
+        let mut disk = Disk::new(&vm, index, options, |storage, size| {
+            let size = self.new_disk_size(size, content)?;
+            self.new_chain(index, storage, size, content)
+        })?;
 
+        disk.instance = Some(self.host.random() as u32);
+        if disk.bus == DiskBus::Virtio {
+            disk.address = self.free_address(NICS_MAX + index);
+        }
+        self.spec.disks.push(disk);
+        Ok(())
+    }
+
+    /// Returns the requested or the default size of a new disk, which must hold its content.
+    fn new_disk_size(
+        &self,
+        requested: Option<ByteSize>,
+        content: DiskContent<'_>,
+    ) -> Result<ByteSize> {
         let min_size = match content {
             DiskContent::Empty => ByteSize(0),
             DiskContent::CopyOf(source) | DiskContent::LinkedTo(source) => source.size.aligned(),
         };
-        let default_gib = if is_windows { 64 } else { 32 };
-        let default_size = ByteSize::gib(default_gib).min(self.host.limits().disk).max(min_size);
-        let size = options.size.unwrap_or(default_size).aligned();
+        let default_size =
+            self.spec.platform.os.default_disk_size().min(self.host.limits().disk).max(min_size);
+        let size = requested.unwrap_or(default_size).aligned();
         if size < min_size {
             fail!(
                 Invalid,
@@ -264,26 +232,7 @@ impl<'h> Draft<'h> {
                 least = min_size
             );
         }
-        let chain = self.new_chain(index, options.storage.as_deref(), size, content)?;
-
-        let bus = match self.spec.disks.first() {
-            // The guest has a driver for the bus of its first disk.
-            Some(first_disk) => first_disk.bus.clone(),
-            None if is_windows => DiskBus::Sata,
-            None => DiskBus::Virtio,
-        };
-        let address =
-            if bus == DiskBus::Virtio { self.free_address(NICS_MAX + index) } else { None };
-        self.spec.disks.push(Disk {
-            index,
-            instance: Some(self.host.random() as u32),
-            chain,
-            bus,
-            address,
-            is_direct: true,
-            is_detached: false,
-        });
-        Ok(())
+        Ok(size)
     }
 
     /// Adds an existing disk as detached, and returns its name. The disk gets a new name if its
@@ -368,40 +317,22 @@ impl<'h> Draft<'h> {
         let Some(index) = (0..NICS_MAX).find(|&index| !self.has_nic(index)) else {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
-        let is_windows = self.spec.platform.os == OsType::Windows;
-        let nic = Nic {
-            index,
-            network: String::new(),
-            is_libvirt_network: false,
-            tag: None,
-            mac: self.new_mac(),
-            mtu: None,
-            model: if is_windows { NicModel::E1000e } else { NicModel::Virtio },
-            address: self.free_address(index),
-        };
+        let nic = Nic::new(index, self.spec.platform.os, self.new_mac(), self.free_address(index));
         self.connect_nic(nic, options)
     }
 
     /// Connects a card that is not in the spec, and adds it.
-    pub(super) fn connect_nic(&mut self, nic: Nic, options: &NicOptions) -> Result<()> {
-        let NicOptions { network, tag, mac: requested_mac } = options.clone();
-        let Bridge { mtu, is_vlan_aware } = self.host.bridge(&network)?;
-        if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
-            fail!(Invalid, "a VLAN tag must be between 1 and 4094");
-        }
-        if tag.is_some() && !is_vlan_aware {
+    pub(super) fn connect_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
+        let network = &options.network;
+        let Bridge { mtu, is_vlan_aware } = self.host.bridge(network)?;
+        nic.change(options)?;
+        if nic.tag.is_some() && !is_vlan_aware {
             fail!(
                 Refused,
                 "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
                  use a vnet in a VLAN zone"
             );
         }
-
-        let text = requested_mac.unwrap_or(nic.mac);
-        let mac = match mac(&text) {
-            Some(mac) if is_usable_prefix(&mac) => mac,
-            _ => fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"),
-        };
 
         if mtu < DEFAULT_MTU && nic.model != NicModel::Virtio {
             self.warnings.push(format!(
@@ -410,14 +341,7 @@ impl<'h> Draft<'h> {
                 nic.index
             ));
         }
-        self.spec.nics.push(Nic {
-            network,
-            is_libvirt_network: false,
-            tag,
-            mac,
-            mtu: Some(mtu),
-            ..nic
-        });
+        self.spec.nics.push(Nic { mtu: Some(mtu), ..nic });
         Ok(())
     }
 
@@ -446,13 +370,4 @@ impl<'h> Draft<'h> {
         let slots = SLOTS.skip(position.into()).chain(SLOTS);
         slots.map(|slot| [0, slot, 0]).find(|address| !used.contains(address))
     }
-}
-
-/// Returns whether a MAC address or prefix is unicast, and does not start with `fe`. libvirt gives
-/// the host's side of a card the same address with `fe` as its first byte.
-fn is_usable_prefix(mac: &str) -> bool {
-    let Some(digits) = mac.get(..2) else { return false };
-    let Ok(first_byte) = u8::from_str_radix(digits, 16) else { return false };
-    let is_unicast = first_byte & 1 == 0;
-    is_unicast && first_byte != 0xfe
 }

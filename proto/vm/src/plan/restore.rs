@@ -8,11 +8,9 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
 
-use super::create::default_cpu;
 use super::draft::{DISKS_MAX, DiskContent, Draft, NICS_MAX, Plan, PlanHost};
 use crate::cloud_init::CloudInit;
-use crate::models::CpuModel;
-use crate::paths::{is_firmware_path, is_plain_path};
+use crate::paths::is_firmware_path;
 use crate::spec::{Chain, Disk, Nic, VmSpec};
 use crate::{Result, fail};
 
@@ -52,7 +50,8 @@ pub fn plan_restore(
         host,
         VmSpec { platform, boot, disks: Vec::new(), nics: Vec::new(), ..identity },
     );
-    fit_platform(&mut draft)?;
+    let replacements = draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
+    draft.warnings.extend(replacements);
     fit_firmware(&mut draft, source, current)?;
 
     let current_disks: &[Disk] = match current {
@@ -138,9 +137,9 @@ fn check_devices(source: &RestoreSource<'_>) -> Result<()> {
     let VmSpec { disks, nics, .. } = source.spec;
     let disks_match_files = disks.iter().map(|disk| &disk.index).eq(source.chains.keys());
     let are_disks_valid =
-        disks.iter().all(|disk| disk.index < DISKS_MAX && disk.bus.is_supported());
+        disks.iter().all(|disk| disk.index < DISKS_MAX && disk.has_valid_settings());
     let are_nics_valid = nics.is_sorted_by(|a, b| a.index < b.index)
-        && nics.iter().all(|nic| nic.index < NICS_MAX && is_plain_path(nic.model.as_str()));
+        && nics.iter().all(|nic| nic.index < NICS_MAX && nic.has_valid_settings());
     if !(disks_match_files && are_disks_valid && are_nics_valid) {
         fail!(Refused, "the backup has devices that peerage does not support");
     }
@@ -164,54 +163,6 @@ fn new_identity(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -
         saved.cloud_init.clone().map(CloudInit::restored)
     };
     Ok(VmSpec { id, name, cd: None, onboot: false, protection: false, cloud_init, ..saved.clone() })
-}
-
-/// Reduces or replaces the hardware that this host cannot provide, and warns of each change.
-fn fit_platform(draft: &mut Draft<'_>) -> Result<()> {
-    let capabilities = draft.host.capabilities();
-    let limits = draft.host.limits();
-    let saved = draft.spec.platform.clone();
-    if saved.tpm && !capabilities.tpm {
-        fail!(
-            Refused,
-            "this node cannot emulate a TPM: install the package swtpm-tools, and restart libvirt"
-        );
-    }
-
-    draft.set_memory(saved.memory.min(limits.memory))?;
-    draft.set_cores(saved.cores.min(limits.cores))?;
-    let platform = &mut draft.spec.platform;
-    platform.kvm &= capabilities.kvm;
-    if saved.cpu != CpuModel::HostModel && !capabilities.can_run(&saved.cpu) {
-        platform.cpu = default_cpu(capabilities);
-    }
-    if !capabilities.machines.contains(&saved.machine) {
-        // The addresses of the devices fit only their own chipset.
-        if !saved.machine.contains("q35") {
-            fail!(
-                Refused,
-                "the target's QEMU does not have the machine type {machine}: upgrade it",
-                machine = saved.machine
-            );
-        }
-        platform.machine.clone_from(&capabilities.machine);
-    }
-
-    let items = [
-        ("memory", saved.memory.aligned().to_string(), platform.memory.to_string()),
-        ("cores", saved.cores.to_string(), platform.cores.to_string()),
-        ("kvm", saved.kvm.to_string(), platform.kvm.to_string()),
-        ("cpu", saved.cpu.to_string(), platform.cpu.to_string()),
-        ("machine", saved.machine, platform.machine.clone()),
-    ];
-    for (item, old, new) in items {
-        if old != new {
-            draft.warnings.push(format!(
-                "this node cannot provide the backup's {item}={old}, so the VM gets {new}"
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Keeps the backup's firmware build if the host has it. Otherwise the plan has no loader, and does
@@ -290,7 +241,11 @@ fn connect_nic(
     }
 
     // A VM that is restored in place keeps the MAC addresses of the backup.
-    let mac = if current.is_none() { Some(draft.new_mac()) } else { None };
+    let mut restored = nic.clone();
+    if current.is_none() {
+        restored.mac = draft.new_mac();
+    }
+
     if let Some(network) = options.network.clone() {
         if let Some(tag) = nic.tag {
             draft.warnings.push(format!(
@@ -298,11 +253,12 @@ fn connect_nic(
                 nic.name()
             ));
         }
-        return draft.connect_nic(nic.clone(), &NicOptions { network, tag: None, mac });
+        return draft.connect_nic(restored, &NicOptions { network, ..NicOptions::default() });
     }
 
-    let saved_connection = NicOptions { network: nic.network.clone(), tag: nic.tag, mac };
-    draft.connect_nic(nic.clone(), &saved_connection).map_err(|why| {
+    let saved_connection =
+        NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
+    draft.connect_nic(restored, &saved_connection).map_err(|why| {
         why.kind.error(format_args!("{why}; --net connects the VM to another network, or to none"))
     })
 }

@@ -1,0 +1,10 @@
+//! What each operation does with the fields of a VM's platform, disks and network cards.
+//!
+//! The planners and the parser of domains call these functions, and otherwise copy a platform, a
+//! disk or a card as a whole. So a new field survives a clone, a restore, a rollback and a
+//! migration unless a function here changes it.
+
+mod address;
+pub(crate) mod disk;
+pub(crate) mod nic;
+mod platform;

@@ -1,0 +1,94 @@
+//! The rules for the fields of a [`Nic`].
+
+use peerage_guest::vm::{NicOptions, OsType};
+use peerage_model::guests::mac as normalize_mac;
+use roxmltree::Node;
+
+use super::address::parse_pci_address;
+use crate::models::NicModel;
+use crate::paths::is_plain_path;
+use crate::render::VLAN_MARK;
+use crate::spec::{Nic, PciAddress, VLAN_TAGS};
+use crate::xml::{number, text, value};
+use crate::{Result, fail};
+
+impl Nic {
+    /// Returns a card with the defaults, which is not connected yet.
+    pub(crate) fn new(index: u8, os: OsType, mac: String, address: Option<PciAddress>) -> Self {
+        let model = match os {
+            OsType::Linux => NicModel::Virtio,
+            OsType::Windows => NicModel::E1000e,
+        };
+        Self {
+            index,
+            network: String::new(),
+            is_libvirt_network: false,
+            tag: None,
+            mac,
+            mtu: None,
+            model,
+            address,
+        }
+    }
+
+    /// Applies the options. A clone and a restore give only the network and the tag, so any other
+    /// field must keep its value if it is not given.
+    pub(crate) fn change(&mut self, options: &NicOptions) -> Result<()> {
+        let NicOptions { network, tag, mac } = options;
+        self.network.clone_from(network);
+        self.is_libvirt_network = false;
+
+        if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
+            fail!(Invalid, "a VLAN tag must be between 1 and 4094");
+        }
+        self.tag = *tag;
+
+        let text = mac.as_ref().unwrap_or(&self.mac);
+        self.mac = match normalize_mac(text) {
+            Some(mac) if is_usable_prefix(&mac) => mac,
+            _ => fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"),
+        };
+        Ok(())
+    }
+
+    /// Returns whether a restore or a migration may accept its settings, which can be forged. The
+    /// caller checks its connection.
+    pub(crate) fn has_valid_settings(&self) -> bool {
+        is_plain_path(self.model.as_str())
+    }
+
+    /// Parses an `<interface>`. An alias such as `ua-net1-vlan20` gives the index and the VLAN of
+    /// the card. A card without such an alias gets `position` as its index.
+    pub(crate) fn parse(node: Node<'_, '_>, position: u8) -> Self {
+        let alias = value(node, "alias@name").unwrap_or_default();
+        let suffix = alias.strip_prefix("ua-net").unwrap_or_default();
+        let (index, tag) = suffix.split_once(VLAN_MARK).unwrap_or((suffix, ""));
+        let network = text(node, "source@network");
+        Self {
+            index: index.parse().unwrap_or(position),
+            is_libvirt_network: network.is_some(),
+            network: network.or_else(|| text(node, "source@bridge")).unwrap_or_default(),
+            tag: tag.parse().ok(),
+            mac: text(node, "mac@address").unwrap_or_default(),
+            mtu: number(node, "mtu@size"),
+            model: value(node, "model@type").unwrap_or_default().into(),
+            address: parse_pci_address(node),
+        }
+    }
+
+    /// Returns the text by which pending changes and edits with virsh are found.
+    pub(crate) fn summary(&self) -> String {
+        let tag = self.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
+        let mtu = self.mtu.map(|mtu| format!(",mtu={mtu}")).unwrap_or_default();
+        format!("{}{tag}{mtu},{}={}", self.network, self.model, self.mac)
+    }
+}
+
+/// Returns whether a MAC address or prefix is unicast, and does not start with `fe`. libvirt gives
+/// the host's side of a card the same address with `fe` as its first byte.
+pub(crate) fn is_usable_prefix(mac: &str) -> bool {
+    let Some(digits) = mac.get(..2) else { return false };
+    let Ok(first_byte) = u8::from_str_radix(digits, 16) else { return false };
+    let is_unicast = first_byte & 1 == 0;
+    is_unicast && first_byte != 0xfe
+}
