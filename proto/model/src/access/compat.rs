@@ -196,6 +196,44 @@ impl Verb {
     }
 }
 
+impl Verb {
+    #[doc(hidden)]
+    pub const GUEST_CONSOLE: Self = Privilege::GuestConsole.to_verb();
+    #[doc(hidden)]
+    pub const NODE_SHELL: Self = Privilege::NodeShell.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_CREATE: Self = Privilege::GuestCreate.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_MODIFY: Self = Privilege::GuestModify.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_CLONE: Self = Privilege::GuestClone.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_MIGRATE: Self = Privilege::GuestMigrate.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_SNAPSHOT: Self = Privilege::GuestSnapshot.to_verb();
+    #[doc(hidden)]
+    pub const GUEST_BACKUP: Self = Privilege::GuestBackup.to_verb();
+    #[doc(hidden)]
+    pub const SETTINGS_USE: Self = Privilege::SettingsUse.to_verb();
+    #[doc(hidden)]
+    pub const SETTINGS_IMAGES: Self = Privilege::SettingsImages.to_verb();
+
+    /// Returns the verbs of 0.3.
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = Self> + Clone {
+        PAIRS.into_iter().map(|(_, area, deed)| Self { area, deed })
+    }
+
+    /// Returns the area in the verb's name, which differs from `area` for three verbs.
+    #[doc(hidden)]
+    pub fn named_area(self) -> Area {
+        match self {
+            Self::GUEST_MIGRATE | Self::GUEST_SNAPSHOT | Self::GUEST_BACKUP => Area::Guest,
+            _ => self.area,
+        }
+    }
+}
+
 impl FromStr for Verb {
     type Err = ParsePrivilegeError;
 
