@@ -205,7 +205,8 @@ impl Vm {
         let Some(domain) = &self.defined else { return Ok(None) };
 
         let differences = domain.differences(&self.spec)?;
-        let mut items: Vec<String> = differences.into_iter().map(|change| change.item).collect();
+        let mut items: Vec<String> =
+            differences.into_iter().map(|change| change.item.to_string()).collect();
         items.extend_from_slice(&domain.obstacles);
         if items.is_empty() { Ok(None) } else { Ok(Some(items.join(", "))) }
     }

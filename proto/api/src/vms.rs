@@ -2,8 +2,9 @@
 
 pub use peerage_guest::vm::{
     ByteSize, CloneOptions, CloudInitDetails, CloudInitOptions, DiskDetails, DiskGrowth,
-    DiskOptions, Firmware, ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange,
-    TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions, VmResult,
+    DiskOptions, Firmware, HardwareItem, ImageRef, NicChange, NicDetails, NicOptions, OsType,
+    PendingChange, TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions,
+    VmResult, fields,
 };
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::PendingChange;
+use peerage_guest::vm::{HardwareItem, PendingChange};
 use roxmltree::Node;
 
 use crate::Result;
@@ -135,7 +135,9 @@ impl Domain {
     pub fn differences(&self, spec: &VmSpec) -> Result<Vec<PendingChange>> {
         let current = self.summary(spec);
         let next = Self::parse(&domain_xml(spec, ""))?.summary(spec);
-        let items: BTreeSet<&String> = current.keys().chain(next.keys()).collect();
+        let mut items: Vec<&HardwareItem> = current.keys().chain(next.keys()).collect();
+        items.sort_by_key(|item| item.as_str());
+        items.dedup();
         let changes = items.into_iter().map(|item| PendingChange {
             item: item.clone(),
             current: current.get(item).cloned(),
@@ -165,19 +167,19 @@ impl Domain {
     }
 
     /// Returns each item of the hardware as text, so that two domains can be compared.
-    fn summary(&self, spec: &VmSpec) -> BTreeMap<String, String> {
+    fn summary(&self, spec: &VmSpec) -> BTreeMap<HardwareItem, String> {
         let mut items = self.platform.summary(&spec.platform);
-        items.insert("boot".to_owned(), self.boot(spec).join(","));
+        items.insert(HardwareItem::Boot, self.boot(spec).join(","));
         if let Some(cd) = &self.cd
             && !cd.path.is_empty()
         {
-            items.insert(CDROM.to_owned(), cd.path.clone());
+            items.insert(HardwareItem::Cdrom, cd.path.clone());
         }
         for disk in &self.disks {
-            items.insert(disk_name(spec, disk), disk.summary());
+            items.insert(HardwareItem::Named(disk_name(spec, disk)), disk.summary());
         }
         for port in &self.ports {
-            items.insert(port.nic.name(), port.nic.summary());
+            items.insert(HardwareItem::Named(port.nic.name()), port.nic.summary());
         }
         items
     }

@@ -1,7 +1,5 @@
 //! The spec: everything from which a VM's definition is built. Its JSON is a stored format.
 
-use std::ops::RangeInclusive;
-
 use peerage_guest::vm::{
     ByteSize, DiskDetails, Firmware, ImageFormat, NicDetails, OsType, VmDetails, VmId,
 };
@@ -15,9 +13,6 @@ pub const CDROM: &str = "cdrom";
 
 /// The formats that a flash image can have.
 const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
-
-/// The valid VLAN tags.
-pub(crate) const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
 
 /// The MTU of a card for which none is set.
 pub(crate) const DEFAULT_MTU: u32 = 1500;

@@ -53,6 +53,7 @@ const SKIPPED: &[&str] = &[
     "agent/host/src/log",
     "agent/web/src/i18n",
     "agent/web/src/icons.rs",
+    "proto/guest/src/vm/fields/table.rs",
     "proto/vm/src/render.rs",
 ];
 

@@ -154,7 +154,7 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
     };
 
     let changes = live.differences(&live.running_spec(spec))?;
-    let changed_items: Vec<_> = changes.into_iter().map(|change| change.item).collect();
+    let changed_items: Vec<_> = changes.into_iter().map(|change| change.item.to_string()).collect();
     let differences = changed_items.join(", ");
     if !differences.is_empty() {
         fail!(

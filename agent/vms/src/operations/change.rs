@@ -1,10 +1,10 @@
 //! Changes a VM. Disks grow and CDs change at once, and the rest at its next start.
 
-use peerage_guest::vm::{VmChanges, VmDetails, VmId};
+use peerage_guest::vm::{HardwareItem, VmChanges, VmDetails, VmId};
 use peerage_vm::domain::{Domain, Drive};
 use peerage_vm::plan::{Plan, plan_change};
 use peerage_vm::render::medium_xml;
-use peerage_vm::spec::{CDROM, Disk, FileRef, VmSpec};
+use peerage_vm::spec::{Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
 
@@ -69,7 +69,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         let mut details = plan_details(&plan, live)?;
         if changes_cd {
             // The CD changes at once, so it does not wait for the next start.
-            details.pending.retain(|pending| pending.item != CDROM);
+            details.pending.retain(|pending| pending.item != HardwareItem::Cdrom);
         }
         return Ok(details);
     }

@@ -1,5 +1,7 @@
 //! What users are shown of VMs, images and their hosts. None of it is secret.
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -106,11 +108,78 @@ pub struct CloudInitDetails {
     pub addresses: Vec<String>,
 }
 
+/// A part or an option of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HardwareItem {
+    /// The memory.
+    Memory,
+    /// The number of cores.
+    Cores,
+    /// The CPU model.
+    Cpu,
+    /// The machine type.
+    Machine,
+    /// Whether it uses KVM.
+    Kvm,
+    /// The operating system.
+    Os,
+    /// The firmware.
+    Firmware,
+    /// Whether the firmware is UEFI.
+    Uefi,
+    /// Whether it has a TPM.
+    Tpm,
+    /// Whether its clock shows local time.
+    Localtime,
+    /// The image in the CD drive.
+    Cdrom,
+    /// The boot order.
+    Boot,
+    /// Whether it starts when its host boots.
+    Onboot,
+    /// Whether it is protected from removal.
+    Protection,
+    /// Any other item, such as the device `disk1`, or a field of a newer version.
+    #[serde(untagged)]
+    Named(String),
+}
+
+impl HardwareItem {
+    /// Returns its name in JSON, in tables and in forms.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Memory => "memory",
+            Self::Cores => "cores",
+            Self::Cpu => "cpu",
+            Self::Machine => "machine",
+            Self::Kvm => "kvm",
+            Self::Os => "os",
+            Self::Firmware => "firmware",
+            Self::Uefi => "uefi",
+            Self::Tpm => "tpm",
+            Self::Localtime => "localtime",
+            Self::Cdrom => "cdrom",
+            Self::Boot => "boot",
+            Self::Onboot => "onboot",
+            Self::Protection => "protection",
+            Self::Named(name) => name,
+        }
+    }
+}
+
+impl fmt::Display for HardwareItem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
 /// A difference between a running VM and its next start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PendingChange {
     /// `memory`, `cores`, `cpu`, `boot`, `cdrom`, or a device such as `disk1`.
-    pub item: String,
+    #[schemars(with = "String")]
+    pub item: HardwareItem,
     /// The value in effect. Null if the device will be added.
     pub current: Option<String>,
     /// The value after the next start. Null if the device will be removed.
@@ -132,7 +201,7 @@ pub struct VmResult {
 
 impl From<VmDetails> for VmResult {
     fn from(vm: VmDetails) -> Self {
-        let pending = vm.pending.into_iter().map(|change| change.item).collect();
+        let pending = vm.pending.into_iter().map(|change| change.item.to_string()).collect();
         Self { id: vm.id, name: vm.name, running: vm.running, pending }
     }
 }

@@ -7,9 +7,10 @@
 mod backup;
 mod details;
 mod error;
+pub mod fields;
 mod migration;
 mod names;
-mod options;
+pub mod options;
 mod protocol;
 mod size;
 pub mod snapshot;
@@ -20,8 +21,8 @@ pub use backup::{
     RestoreOptions, VmBackup,
 };
 pub use details::{
-    CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange, TEMPLATE_STATUS,
-    VmDetails, VmHost, VmResult,
+    CloudInitDetails, DiskDetails, HardwareItem, Image, ImageFormat, NicDetails, PendingChange,
+    TEMPLATE_STATUS, VmDetails, VmHost, VmResult,
 };
 pub use error::{VmError, VmErrorKind};
 pub use migration::{

@@ -2,12 +2,16 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::names::{ImageRef, VmName};
 use super::size::ByteSize;
+
+/// The usable VLAN IDs of IEEE 802.1Q.
+pub const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
 
 /// The hardware and contents of a new VM. Everything has a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,5 +1,6 @@
 //! The rules for the fields of a [`Nic`].
 
+use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{NicOptions, OsType};
 use peerage_model::guests::mac as normalize_mac;
 use roxmltree::Node;
@@ -8,7 +9,7 @@ use super::address::parse_pci_address;
 use crate::models::NicModel;
 use crate::paths::is_plain_path;
 use crate::render::VLAN_MARK;
-use crate::spec::{Nic, PciAddress, VLAN_TAGS};
+use crate::spec::{Nic, PciAddress};
 use crate::xml::{number, text, value};
 use crate::{Result, fail};
 

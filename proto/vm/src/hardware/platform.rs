@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_guest::vm::{ByteSize, Firmware, OsType, VmChanges, VmOptions};
+use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType, VmChanges, VmOptions};
 use roxmltree::Node;
 
 use crate::capabilities::{Capabilities, Limits};
@@ -137,11 +137,11 @@ impl Platform {
         }
 
         let items = [
-            ("memory", saved.memory.aligned().to_string(), self.memory.to_string()),
-            ("cores", saved.cores.to_string(), self.cores.to_string()),
-            ("kvm", saved.kvm.to_string(), self.kvm.to_string()),
-            ("cpu", saved.cpu.to_string(), self.cpu.to_string()),
-            ("machine", saved.machine, self.machine.clone()),
+            (HardwareItem::Memory, saved.memory.aligned().to_string(), self.memory.to_string()),
+            (HardwareItem::Cores, saved.cores.to_string(), self.cores.to_string()),
+            (HardwareItem::Kvm, saved.kvm.to_string(), self.kvm.to_string()),
+            (HardwareItem::Cpu, saved.cpu.to_string(), self.cpu.to_string()),
+            (HardwareItem::Machine, saved.machine, self.machine.clone()),
         ];
         let mut warnings = Vec::new();
         for (item, old, new) in items {
@@ -213,19 +213,19 @@ impl Platform {
 
     /// Returns the values by which pending changes and edits with virsh are found. `configured` is
     /// the platform in the VM's spec.
-    pub(crate) fn summary(&self, configured: &Self) -> BTreeMap<String, String> {
+    pub(crate) fn summary(&self, configured: &Self) -> BTreeMap<HardwareItem, String> {
         let mut items = BTreeMap::from([
-            ("memory".to_owned(), self.memory.aligned().to_string()),
-            ("cores".to_owned(), self.cores.to_string()),
-            ("machine".to_owned(), self.machine.clone()),
-            ("kvm".to_owned(), self.kvm.to_string()),
-            ("uefi".to_owned(), (self.firmware != Firmware::Bios).to_string()),
-            ("tpm".to_owned(), self.tpm.to_string()),
-            ("localtime".to_owned(), (self.os == OsType::Windows).to_string()),
+            (HardwareItem::Memory, self.memory.aligned().to_string()),
+            (HardwareItem::Cores, self.cores.to_string()),
+            (HardwareItem::Machine, self.machine.clone()),
+            (HardwareItem::Kvm, self.kvm.to_string()),
+            (HardwareItem::Uefi, (self.firmware != Firmware::Bios).to_string()),
+            (HardwareItem::Tpm, self.tpm.to_string()),
+            (HardwareItem::Localtime, (self.os == OsType::Windows).to_string()),
         ]);
         // libvirt replaces host-model with a model when the domain starts.
         if configured.cpu != CpuModel::HostModel {
-            items.insert("cpu".to_owned(), self.cpu.to_string());
+            items.insert(HardwareItem::Cpu, self.cpu.to_string());
         }
         items
     }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{
     ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck, MigrationChecks, MigrationId, VmId,
 };
@@ -13,9 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, ImageFile, NICS_MAX, PlanHost};
-use crate::spec::{
-    Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, Platform, VLAN_TAGS, VmSpec, Volume,
-};
+use crate::spec::{Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, Platform, VmSpec, Volume};
 use crate::storage::Allocation;
 use crate::{Result, fail};
 

@@ -99,7 +99,7 @@ fn pending_changes_are_the_differences_from_the_running_domain() {
     });
     let pending =
         domain(&spec).differences(&host.change(&spec, true, changes).unwrap().spec).unwrap();
-    let items: Vec<_> = pending.iter().map(|change| &change.item).collect();
+    let items: Vec<_> = pending.iter().map(|change| change.item.as_str()).collect();
     assert_eq!(items, ["cores", "disk1", "net0"]);
 }
 

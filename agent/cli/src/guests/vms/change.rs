@@ -3,12 +3,13 @@
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use peerage_api::vms::{
-    ByteSize, ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges,
+    ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges,
 };
 
 use super::devices::{
     OrNone, parse_disk, parse_growth, parse_iso_or_none, parse_net, parse_net_change,
 };
+use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
 use super::remove::describe_loss;
 use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
@@ -21,15 +22,8 @@ pub struct SetArgs {
     /// The VM, as NODE/NAME or NODE/UUID
     #[arg(add = guest_completer())]
     guest: String,
-    /// The memory, such as 4G
-    #[arg(long, value_name = "SIZE")]
-    memory: Option<ByteSize>,
-    /// The number of cores
-    #[arg(long, value_name = "N")]
-    cores: Option<u32>,
-    /// A CPU model of libvirt, or host
-    #[arg(long, value_name = "MODEL")]
-    cpu: Option<String>,
+    #[command(flatten)]
+    hardware: HardwareFlags<VmChanges>,
     /// Add a disk, as STORAGE:SIZE, SIZE or STORAGE
     #[arg(long, value_name = "DISK", value_parser = parse_disk, add = object_completer("storage"))]
     add_disk: Vec<DiskOptions>,
@@ -86,9 +80,6 @@ pub struct SetArgs {
 
 pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
     let changes = VmChanges {
-        memory: args.memory,
-        cores: args.cores,
-        cpu: args.cpu,
         add_disks: args.add_disk,
         grow_disks: args.grow_disk,
         remove_disks: args.remove_disk,
@@ -104,6 +95,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         protection: args.protection,
         template: args.template,
         force: args.force,
+        ..args.hardware.0
     };
     if changes == VmChanges::default() {
         let error = usage_error("no change was given".to_owned());

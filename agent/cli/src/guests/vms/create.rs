@@ -3,24 +3,19 @@
 use std::str::FromStr;
 
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use peerage_api::vms::{
-    ByteSize, CloneOptions, CloneVm, CreateVm, DiskOptions, Firmware, ImageRef, NicOptions, OsType,
-    VmName, VmOptions,
+    CloneOptions, CloneVm, CreateVm, DiskOptions, ImageRef, NicOptions, VmName, VmOptions,
 };
 
 use super::cloud_init::CloudInitArgs;
 use super::devices::{OrNone, parse_disk, parse_net_or_none};
-use super::hardware::{firmware_name, os_name};
+use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
     guest_completer, image_completer, network_completer, node_prefix_completer, object_completer,
 };
 use crate::guests::selector::{select_vm, usage_error};
 use crate::{CliResult, Client, Console};
-
-const OS_TYPES: &[OsType] = &[OsType::Linux, OsType::Windows];
-const FIRMWARE_TYPES: &[Firmware] = &[Firmware::Bios, Firmware::Uefi, Firmware::UefiSecure];
 
 #[derive(Debug, Args)]
 pub struct CreateArgs {
@@ -48,21 +43,8 @@ pub struct CreateArgs {
     /// node's first network]
     #[arg(long, value_parser = parse_net_or_none, add = network_completer())]
     net: Vec<OrNone<NicOptions>>,
-    /// The memory [default: 2G, or 4G for Windows]
-    #[arg(long, value_name = "SIZE")]
-    memory: Option<ByteSize>,
-    /// The number of cores [default: 1, or 2 for Windows]
-    #[arg(long, value_name = "N")]
-    cores: Option<u32>,
-    /// A CPU model of libvirt, or host [default: Westmere]
-    #[arg(long, value_name = "MODEL")]
-    cpu: Option<String>,
-    /// The operating system; Windows gets a TPM, and devices for which it has drivers
-    #[arg(long, default_value = "linux", value_parser = choice(OS_TYPES, os_name))]
-    os: OsType,
-    /// The firmware [default: bios, or uefi-secure for Windows]
-    #[arg(long, value_parser = choice(FIRMWARE_TYPES, firmware_name))]
-    firmware: Option<Firmware>,
+    #[command(flatten)]
+    hardware: HardwareFlags<VmOptions>,
     /// Start it whenever its host boots
     #[arg(long)]
     onboot: bool,
@@ -120,16 +102,6 @@ impl FromStr for NewVmName {
     }
 }
 
-/// Returns a parser for an enum of the API, which cannot derive clap's `ValueEnum`.
-fn choice<T: Copy + Send + Sync>(
-    values: &'static [T],
-    name: fn(T) -> &'static str,
-) -> impl TypedValueParser<Value = T> {
-    PossibleValuesParser::new(values.iter().copied().map(name)).map(move |text| {
-        *values.iter().find(|value| name(**value) == text).expect("clap has checked the value")
-    })
-}
-
 pub(super) async fn create_vm(
     args: CreateArgs,
     client: &Client,
@@ -151,14 +123,10 @@ pub(super) async fn create_vm(
         iso: args.iso,
         disks: args.disk,
         nets,
-        memory: args.memory,
-        cores: args.cores,
-        cpu: args.cpu,
-        os: args.os,
-        firmware: args.firmware,
         cloud_init: args.cloud_init.read(console)?,
         onboot: args.onboot,
         start: args.start,
+        ..args.hardware.0
     };
 
     // If the name has no node, `--node` chooses the VM's node.

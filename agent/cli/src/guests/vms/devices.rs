@@ -1,12 +1,9 @@
 //! Parses the values of the options for disks, network cards and the CD drive.
 
-use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError};
 use peerage_api::vms::{ByteSize, DiskGrowth, DiskOptions, ImageRef, NicChange, NicOptions};
-
-/// The usable VLAN IDs of IEEE 802.1Q.
-const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DeviceError {
@@ -22,8 +19,8 @@ pub(super) enum DeviceError {
     Shrink,
     #[error("write NETWORK[,tag=N][,mac=M], such as vmbr0,tag=20")]
     Net,
-    #[error("the VLAN tag must be a number from 1 to 4094")]
-    Tag,
+    #[error(transparent)]
+    Value(ValueError),
     #[error("write CARD=NETWORK[,tag=N][,mac=M], such as net0=vmbr0,tag=20")]
     NetChange,
 }
@@ -32,21 +29,26 @@ pub(super) enum DeviceError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct OrNone<T>(pub(super) Option<T>);
 
-/// Parses `STORAGE:SIZE`, `SIZE` or `STORAGE`.
+/// Parses `STORAGE:SIZE`, `SIZE` or `STORAGE`, followed by any other fields.
 pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
+    let mut parts = text.split(',');
+    let text = parts.next().unwrap_or_default();
     let (storage, size) = match text.split_once(':') {
         Some((storage, size)) => (Some(storage), Some(size)),
         None if text.starts_with(|first: char| first.is_ascii_alphabetic()) => (Some(text), None),
         None => (None, Some(text)),
     };
-    if storage.is_some_and(|id| id.is_empty() || id.contains(['/', ',', '='])) {
+    if storage.is_some_and(|id| id.is_empty() || id.contains(['/', '='])) {
         return Err(DeviceError::Disk);
     }
-    let size = match size {
-        Some(size) => Some(size.parse::<ByteSize>().map_err(DeviceError::Size)?),
-        None => None,
-    };
-    Ok(DiskOptions { storage: storage.map(str::to_owned), size })
+
+    let mut disk = DiskOptions { storage: storage.map(str::to_owned), ..DiskOptions::default() };
+    if let Some(size) = size {
+        disk.size = Some(size.parse::<ByteSize>().map_err(DeviceError::Size)?);
+    }
+    let fields = DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE).collect();
+    set_fields(&mut disk, fields, parts, DeviceError::Disk)?;
+    Ok(disk)
 }
 
 /// Parses `DISK=SIZE` or `DISK=+SIZE`.
@@ -72,21 +74,26 @@ pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
     }
 
     let mut net = NicOptions { network: network.to_owned(), ..NicOptions::default() };
-    for part in parts {
-        match part.split_once('=') {
-            Some(("tag", tag)) if net.tag.is_none() => net.tag = Some(parse_vlan_tag(tag)?),
-            Some(("mac", mac)) if net.mac.is_none() => net.mac = Some(mac.to_owned()),
-            _ => return Err(DeviceError::Net),
-        }
-    }
+    set_fields(&mut net, NIC_FIELDS.iter().collect(), parts, DeviceError::Net)?;
     Ok(net)
 }
 
-fn parse_vlan_tag(text: &str) -> Result<u16, DeviceError> {
-    match text.parse::<u16>() {
-        Ok(tag) if VLAN_TAGS.contains(&tag) => Ok(tag),
-        _ => Err(DeviceError::Tag),
+/// Applies pairs of the form `KEY=VALUE`. An unknown or repeated key is a `syntax_error`.
+fn set_fields<'t, Options, Details>(
+    options: &mut Options,
+    mut fields: Vec<&DeviceField<Options, Details>>,
+    pairs: impl Iterator<Item = &'t str>,
+    syntax_error: DeviceError,
+) -> Result<(), DeviceError> {
+    for pair in pairs {
+        let Some((key, value)) = pair.split_once('=') else { return Err(syntax_error) };
+        let Some(position) = fields.iter().position(|field| field.name == key) else {
+            return Err(syntax_error);
+        };
+        let field = fields.remove(position);
+        (field.set)(options, value).map_err(DeviceError::Value)?;
     }
+    Ok(())
 }
 
 pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
@@ -122,9 +129,11 @@ mod tests {
     fn disk_is_a_storage_a_size_or_both() {
         let storage = Some("nas1".to_owned());
         let size = Some(ByteSize::gib(20));
-        assert_eq!(parse_disk("20G"), Ok(DiskOptions { storage: None, size }));
-        assert_eq!(parse_disk("nas1"), Ok(DiskOptions { storage: storage.clone(), size: None }));
-        assert_eq!(parse_disk("nas1:20G"), Ok(DiskOptions { storage, size }));
+        let parse = |text: &str| parse_disk(text).map(|disk| (disk.storage, disk.size));
+        assert_eq!(parse("20G"), Ok((None, size)));
+        assert_eq!(parse("nas1"), Ok((storage.clone(), None)));
+        assert_eq!(parse("nas1:20G"), Ok((storage, size)));
+        assert_eq!(parse("nas1,size=20G"), Err(DeviceError::Disk));
         for text in ["", "20", "nas1:20", "nas1:", ":20G", "nas1/a.qcow2", "size=20G", "+5G"] {
             assert!(parse_disk(text).is_err(), "{text}");
         }

@@ -1,7 +1,8 @@
 //! `peerage guest hardware`, whose table is also the plan of a dry run.
 
+use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VM_FIELDS};
 use peerage_api::vms::{
-    CloudInitDetails, DiskDetails, Firmware, GetVm, NicDetails, OsType, PendingChange, VmDetails,
+    CloudInitDetails, DiskDetails, GetVm, HardwareItem, NicDetails, PendingChange, VmDetails,
 };
 
 use crate::guests::selector::select_vm;
@@ -24,12 +25,14 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
     let mut add = |label: &str, value: &str| table.add_row([label, value]);
     add("name", &format!("{node}/{}", vm.name));
     add("uuid", vm.id.as_str());
-    add("memory", &vm.memory.to_string());
-    add("cores", &vm.cores.to_string());
-    add("cpu", &vm.cpu);
-    add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
-    add("os", os_name(vm.os));
-    add("firmware", firmware_name(vm.firmware));
+    for field in VM_FIELDS {
+        if let Some(value) = (field.get)(vm) {
+            add(field.item.as_str(), &value);
+        }
+        if field.item == HardwareItem::Cpu {
+            add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
+        }
+    }
     add("tpm", &vm.tpm.to_string());
 
     for disk in &vm.disks {
@@ -65,24 +68,14 @@ pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {
     }
 }
 
-pub(super) fn os_name(os: OsType) -> &'static str {
-    match os {
-        OsType::Linux => "linux",
-        OsType::Windows => "windows",
-    }
-}
-
-pub(super) fn firmware_name(firmware: Firmware) -> &'static str {
-    match firmware {
-        Firmware::Bios => "bios",
-        Firmware::Uefi => "uefi",
-        Firmware::UefiSecure => "uefi-secure",
-    }
-}
-
 pub(super) fn format_disk(disk: &DiskDetails) -> String {
     let storage = disk.storage.as_ref().map(|id| format!(" on {id}")).unwrap_or_default();
     let mut parts = vec![format!("{}{storage}", disk.size)];
+    for field in DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE) {
+        if let Some(value) = (field.get)(disk) {
+            parts.push(format!("{}={value}", field.name));
+        }
+    }
     if disk.detached {
         parts.push("detached".to_owned());
     }
@@ -95,9 +88,16 @@ pub(super) fn format_disk(disk: &DiskDetails) -> String {
 
 /// Formats a network card in the syntax of `--set-net`, followed by its MTU if it has one.
 fn format_net(net: &NicDetails) -> String {
-    let tag = net.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
-    let mtu = net.mtu.map(|mtu| format!(" (MTU {mtu})")).unwrap_or_default();
-    format!("{}{tag},mac={}{mtu}", net.network, net.mac)
+    let mut text = net.network.clone();
+    for field in NIC_FIELDS {
+        if let Some(value) = (field.get)(net) {
+            text += &format!(",{}={value}", field.name);
+        }
+    }
+    if let Some(mtu) = net.mtu {
+        text += &format!(" (MTU {mtu})");
+    }
+    text
 }
 
 fn format_cloud_init(init: &CloudInitDetails) -> String {

@@ -9,6 +9,7 @@ mod cloud_init;
 mod create;
 mod devices;
 mod hardware;
+mod hardware_flags;
 mod job;
 mod remove;
 mod restore;

@@ -3,17 +3,15 @@
 use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::vms::{
-    ByteSize, CreateVm, Firmware, GetVmHost, ImageRef, OsType, VmHost, VmOptions,
-};
+use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement, VM_FIELDS};
+use peerage_api::vms::{CreateVm, GetVmHost, HardwareItem, ImageRef, VmHost, VmOptions};
 use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
 use super::cloud_init;
-use super::details::{firmware_label, os_label};
-use super::devices::format_rounded;
 use super::entries::{Entries, EntryError};
+use super::fields::{device_controls, format_rounded, item_label, vm_controls};
 use super::job::follow_job;
 use super::offers::{
     ImageOffers, eligible_nodes, preselect_node, render_network_advice, render_storage_advice,
@@ -30,10 +28,6 @@ pub(super) const PATH: &str = "/guests/new";
 
 /// The value of the options for no image and no network card. It is not a valid name of either.
 const NONE: &str = ":none";
-
-const SYSTEMS: [(&str, OsType); 2] = [("linux", OsType::Linux), ("windows", OsType::Windows)];
-const FIRMWARES: [(&str, Firmware); 3] =
-    [("bios", Firmware::Bios), ("uefi", Firmware::Uefi), ("uefi-secure", Firmware::UefiSecure)];
 
 /// The fields that a link may preselect. If a link could fill in any field, its author could slip
 /// their own SSH key into the form.
@@ -104,33 +98,27 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
         iso = Some(installer);
     }
 
+    let mut hardware = VmOptions::default();
+    for field in VM_FIELDS {
+        entries.apply(view, field.item.as_str(), field.create.set, &mut hardware)?;
+    }
     let options = VmOptions {
         image,
         iso,
         linked: entries.is_on("linked"),
-        cores: entries.cores(view)?,
-        memory: entries.parse("memory")?,
-        disks: vec![entries.disk()?],
+        disks: vec![entries.disk(view)?],
         nets: match entries.raw("network") {
             "" => None,
             NONE => Some(Vec::new()),
             _ => Some(vec![entries.card(view)?]),
         },
-        cpu: entries.text("cpu"),
-        os: find_option(&SYSTEMS, entries.raw("os")).unwrap_or(OsType::Linux),
-        firmware: find_option(&FIRMWARES, entries.raw("firmware")),
         cloud_init: entries.cloud_init(view)?,
         onboot: entries.is_on("onboot"),
         start: entries.is_on("start"),
+        ..hardware
     };
     let dry_run = entries.step() == Step::Review;
     Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
-}
-
-/// Returns what the submitted value of a `select` stands for.
-fn find_option<T: Copy>(options: &[(&str, T)], submitted: &str) -> Option<T> {
-    let (_, option) = options.iter().find(|(value, _)| *value == submitted)?;
-    Some(*option)
 }
 
 async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -223,7 +211,6 @@ fn render_fields(
     networks.push((no_card.to_owned(), labels.no_card.to_owned()));
 
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
-    let systems = choices(&SYSTEMS.map(|(value, os)| (value, os_label(view, os))), &[]);
     html! {
         div.body.fields.two {
             (render_node_field(widgets, node, &node_help))
@@ -232,12 +219,11 @@ fn render_fields(
                 (widgets.select("image", view.messages().guests.image, &sources, labels.image_help))
                 p.help { (labels.add_image) (images.storage_links) }
             }
-            (widgets.select("os", labels.os, &systems, labels.os_help))
-            (widgets.cores(host, &widgets.default_label("1")))
-            (widgets.memory(host, &widgets.default_label(&ByteSize::gib(2).to_string())))
-            (widgets.disk(host, labels.storage_of_image, ByteSize::gib(32)))
+            (widgets.common_controls(host, vm_controls()))
+            (widgets.storage(host, labels.storage_of_image))
+            (widgets.common_controls(host, device_controls(DISK_FIELDS)))
             (widgets.select("network", labels.network, &networks, ""))
-            (widgets.tag())
+            (widgets.common_controls(host, device_controls(NIC_FIELDS)))
             (widgets.checkbox("start", labels.start, ""))
             (widgets.checkbox("onboot", labels.onboot, ""))
         }
@@ -250,21 +236,28 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let firmware_labels =
-        FIRMWARES.map(|(value, firmware)| (value, firmware_label(view, firmware)));
-    let mut firmwares = choices(&firmware_labels, &[]);
-    firmwares.insert(0, (String::new(), widgets.default_label(labels.default_firmware)));
+    let mut of_vm = vm_controls();
+    let mut of_devices = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
+    of_vm.retain(|(_, control)| control.placement == Placement::Advanced);
+    of_devices.retain(|(_, control)| control.placement == Placement::Advanced);
     let fields = html! {
-        (widgets.cpu(host, &widgets.default_label("Westmere")))
-        (widgets.select("firmware", labels.firmware, &firmwares, ""))
+        (widgets.new_controls(host, &of_vm))
         (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &images.isos), ""))
-        (widgets.input("mac", labels.mac, &widgets.default_label(labels.random), ""))
+        (widgets.new_controls(host, &of_devices))
         div.wide { (widgets.checkbox("linked", labels.linked, labels.linked_help)) }
         (widgets.advanced_cloud_init())
     };
-    let is_open = widgets.is_any_used(&["cpu", "firmware", "iso", "mac", "linked"])
-        || widgets.is_any_used(&cloud_init::ADVANCED);
-    let about = [labels.cpu, labels.firmware, labels.dns, labels.user_data].join(forms.separator);
+
+    let mut names = vec!["iso", "linked"];
+    names.extend(of_vm.iter().chain(&of_devices).map(|(name, _)| *name));
+    let is_open = widgets.is_any_used(&names) || widgets.is_any_used(&cloud_init::ADVANCED);
+    let about = [
+        item_label(view, &HardwareItem::Cpu),
+        item_label(view, &HardwareItem::Firmware),
+        labels.dns,
+        labels.user_data,
+    ]
+    .join(forms.separator);
     render_group(forms.advanced, &(about + "…"), is_open, &fields)
 }
 

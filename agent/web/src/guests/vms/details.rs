@@ -1,8 +1,12 @@
 //! Describes the parts of a VM, for its Hardware page and for the review of a new one.
 
 use maud::{Markup, html};
-use peerage_api::vms::{CloudInitDetails, DiskDetails, Firmware, NicDetails, OsType, VmDetails};
+use peerage_api::vms::fields::{
+    Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, VM_FIELDS, fields_in_row,
+};
+use peerage_api::vms::{CloudInitDetails, DiskDetails, HardwareItem, NicDetails, VmDetails};
 
+use super::fields::{row_label, value_label};
 use super::widgets::render_warning;
 use crate::view::View;
 
@@ -14,79 +18,124 @@ pub(super) enum VmStage {
 }
 
 /// A part of a VM.
-pub(super) struct Row<'r> {
-    /// Its name in pending changes, such as `memory` or `disk0`.
-    pub(super) item: &'r str,
+pub(super) struct Row {
+    pub(super) item: HardwareItem,
     pub(super) label: String,
     pub(super) value: Markup,
 }
 
-fn row<'r>(item: &'r str, label: &str, value: Markup) -> Row<'r> {
+fn row(item: HardwareItem, label: &str, value: Markup) -> Row {
     Row { item, label: label.to_owned(), value }
 }
 
+fn named_row(name: &str, label: &str, value: Markup) -> Row {
+    row(HardwareItem::Named(name.to_owned()), label, value)
+}
+
+/// Returns the row that shows a hardware field and the fields that are related to it.
+fn field_row(view: &View, vm: &VmDetails, item: &HardwareItem) -> Row {
+    let forms = &view.messages().forms;
+    let mut parts = Vec::new();
+    for field in fields_in_row(item) {
+        let Some(value) = (field.get)(vm) else { continue };
+        parts.push(match &field.item {
+            HardwareItem::Cores => (view.messages().vms.core_count)(vm.cores),
+            HardwareItem::Cpu => value,
+            main if main == item => value_label(view, &field.control, &value).to_owned(),
+            _ => labelled_value(view, &field.control, &value),
+        });
+    }
+    if *item == HardwareItem::Firmware && vm.tpm {
+        parts.push("TPM".to_owned());
+    }
+    if parts.is_empty() {
+        parts.push(forms.not_set.to_owned());
+    }
+    row(item.clone(), row_label(view, item), html! { (parts.join(forms.separator)) })
+}
+
+fn labelled_value(view: &View, control: &Control, value: &str) -> String {
+    format!("{} {}", view.language.pick(control.label), value_label(view, control, value))
+}
+
+/// Renders the fields of a device, except those that the caller has `shown` in its own way.
+fn render_other_fields<O, D>(
+    view: &View,
+    fields: &[DeviceField<O, D>],
+    device: &D,
+    shown: &[&str],
+) -> Markup {
+    html! {
+        @for field in fields.iter().filter(|field| !shown.contains(&field.name)) {
+            @if let Some(value) = (field.get)(device) {
+                (view.messages().forms.separator) (labelled_value(view, &field.control, &value))
+            }
+        }
+    }
+}
+
 /// Returns the hardware. A plan leaves out paths and MAC addresses, which are only examples.
-pub(super) fn hardware_rows<'r>(view: &View, vm: &'r VmDetails, stage: VmStage) -> Vec<Row<'r>> {
+pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<Row> {
     let labels = &view.messages().vms;
     let comma = view.messages().forms.separator;
-    let mut rows = vec![
-        row("memory", view.messages().guests.memory, html! { (vm.memory) }),
-        row("cores", labels.processors, html! { ((labels.core_count)(vm.cores)) (comma) (vm.cpu) }),
-        row(
-            "firmware",
-            labels.firmware,
-            html! { (firmware_label(view, vm.firmware)) @if vm.tpm { (comma) "TPM" } },
-        ),
-        row(
-            "machine",
-            labels.machine,
-            html! { (vm.machine) (comma) (if vm.kvm { "KVM" } else { labels.emulated }) },
-        ),
-    ];
+    let mut rows = Vec::new();
+    for field in VM_FIELDS {
+        // The operating system is among the options.
+        if field.row == field.item && field.item != HardwareItem::Os {
+            rows.push(field_row(view, vm, &field.item));
+        }
+    }
+    let machine = html! { (vm.machine) (comma) (if vm.kvm { "KVM" } else { labels.emulated }) };
+    rows.push(row(HardwareItem::Machine, labels.machine, machine));
+
     for disk in &vm.disks {
         let label = format!("{} ({})", labels.disk, disk.name);
-        rows.push(row(&disk.name, &label, render_disk(view, disk, stage)));
+        rows.push(named_row(&disk.name, &label, render_disk(view, disk, stage)));
     }
-    rows.push(row("cdrom", labels.cdrom, html! { (vm.iso.as_deref().unwrap_or(labels.no_cd)) }));
+    rows.push(row(
+        HardwareItem::Cdrom,
+        labels.cdrom,
+        html! { (vm.iso.as_deref().unwrap_or(labels.no_cd)) },
+    ));
     if vm.nets.is_empty() {
-        rows.push(row("network", labels.network, html! { (labels.no_card) }));
+        rows.push(named_row("network", labels.network, html! { (labels.no_card) }));
     }
     for card in &vm.nets {
         let label = format!("{} ({})", labels.card, card.name);
-        rows.push(row(&card.name, &label, render_card(view, card, stage)));
+        rows.push(named_row(&card.name, &label, render_card(view, card, stage)));
     }
     rows
 }
 
-pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row<'static>> {
+pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
     let labels = &view.messages().vms;
     let comma = view.messages().forms.separator;
     vec![
-        row("os", labels.os, html! { (os_label(view, vm.os)) }),
-        row("boot", labels.boot, html! { (vm.boot.join(comma)) }),
-        row("onboot", labels.onboot, render_flag(view, vm.onboot)),
-        row("protection", labels.protection, render_flag(view, vm.protection)),
+        field_row(view, vm, &HardwareItem::Os),
+        row(HardwareItem::Boot, labels.boot, html! { (vm.boot.join(comma)) }),
+        row(HardwareItem::Onboot, labels.onboot, render_flag(view, vm.onboot)),
+        row(HardwareItem::Protection, labels.protection, render_flag(view, vm.protection)),
     ]
 }
 
-pub(super) fn cloud_init_rows(view: &View, init: &CloudInitDetails) -> Vec<Row<'static>> {
+pub(super) fn cloud_init_rows(view: &View, init: &CloudInitDetails) -> Vec<Row> {
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
     let addresses =
         html! { (init.addresses.join(forms.separator)) @if init.addresses.is_empty() { "DHCP" } };
     let mut rows = vec![
-        row("hostname", labels.hostname, html! { (init.hostname) }),
-        row("ip", labels.ip, addresses),
+        named_row("hostname", labels.hostname, html! { (init.hostname) }),
+        named_row("ip", labels.ip, addresses),
     ];
     if init.has_user_data {
-        rows.push(row("user-data", labels.user_data, html! { (labels.is_set) }));
+        rows.push(named_row("user-data", labels.user_data, html! { (labels.is_set) }));
         return rows;
     }
     let user = init.user.clone().unwrap_or_else(|| (forms.default)(labels.user_of_image));
     let password = if init.has_password { labels.is_set } else { forms.not_set };
-    rows.push(row("user", labels.user, html! { (user) }));
-    rows.push(row("password", labels.password, html! { (password) }));
-    rows.push(row("keys", labels.ssh_keys, html! { (init.ssh_keys) }));
+    rows.push(named_row("user", labels.user, html! { (user) }));
+    rows.push(named_row("password", labels.password, html! { (password) }));
+    rows.push(named_row("keys", labels.ssh_keys, html! { (init.ssh_keys) }));
     rows
 }
 
@@ -95,6 +144,7 @@ pub(super) fn render_disk(view: &View, disk: &DiskDetails, stage: VmStage) -> Ma
     html! {
         (disk.size)
         @if let Some(storage) = &disk.storage { (view.messages().forms.separator) (storage) }
+        (render_other_fields(view, DISK_FIELDS, disk, &[DISK_SIZE]))
         @if disk.detached { " " span.tag { (labels.detached) } }
         @if stage == VmStage::Existing { div.small.soft { code { (disk.path) } } }
         @if let Some(base) = &disk.base {
@@ -115,6 +165,7 @@ pub(super) fn render_card(view: &View, card: &NicDetails, stage: VmStage) -> Mar
         (card.network)
         @if let Some(tag) = card.tag { (comma) "VLAN " (tag) }
         @if let Some(mtu) = card.mtu { (comma) "MTU " (mtu) }
+        (render_other_fields(view, NIC_FIELDS, card, &["tag", "mac"]))
         @if stage == VmStage::Existing { div.small.soft { code { (card.mac) } } }
     }
 }
@@ -125,19 +176,4 @@ pub(super) fn render_flag(view: &View, is_on: bool) -> Markup {
 
 pub(super) fn render_warnings(view: &View, vm: &VmDetails) -> Markup {
     html! { @for warning in &vm.warnings { (render_warning(&view.render_message(warning))) } }
-}
-
-pub(super) fn os_label(view: &View, os: OsType) -> &'static str {
-    match os {
-        OsType::Linux => view.messages().vms.linux,
-        OsType::Windows => "Windows",
-    }
-}
-
-pub(super) fn firmware_label(view: &View, firmware: Firmware) -> &'static str {
-    match firmware {
-        Firmware::Bios => "BIOS",
-        Firmware::Uefi => "UEFI",
-        Firmware::UefiSecure => view.messages().vms.secure_boot,
-    }
 }

@@ -3,13 +3,15 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::vms::{ByteSize, ChangeVm, OsType, VmChanges, VmHost};
+use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row};
+use peerage_api::vms::{ChangeVm, NicDetails, VmChanges, VmDetails, VmHost};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
 
 use super::details::{VmStage, render_card, render_disk, render_removed_disk};
 use super::edit_kind::{EditKind, boot_devices, boot_field, removal_state};
 use super::entries::{Entries, EntryError, error_to_show};
+use super::fields::{is_prefilled, value_label};
 use super::job::follow_job;
 use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
 use super::target::VmView;
@@ -116,8 +118,11 @@ fn render_fields(
     let vm = &page.vm;
     let labels = &page.view.messages().vms;
     match kind {
-        EditKind::Memory => widgets.memory(host, ""),
-        EditKind::Processors => html! { (widgets.cores(host, "")) (widgets.cpu(host, &vm.cpu)) },
+        EditKind::Fields(row) => html! {
+            @for field in fields_in_row(row) {
+                @if field.change.is_some() { (render_vm_field(widgets, host, vm, field)) }
+            }
+        },
         EditKind::Cdrom => html! {
             (images.problems)
             @if images.isos.is_empty() && images.problems.0.is_empty() {
@@ -145,10 +150,14 @@ fn render_fields(
             input type="hidden" name="template" value=(!vm.template);
         },
         EditKind::AddDisk => {
-            let default_size = ByteSize::gib(if vm.os == OsType::Windows { 64 } else { 32 });
+            let default_size = vm.os.default_disk_size().to_string();
             html! {
                 (render_storage_advice(view, host))
-                (widgets.disk(host, labels.storage_of_first_disk, default_size))
+                (widgets.storage(host, labels.storage_of_first_disk))
+                @for field in DISK_FIELDS {
+                    @let known = (field.name == DISK_SIZE).then_some(default_size.as_str());
+                    (widgets.control_with_default(host, field.name, &field.control, known))
+                }
             }
         }
         EditKind::GrowDisk(disk) => {
@@ -168,13 +177,10 @@ fn render_fields(
         EditKind::AddCard => {
             html! {
                 (render_network_advice(view, host))
-                (render_card_fields(widgets, &host.networks, labels.random))
+                (render_card_fields(widgets, host, None))
             }
         }
-        EditKind::SetCard(card) => {
-            let networks = with_current(&host.networks, Some(&card.network));
-            render_card_fields(widgets, &networks, &card.mac)
-        }
+        EditKind::SetCard(card) => render_card_fields(widgets, host, Some(card)),
         EditKind::RemoveCard(card) => {
             html! {
                 p { (labels.remove_card_means) }
@@ -184,13 +190,33 @@ fn render_fields(
     }
 }
 
-/// Renders the fields of a network card. `default_mac` says what an empty MAC address stands for.
-fn render_card_fields(widgets: &Widgets<'_>, networks: &[String], default_mac: &str) -> Markup {
+fn render_vm_field(
+    widgets: &Widgets<'_>,
+    host: &VmHost,
+    vm: &VmDetails,
+    field: &VmField,
+) -> Markup {
+    let name = field.item.as_str();
+    let control = &field.control;
+    match (field.get)(vm) {
+        None => widgets.control(host, name, control, widgets.view.messages().forms.not_set),
+        Some(_) if is_prefilled(control) => widgets.control(host, name, control, ""),
+        Some(value) => {
+            widgets.control(host, name, control, value_label(widgets.view, control, &value))
+        }
+    }
+}
+
+/// Renders the fields of an existing network card, or else of a new one.
+fn render_card_fields(widgets: &Widgets<'_>, host: &VmHost, card: Option<&NicDetails>) -> Markup {
     let labels = &widgets.view.messages().vms;
+    let networks = with_current(&host.networks, card.map(|card| &card.network));
     html! {
-        (widgets.select("network", labels.network, &choices(&[], networks), ""))
-        (widgets.tag())
-        (widgets.input("mac", labels.mac, &widgets.default_label(default_mac), ""))
+        (widgets.select("network", labels.network, &choices(&[], &networks), ""))
+        @for field in NIC_FIELDS {
+            @let current = card.and_then(field.get);
+            (widgets.control_with_default(host, field.name, &field.control, current.as_deref()))
+        }
     }
 }
 

@@ -1,15 +1,19 @@
 //! The changes that the Hardware page offers. Each has its own form, so that saving one cannot
 //! undo what somebody else has changed meanwhile.
 
-use peerage_api::vms::{DiskDetails, DiskGrowth, NicChange, NicDetails, VmChanges, VmDetails};
+use peerage_api::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
+use peerage_api::vms::{
+    DiskDetails, DiskGrowth, HardwareItem, NicChange, NicDetails, VmChanges, VmDetails,
+};
 
 use super::entries::{Entries, EntryError};
+use super::fields::{is_prefilled, row_label};
 use crate::view::View;
 
 #[derive(Clone, Copy)]
 pub(super) enum EditKind<'e> {
-    Memory,
-    Processors,
+    /// The hardware fields of this row.
+    Fields(&'static HardwareItem),
     Cdrom,
     Boot,
     Onboot,
@@ -49,8 +53,6 @@ impl<'e> EditKind<'e> {
         let disk = vm.disks.iter().find(|disk| disk.name == device);
         let card = vm.nets.iter().find(|card| card.name == device);
         Some(match segment {
-            "memory" => Self::Memory,
-            "cores" => Self::Processors,
             "cdrom" => Self::Cdrom,
             "boot" => Self::Boot,
             "onboot" => Self::Onboot,
@@ -63,7 +65,11 @@ impl<'e> EditKind<'e> {
             "add-net" => Self::AddCard,
             "set-net" => Self::SetCard(card?),
             "remove-net" => Self::RemoveCard(card?),
-            _ => return None,
+            _ => {
+                let mut changeable = VM_FIELDS.iter().filter(|field| field.change.is_some());
+                let field = changeable.find(|field| field.row.as_str() == segment)?;
+                Self::Fields(&field.row)
+            }
         })
     }
 
@@ -74,8 +80,7 @@ impl<'e> EditKind<'e> {
         let forms = &messages.forms;
         let of_device = |action, name| (format!("{action} {name}"), action);
         let (title, button) = match self {
-            Self::Memory => (messages.guests.memory, forms.save),
-            Self::Processors => (labels.processors, forms.save),
+            Self::Fields(row) => (row_label(view, row), forms.save),
             Self::Cdrom => (labels.cdrom, forms.save),
             Self::Boot => (labels.boot, forms.save),
             Self::Onboot => (labels.onboot, forms.save),
@@ -96,8 +101,9 @@ impl<'e> EditKind<'e> {
     /// Returns what the form starts with.
     pub(super) fn current_entries(self, vm: &VmDetails) -> Entries {
         let mut entries = Entries::default();
-        entries.set("memory", vm.memory);
-        entries.set("cores", vm.cores);
+        for field in VM_FIELDS.iter().filter(|field| is_prefilled(&field.control)) {
+            entries.set(field.item.as_str(), (field.get)(vm).unwrap_or_default());
+        }
         entries.set("iso", vm.iso.as_deref().unwrap_or_default());
         entries.set("onboot", vm.onboot);
         entries.set("protection", vm.protection);
@@ -106,7 +112,11 @@ impl<'e> EditKind<'e> {
         }
         if let Self::SetCard(card) = self {
             entries.set("network", &card.network);
-            entries.set("tag", card.tag.map(|tag| tag.to_string()).unwrap_or_default());
+            for field in NIC_FIELDS {
+                if matches!(field.control.blank, Blank::Unset(_)) {
+                    entries.set(field.name, (field.get)(card).unwrap_or_default());
+                }
+            }
         }
         entries
     }
@@ -121,11 +131,7 @@ impl<'e> EditKind<'e> {
         let labels = &view.messages().vms;
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
-            Self::Memory => changes.memory = Some(entries.require("memory", labels.enter_value)?),
-            Self::Processors => {
-                changes.cores = entries.cores(view)?;
-                changes.cpu = entries.text("cpu");
-            }
+            Self::Fields(row) => change_fields(view, row, entries, &mut changes)?,
             Self::Cdrom if entries.text("iso") == vm.iso => {}
             Self::Cdrom => {
                 changes.iso = entries.parse("iso")?;
@@ -139,7 +145,7 @@ impl<'e> EditKind<'e> {
             Self::Onboot => changes.onboot = Some(entries.is_on("onboot")),
             Self::Protection => changes.protection = Some(entries.is_on("protection")),
             Self::Template => changes.template = Some(entries.is_on("template")),
-            Self::AddDisk => changes.add_disks.push(entries.disk()?),
+            Self::AddDisk => changes.add_disks.push(entries.disk(view)?),
             Self::GrowDisk(disk) => {
                 let text: String = entries.require("size", labels.enter_value)?;
                 changes.grow_disks.push(parse_growth(disk, &text)?);
@@ -158,6 +164,25 @@ impl<'e> EditKind<'e> {
         }
         Ok(changes)
     }
+}
+
+/// Parses the fields of a row. If its main field is a size, that must be filled in.
+fn change_fields(
+    view: &View,
+    row: &HardwareItem,
+    entries: &Entries,
+    changes: &mut VmChanges,
+) -> Result<(), EntryError> {
+    for field in fields_in_row(row) {
+        let Some(setter) = &field.change else { continue };
+        let name = field.item.as_str();
+        let is_required = field.item == *row && matches!(field.control.input, Input::Size(_));
+        if is_required && entries.text(name).is_none() {
+            return Err(EntryError::at(name, view.messages().vms.enter_value));
+        }
+        entries.apply(view, name, setter.set, changes)?;
+    }
+    Ok(())
 }
 
 /// Parses the new size of a disk. With a leading `+`, the size is the amount to add.

@@ -4,10 +4,12 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::text::url_encoded;
-use peerage_api::vms::PendingChange;
+use peerage_api::vms::fields::fields_in_row;
+use peerage_api::vms::{HardwareItem, PendingChange};
 use peerage_model::access::{Privilege, Resource};
 
 use super::details::{Row, VmStage, cloud_init_rows, hardware_rows, option_rows, render_warnings};
+use super::fields::item_label;
 use super::job::warnings_of_change;
 use super::target::VmView;
 use crate::icons::Icon;
@@ -36,7 +38,7 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
         }
     };
 
-    let table = |rows: Vec<Row<'_>>| render_table(&page, &rows, denied.is_none());
+    let table = |rows: Vec<Row>| render_table(&page, &rows, denied.is_none());
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
@@ -86,11 +88,11 @@ pub(crate) fn render_vm_menu(view: &View, guest: &Guest, is_template: bool) -> M
     }
 }
 
-fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
+fn render_table(page: &VmView, rows: &[Row], may_modify: bool) -> Markup {
     html! {
         table.list.cards.hardware { tbody {
             @for Row { item, label, value } in rows {
-                tr data-key=(item) {
+                tr data-key=(item.as_str()) {
                     th scope="row" { (label) }
                     td.break {
                         @if is_pending(&page.vm.pending, item) {
@@ -106,12 +108,13 @@ fn render_table(page: &VmView, rows: &[Row<'_>], may_modify: bool) -> Markup {
     }
 }
 
-/// Returns whether a row has a pending change. The row `cores` also shows the CPU model.
-fn is_pending(changes: &[PendingChange], item: &str) -> bool {
-    changes.iter().any(|change| change.item == item || (change.item == "cpu" && item == "cores"))
+/// Returns whether a row, or any field that it shows, has a pending change.
+fn is_pending(changes: &[PendingChange], row: &HardwareItem) -> bool {
+    let has_change = |item: &HardwareItem| changes.iter().any(|change| change.item == *item);
+    has_change(row) || fields_in_row(row).iter().any(|field| has_change(&field.item))
 }
 
-fn render_row_buttons(page: &VmView, item: &str, label: &str) -> Markup {
+fn render_row_buttons(page: &VmView, item: &HardwareItem, label: &str) -> Markup {
     html! {
         @for (edit, action) in row_actions(page, item) {
             " "
@@ -125,15 +128,26 @@ fn render_row_buttons(page: &VmView, item: &str, label: &str) -> Markup {
 }
 
 /// Returns the address below the Hardware page, and the label, of each button of a row.
-fn row_actions(VmView { view, vm, .. }: &VmView, item: &str) -> Vec<(String, &'static str)> {
+fn row_actions(
+    VmView { view, vm, .. }: &VmView,
+    item: &HardwareItem,
+) -> Vec<(String, &'static str)> {
     let labels = &view.messages().vms;
     let lists = &view.messages().lists;
-    if matches!(item, "memory" | "cores" | "cdrom" | "boot" | "onboot" | "protection") {
-        return vec![(item.to_owned(), lists.edit)];
+    let has_form = match item {
+        HardwareItem::Cdrom
+        | HardwareItem::Boot
+        | HardwareItem::Onboot
+        | HardwareItem::Protection => true,
+        row => fields_in_row(row).iter().any(|field| field.change.is_some()),
+    };
+    let name = item.as_str();
+    if has_form {
+        return vec![(name.to_owned(), lists.edit)];
     }
 
-    let is_card = vm.nets.iter().any(|card| card.name == item);
-    let actions = match vm.disks.iter().find(|disk| disk.name == item) {
+    let is_card = vm.nets.iter().any(|card| card.name == name);
+    let actions = match vm.disks.iter().find(|disk| disk.name == name) {
         Some(_) if vm.template => return Vec::new(),
         Some(disk) if disk.detached => {
             [("attach-disk", labels.attach), ("remove-disk", lists.remove)]
@@ -142,7 +156,7 @@ fn row_actions(VmView { view, vm, .. }: &VmView, item: &str) -> Vec<(String, &'s
         None if is_card => [("set-net", lists.edit), ("remove-net", lists.remove)],
         None => return Vec::new(),
     };
-    let device = url_encoded(item, false);
+    let device = url_encoded(name, false);
     actions.map(|(edit, label)| (format!("{edit}?device={device}"), label)).into()
 }
 
@@ -164,18 +178,5 @@ fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {
                 p.soft { (labels.pending_help) }
             }
         }
-    }
-}
-
-/// Returns the label of an item with a pending change. A device goes by its name.
-fn item_label<'i>(view: &View, item: &'i str) -> &'i str {
-    let labels = &view.messages().vms;
-    match item {
-        "memory" => view.messages().guests.memory,
-        "cores" => labels.cores,
-        "cpu" => labels.cpu,
-        "boot" => labels.boot,
-        "cdrom" => labels.cdrom,
-        device => device,
     }
 }

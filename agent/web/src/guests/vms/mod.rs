@@ -13,6 +13,7 @@ mod devices;
 mod edit;
 mod edit_kind;
 mod entries;
+mod fields;
 mod hardware;
 mod job;
 mod offers;

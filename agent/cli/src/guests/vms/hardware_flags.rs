@@ -1,0 +1,112 @@
+//! The flags that `peerage guest create` and `set` derive from the table of hardware fields.
+
+use clap::builder::PossibleValuesParser;
+use clap::error::ErrorKind;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use peerage_api::vms::fields::{Blank, Input, Setter, VM_FIELDS, VmField};
+use peerage_api::vms::{VmChanges, VmOptions};
+
+/// A request in which only the hardware fields are filled in.
+#[derive(Debug)]
+pub(super) struct HardwareFlags<R>(pub(super) R);
+
+/// A request that has hardware fields.
+pub(super) trait HardwareRequest: Default + 'static {
+    /// Whether a flag that is left out can stand for a value.
+    const HAS_DEFAULTS: bool;
+
+    /// Returns how to set a field, or `None` if this request lacks it.
+    fn setter(field: &VmField) -> Option<&Setter<Self>>;
+}
+
+impl HardwareRequest for VmOptions {
+    const HAS_DEFAULTS: bool = true;
+
+    fn setter(field: &VmField) -> Option<&Setter<Self>> {
+        Some(&field.create)
+    }
+}
+
+impl HardwareRequest for VmChanges {
+    const HAS_DEFAULTS: bool = false;
+
+    fn setter(field: &VmField) -> Option<&Setter<Self>> {
+        field.change.as_ref()
+    }
+}
+
+impl<R: HardwareRequest> Args for HardwareFlags<R> {
+    fn augment_args(command: Command) -> Command {
+        command.args(VM_FIELDS.iter().filter_map(flag::<R>))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<R: HardwareRequest> FromArgMatches for HardwareFlags<R> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self(R::default());
+        flags.update_from_arg_matches(matches)?;
+        Ok(flags)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for field in VM_FIELDS {
+            if let Some(setter) = R::setter(field)
+                && let Some(text) = matches.get_one::<String>(field.flag)
+            {
+                (setter.set)(&mut self.0, text)
+                    .map_err(|why| clap::Error::raw(ErrorKind::ValueValidation, why))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the flag of a field, if the request has the field.
+fn flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
+    let setter = R::setter(field)?;
+    let mut arg =
+        Arg::new(field.flag).long(field.flag).value_name(field.value_name).help(setter.help);
+
+    if let Input::Choice(choices) = field.control.input {
+        if R::HAS_DEFAULTS && matches!(field.control.blank, Blank::FirstChoice) {
+            arg = arg.default_value(choices[0].value);
+        }
+        let values = choices.iter().map(|choice| choice.value);
+        return Some(arg.value_parser(PossibleValuesParser::new(values)));
+    }
+
+    // The value is tried on an empty request, so that clap's error names the flag.
+    let set = setter.set;
+    let check = move |text: &str| set(&mut R::default(), text).map(|()| text.to_owned());
+    Some(arg.value_parser(check))
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_api::vms::{ByteSize, OsType};
+
+    use super::*;
+
+    fn parse<R: HardwareRequest>(line: &str) -> Result<R, ErrorKind> {
+        let command = HardwareFlags::<R>::augment_args(Command::new("test").no_binary_name(true));
+        let matches =
+            command.try_get_matches_from(line.split_whitespace()).map_err(|error| error.kind())?;
+        Ok(HardwareFlags::<R>::from_arg_matches(&matches).unwrap().0)
+    }
+
+    #[test]
+    fn flags_fill_in_only_the_fields_of_their_request() {
+        let options = parse::<VmOptions>("--memory 4G --os windows").unwrap();
+        assert_eq!(options.memory, Some(ByteSize::gib(4)));
+        assert_eq!(options.os, OsType::Windows);
+
+        assert_eq!(parse::<VmChanges>(""), Ok(VmChanges::default()));
+        assert_eq!(parse::<VmChanges>("--cores 2").unwrap().cores, Some(2));
+        assert_eq!(parse::<VmChanges>("--memory 4"), Err(ErrorKind::ValueValidation));
+        assert_eq!(parse::<VmChanges>("--os linux"), Err(ErrorKind::UnknownArgument));
+    }
+}

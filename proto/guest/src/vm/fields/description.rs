@@ -1,0 +1,125 @@
+//! The types that describe a hardware field.
+
+use std::num::ParseIntError;
+
+use peerage_model::settings::Help;
+
+use crate::vm::details::{HardwareItem, VmDetails, VmHost};
+use crate::vm::options::{VmChanges, VmOptions};
+use crate::vm::size::{ByteSize, ParseSizeError};
+
+/// A field of the VM as a whole.
+pub struct VmField {
+    /// Its identity, which is also its name in requests and forms.
+    pub item: HardwareItem,
+    /// The row of the Hardware page that shows it: its own item, or that of a related field.
+    pub row: HardwareItem,
+    /// Its flag, without the dashes.
+    pub flag: &'static str,
+    /// What the help calls the flag's value.
+    pub value_name: &'static str,
+    /// Its control in forms.
+    pub control: Control,
+    /// Sets it for a new VM.
+    pub create: Setter<VmOptions>,
+    /// Changes it. `None` if a VM keeps it for life.
+    pub change: Option<Setter<VmChanges>>,
+    /// Returns its value as users enter it, or `None` if it is not set.
+    pub get: fn(&VmDetails) -> Option<String>,
+}
+
+/// How a field gets into a request.
+pub struct Setter<Request> {
+    /// The help of its flag.
+    pub help: &'static str,
+    /// Parses a value into the request.
+    pub set: fn(&mut Request, &str) -> Result<(), ValueError>,
+}
+
+/// A field of a disk or a network card.
+pub struct DeviceField<Options, Details> {
+    /// Its name in requests and forms, and its key in `,KEY=VALUE` on the command line. The Create
+    /// form has all fields, so no field of the VM or of another device may have this name.
+    pub name: &'static str,
+    /// Its control in forms.
+    pub control: Control,
+    /// Parses a value into the device's options.
+    pub set: fn(&mut Options, &str) -> Result<(), ValueError>,
+    /// Returns its value as users enter it, or `None` if it is not set.
+    pub get: fn(&Details) -> Option<String>,
+}
+
+/// The control of a field in a form.
+pub struct Control {
+    /// Its label.
+    pub label: Help,
+    /// The text below it. Without one, a control with a limit states the limit.
+    pub help: Option<Help>,
+    /// What it accepts.
+    pub input: Input,
+    /// What it means to give no value.
+    pub blank: Blank,
+    /// Where the Create form has it.
+    pub placement: Placement,
+}
+
+/// What a control accepts.
+#[derive(Clone, Copy)]
+pub enum Input {
+    /// Any text that the field can parse.
+    Text,
+    /// A size, up to this limit of the host.
+    Size(fn(&VmHost) -> ByteSize),
+    /// A whole number, up to this limit of the host.
+    Number(fn(&VmHost) -> u32),
+    /// One of these values.
+    Choice(&'static [Choice]),
+    /// One of the names that the host offers.
+    HostChoice(fn(&VmHost) -> Vec<String>),
+}
+
+/// One of the values of a field.
+pub struct Choice {
+    /// The value, as in JSON.
+    pub value: &'static str,
+    /// Its label.
+    pub label: Help,
+}
+
+/// What it means to give no value for a field.
+#[derive(Clone, Copy)]
+pub enum Blank {
+    /// A new VM or device gets the default with this description, and others keep their value.
+    Default(Help),
+    /// The field is cleared, which has this description.
+    Unset(Help),
+    /// The first choice is preselected, so there is always a value.
+    FirstChoice,
+}
+
+/// Where the Create form has a field.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Placement {
+    /// Always visible, at this position among the fields of its table.
+    Common(u8),
+    /// In the collapsed group.
+    Advanced,
+}
+
+/// Why a text is not a value of a field.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ValueError {
+    /// It is not a size.
+    #[error(transparent)]
+    Size(#[from] ParseSizeError),
+    /// It is not a whole number.
+    #[error(transparent)]
+    Number(#[from] ParseIntError),
+    /// It is not a VLAN tag.
+    #[error("the VLAN tag must be a number from 1 to 4094")]
+    VlanTag,
+    /// It is none of the choices.
+    #[error("{0:?} is not one of the choices")]
+    Choice(String),
+}

@@ -1,0 +1,65 @@
+//! Checks that the tables agree with the requests.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::*;
+
+/// Checks that each choice, or else a plausible value, ends up in the request's field `name`.
+fn assert_sets<R: Default + Serialize>(
+    name: &str,
+    control: &Control,
+    set: fn(&mut R, &str) -> Result<(), ValueError>,
+) {
+    let mut request = R::default();
+    if let Input::Choice(choices) = control.input {
+        for choice in choices {
+            set(&mut request, choice.value).unwrap();
+            assert_eq!(json!(request)[name].to_string().trim_matches('"'), choice.value);
+        }
+        assert!(set(&mut request, "unlisted").is_err(), "{name}");
+    } else {
+        set(&mut request, "2").or_else(|_| set(&mut request, "2G")).unwrap();
+        assert!(!json!(request)[name].is_null(), "{name}");
+    }
+}
+
+#[test]
+fn each_field_sets_the_request_field_of_its_name() {
+    for field in VM_FIELDS {
+        assert_sets(field.item.as_str(), &field.control, field.create.set);
+        if let Some(change) = &field.change {
+            assert_sets(field.item.as_str(), &field.control, change.set);
+        }
+    }
+    for field in DISK_FIELDS {
+        assert_sets(field.name, &field.control, field.set);
+    }
+    for field in NIC_FIELDS {
+        assert_sets(field.name, &field.control, field.set);
+    }
+}
+
+#[test]
+fn each_field_has_its_own_name_and_an_existing_row() {
+    let mut names: Vec<&str> = VM_FIELDS.iter().map(|field| field.item.as_str()).collect();
+    names.extend(DISK_FIELDS.iter().map(|field| field.name));
+    names.extend(NIC_FIELDS.iter().map(|field| field.name));
+    let distinct: BTreeSet<_> = names.iter().collect();
+    assert_eq!(distinct.len(), names.len(), "{names:?}");
+
+    for field in VM_FIELDS {
+        assert_eq!(fields_in_row(&field.row)[0].item, field.row);
+    }
+}
+
+#[test]
+fn item_is_its_name_in_json() {
+    let device = HardwareItem::Named("disk1".to_owned());
+    for item in VM_FIELDS.iter().map(|field| &field.item).chain([&device]) {
+        assert_eq!(json!(item), item.as_str());
+        assert_eq!(serde_json::from_value::<HardwareItem>(json!(item)).unwrap(), *item);
+    }
+}
