@@ -25,7 +25,10 @@ pub static VM_FIELDS: &[VmField] = &[
             label: translated("Memory", "記憶體"),
             help: None,
             input: Input::Size(|host| host.max_memory),
-            blank: Blank::Default(literal("2 GiB")),
+            blank: Blank::Default(translated(
+                "2 GiB; 4 GiB for Windows",
+                "2 GiB；Windows 為 4 GiB",
+            )),
             placement: Placement::Common(3),
         },
         create: Setter {
@@ -47,7 +50,7 @@ pub static VM_FIELDS: &[VmField] = &[
             label: translated("Cores", "核心數"),
             help: None,
             input: Input::Number(|host| host.max_cores),
-            blank: Blank::Default(literal("1")),
+            blank: Blank::Default(translated("1; 2 for Windows", "1；Windows 為 2")),
             placement: Placement::Common(2),
         },
         create: Setter {
@@ -156,7 +159,10 @@ pub static DISK_FIELDS: &[DeviceField<DiskOptions, DiskDetails>] = &[DeviceField
             "請加上單位，例如 `20G`。之後可以擴大，但無法縮小。",
         )),
         input: Input::Text,
-        blank: Blank::Default(literal("32 GiB")),
+        blank: Blank::Default(translated(
+            "32 GiB; 64 GiB for Windows",
+            "32 GiB；Windows 為 64 GiB",
+        )),
         placement: Placement::Common(1),
     },
     set: |disk, text| store(&mut disk.size, text.parse()?),

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::*;
+use crate::vm::OsType;
 
 /// Checks that each choice, or else a plausible value, ends up in the request's field `name`.
 fn assert_sets<R: Default + Serialize>(
@@ -61,5 +62,15 @@ fn item_is_its_name_in_json() {
     for item in VM_FIELDS.iter().map(|field| &field.item).chain([&device]) {
         assert_eq!(json!(item), item.as_str());
         assert_eq!(serde_json::from_value::<HardwareItem>(json!(item)).unwrap(), *item);
+    }
+}
+
+#[test]
+fn placeholder_of_a_new_disk_has_the_default_size_for_each_system() {
+    let size = DISK_FIELDS.iter().find(|field| field.name == DISK_SIZE).unwrap();
+    let Blank::Default(text) = size.control.blank else { panic!("the size has no default") };
+    for os in [OsType::Linux, OsType::Windows] {
+        let default = os.default_disk_size().to_string();
+        assert!(text.english.contains(&default) && text.chinese.contains(&default), "{text:?}");
     }
 }
