@@ -50,12 +50,8 @@ fn check(data: &[u8]) {
     let rest = clean.strip_prefix(&identity).expect("the sender cannot choose the identity");
     check_elements(rest.strip_suffix("</qemu-migration>").expect("the root is closed"));
 
-    // Namespace prefixes are dropped, so `a:x` beside `x` becomes a duplicate attribute, which no
-    // XML parser accepts.
-    if !cookie.contains(':') {
-        assert!(downtime.is_none() || downtime_ms(&clean) == downtime);
-        assert_eq!(sanitize_cookie(&clean, &VM_SPEC, &migration), Ok(clean));
-    }
+    assert!(downtime.is_none() || downtime_ms(&clean) == downtime);
+    assert_eq!(sanitize_cookie(&clean, &VM_SPEC, &migration), Ok(clean));
 }
 
 fuzz_target!(init: write_seed_corpus(samples()), |data: &[u8]| check(data));

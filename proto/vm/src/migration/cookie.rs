@@ -66,6 +66,10 @@ fn copy_element(node: Node<'_, '_>, depth: usize, xml: &mut String) -> Option<()
     let name = plain_word(node.tag_name().name())?;
     *xml += &format!("<{name}");
     for attribute in node.attributes() {
+        // libvirt writes no prefixes. Without its prefix, `a:x` could duplicate `x`.
+        if attribute.namespace().is_some() {
+            return None;
+        }
         *xml += &format!(" {}='{}'", plain_word(attribute.name())?, plain_word(attribute.value())?);
     }
     let text = node.text().unwrap_or_default().trim();

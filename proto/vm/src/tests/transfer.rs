@@ -44,6 +44,12 @@ fn cookie_with_a_definition_or_a_path_is_refused() {
     }
 }
 
+#[test]
+fn cookie_with_a_prefixed_attribute_is_refused() {
+    assert_refused(sanitize("<nbd xmlns:a='urn:a' x='1' a:x='2'/>"), "invalid element");
+    assert_refused(sanitize("<nbd lang='a' xml:lang='b'/>"), "invalid element");
+}
+
 /// Takes a sample each second until the migration is given up. Returns when and why, and the
 /// downtimes that were allowed.
 fn observe(sample: impl Fn(u64) -> Sample) -> (Option<(u64, ConvergenceError)>, Vec<u128>) {
