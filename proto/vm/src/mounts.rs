@@ -9,10 +9,10 @@ const LOCAL_LOCKS: [&str; 4] = ["nolock", "local_lock=all", "local_lock=posix", 
 const REMOTE_TYPES: [&str; 7] = ["nfs", "cifs", "smb", "ceph", "fuse.", "gfs2", "ocfs2"];
 
 /// A mounted file system.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount<'t> {
     /// Its mount point.
-    pub path: &'t str,
+    pub path: String,
     type_name: &'t str,
     options: &'t str,
 }
@@ -23,7 +23,7 @@ impl<'t> Mount<'t> {
         mountinfo
             .lines()
             .filter_map(Self::parse)
-            .filter(|mount| Path::new(path).starts_with(mount.path))
+            .filter(|mount| Path::new(path).starts_with(&mount.path))
             .max_by_key(|mount| mount.path.len())
     }
 
@@ -31,7 +31,7 @@ impl<'t> Mount<'t> {
     fn parse(line: &'t str) -> Option<Self> {
         let (_, file_system) = line.split_once(" - ")?;
         Some(Self {
-            path: line.split(' ').nth(4)?,
+            path: unescape(line.split(' ').nth(4)?),
             type_name: file_system.split(' ').next()?,
             options: line.rsplit(' ').next()?,
         })
@@ -57,4 +57,9 @@ impl<'t> Mount<'t> {
     pub fn local_lock_option(&self) -> Option<&'static str> {
         LOCAL_LOCKS.into_iter().find(|option| self.has(option))
     }
+}
+
+/// Decodes the kernel's octal escapes. The backslash comes last, so that it starts no other escape.
+fn unescape(path: &str) -> String {
+    path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

@@ -53,7 +53,7 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> 
     let root = open_dir_path(dir.root.as_ref());
     // The open descriptor keeps the storage from being unmounted after this check.
     if let Some(at) = &dir.mount_point
-        && Mount::containing(&mount_table()?, at).is_none_or(|mount| mount.path != at)
+        && Mount::containing(&mount_table()?, at).is_none_or(|mount| mount.path != *at)
     {
         fail!(Refused, "nothing is mounted at {at}: see `peerage storage list`");
     }

@@ -160,3 +160,15 @@ fn any_name_of_a_model_or_bus_is_stored_unchanged() {
         assert_eq!([cpu.as_str(), bus.as_str(), card.as_str()], [name; 3]);
     }
 }
+
+#[test]
+fn mount_point_with_a_space_or_a_backslash_is_found() {
+    let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n\
+        2 1 0:9 / /mnt/my\\040nas rw - nfs h:/a rw,nolock\n\
+        3 1 0:8 / /mnt/a\\134040 rw - nfs h:/b rw,nolock";
+    for path in ["/mnt/my nas", "/mnt/a\\040"] {
+        let mount = Mount::containing(table, &format!("{path}/disk0.qcow2")).unwrap();
+        assert_eq!(mount.path, path);
+        assert_eq!(mount.local_lock_option(), Some("nolock"));
+    }
+}
