@@ -20,7 +20,7 @@ use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_types::id::NodeId;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::time::sleep;
 
 use crate::apply::Programs;
@@ -86,7 +86,7 @@ pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
             never = working => never,
             changed = memberships.changed() => if changed.is_err() { return },
         }
-        node.notices().forget(&[NoticeKind::Backups]);
+        node.notices().forget(&[NoticeTopic::Backups, NoticeTopic::VmBackups]);
     }
 }
 
@@ -123,7 +123,7 @@ impl Scheduler<'_> {
         let Some(Snapshot { schedule, last, storage }) =
             self.membership.replica.read(read).await.ok().flatten()
         else {
-            self.node.notices().set_part(NoticeKind::Backups, "cluster", None);
+            self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return None;
         };
         let due_ms = schedule.due_ms(now_ms);
@@ -131,7 +131,7 @@ impl Scheduler<'_> {
         let rank =
             self.rank(storage.as_ref().ok()).filter(|_| schedule.is_due(last.as_ref(), now_ms));
         let Some(rank) = rank else {
-            self.node.notices().set_part(NoticeKind::Backups, "cluster", None);
+            self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return Some(next_ms);
         };
         let start_ms = match self.failed {
@@ -174,7 +174,7 @@ impl Scheduler<'_> {
         let hint = "fix the cause; the backup is retried every 15 minutes, and `peerage backup-schedule set` accepts the storage as it is and retries at once";
         let message = result.err().map(|why| format!("the scheduled backup failed: {why}"));
         self.node.notices().set_part(
-            NoticeKind::Backups,
+            NoticeTopic::Backups,
             "cluster",
             message.as_deref().zip(Some(hint)),
         );

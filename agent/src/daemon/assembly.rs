@@ -12,8 +12,8 @@ use peerage_base::task::spawn;
 use peerage_mesh::BulkConnection;
 use peerage_proto::address::Address;
 use peerage_proto::identity::Keypair;
-use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::wire::StreamKind;
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::info;
 
@@ -212,7 +212,7 @@ async fn verify_journal_periodically(store: Store, notices: Notices) {
             Err(StoreError::Closed) => return,
             Err(error) => Some(NoticeText::new(error.what(), error.remedy())),
         };
-        notices.set(NoticeKind::Journal, state);
+        notices.set(NoticeTopic::Journal, state);
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
         let days = |days| tokio::time::sleep(SELF_CHECK_EVERY * days + Duration::from_secs(1));
         let active_notices = || -> Vec<_> {
             let board = notices.subscribe().borrow().clone();
-            board.active().map(|(kind, notice)| (kind, notice.message.clone())).collect()
+            board.by_topic().map(|(kind, notice)| (kind, notice.message.clone())).collect()
         };
         days(2).await;
         assert_eq!(active_notices(), []);
@@ -280,7 +280,7 @@ mod tests {
 
         let active = active_notices();
         assert_eq!(active.len(), 1, "{active:?}");
-        assert_eq!(active[0].0, NoticeKind::Journal);
+        assert_eq!(active[0].0, NoticeTopic::Journal);
         assert!(active[0].1.starts_with("the journal is damaged: "), "{active:?}");
         rotten.store(false, Ordering::Relaxed);
         days(1).await;

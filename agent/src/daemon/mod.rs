@@ -23,12 +23,12 @@ use anyhow::Context;
 use peerage_base::task::spawn;
 use peerage_node::tasks::Retention;
 use peerage_proto::address::Address;
-use peerage_proto::notice::{NoticeKind, NoticeText};
 use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
 use peerage_services::rollout::{LocalHost, Rollouts};
 use peerage_services::task_copies::TaskCopies;
 use peerage_services::{overdue_nodes, scheduled_backups};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -277,7 +277,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     if !repairs.is_empty() {
         let hint =
             "check the disk (`dmesg`): this notice stays until the next full check of the journal";
-        notices.set(NoticeKind::Journal, Some(NoticeText::new(repairs.join("; "), hint)));
+        notices.set(NoticeTopic::Journal, Some(NoticeText::new(repairs.join("; "), hint)));
     }
     log_started(&node, config.name);
 

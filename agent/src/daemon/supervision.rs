@@ -72,7 +72,8 @@ fn status_line(node: &Node) -> String {
         }
     }
     let board = node.notices().subscribe();
-    let notice = board.borrow().active().next().map(|(_, notice)| format!("; {}", notice.message));
+    let notice =
+        board.borrow().by_topic().next().map(|(_, notice)| format!("; {}", notice.message));
     format!("{}: {alive} alive, {not} not{}", roster.datacenter_name, notice.unwrap_or_default())
 }
 

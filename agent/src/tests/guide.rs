@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use clap::{Arg, Command};
+use peerage_model::notify::ALL_EVENT_KINDS;
 use peerage_proto::api::schema::FieldInfo;
-use peerage_proto::notice::NoticeKind;
-use peerage_proto::notify::EVENT_KINDS;
 use peerage_proto::settings::SECTIONS;
+use peerage_types::notice::NoticeTopic;
 
 use super::agent::Agent;
 use crate::api::describe_section;
@@ -247,12 +247,12 @@ fn every_topic_has_a_title_summary_and_valid_links() {
 #[test]
 fn troubleshooting_lists_every_notice() {
     let text = Topic::named("troubleshooting").unwrap().text;
-    for kind in NoticeKind::ALL.map(NoticeKind::as_str) {
+    for kind in NoticeTopic::ALL.iter().map(|topic| topic.as_str()) {
         assert!(text.contains(&format!("\n| `{kind}` | ")), "no row for the notice {kind}");
     }
 }
 
-/// The descriptions are comments in `EVENT_KINDS`, because as strings they would need translations.
+/// The descriptions are comments in `ALL_EVENT_KINDS`, because as strings they would need translations.
 #[test]
 fn monitoring_lists_every_event_kind() {
     const HEADER: &str = "| Kind | Meaning |\n| --- | --- |\n";
@@ -265,7 +265,7 @@ fn monitoring_lists_every_event_kind() {
         let about = about.unwrap_or_else(|| panic!("no comment describes the kind {kind}"));
         format!("| `{kind}` | {about} |\n")
     };
-    let rows: String = EVENT_KINDS.into_iter().map(row).collect();
+    let rows: String = ALL_EVENT_KINDS.iter().copied().map(row).collect();
     let text = Topic::named("monitoring").unwrap().text;
     let (before, _) = text.split_once(HEADER).expect("the page ends with the table of kinds");
     assert_topic_is_up_to_date("monitoring", &format!("{before}{HEADER}{rows}"));

@@ -17,7 +17,7 @@ use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::updates::ListUpdates;
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 
 use super::i18n::Language;
 use super::icons::Icon;
@@ -360,9 +360,9 @@ impl View {
     fn count_alerts(&self, page: Page) -> usize {
         let notices = || self.current_members().flat_map(|member| &member.notices);
         let of_kind =
-            |kind: NoticeKind| notices().filter(|notice| notice.kind == kind.as_str()).count();
+            |kind: NoticeTopic| notices().filter(|notice| notice.kind == kind.as_str()).count();
         let failures = notices()
-            .filter(|notice| notice.kind == NoticeKind::Consumers.as_str())
+            .filter(|notice| notice.kind == NoticeTopic::Consumers.as_str())
             .map(|notice| &notice.message);
         let local = self
             .status()
@@ -379,10 +379,10 @@ impl View {
             Page::Certs
                 if self.denial_reason(ListCerts::PRIVILEGE.on(Resource::Cert(""))).is_none() =>
             {
-                of_kind(NoticeKind::Certificates).min(1)
+                of_kind(NoticeTopic::Certificates).min(1)
             }
-            Page::Notifications => of_kind(NoticeKind::Notify),
-            Page::Updates => of_kind(NoticeKind::Rollout).min(1),
+            Page::Notifications => of_kind(NoticeTopic::Notify),
+            Page::Updates => of_kind(NoticeTopic::Rollout).min(1),
             _ => BTreeSet::from_iter(
                 words.filter(|word| word.contains('/') && Page::listing(word) == Some(page)),
             )

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use peerage_types::sealing::is_sealed;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
 use crate::helper::{Storage, Volume};
-use crate::notify::{EVENT_KINDS, Matcher, Webhook};
+use crate::notify::{ALL_EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
 
 /// Returns a message for each reason why nodes could not use the document. A message never quotes a
@@ -87,7 +87,7 @@ fn check_template(fields: &Fields) -> Result<(), String> {
 
 fn check_matcher(path: &str, fields: &Fields) -> Result<(), String> {
     parse::<Matcher>(path, fields).map(Matcher::checked).transpose()?;
-    let kinds = || EVENT_KINDS.into_iter().chain(NoticeKind::ALL.map(NoticeKind::as_str));
+    let kinds = || ALL_EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds());
     for condition in items(fields, "match-field").filter_map(Value::as_str) {
         let unknown = match condition.strip_prefix("exact:kind=") {
             Some(named) => {

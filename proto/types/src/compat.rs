@@ -52,6 +52,13 @@ impl RepeatSchedule {
     }
 }
 
+impl ActiveNotices {
+    /// Iterates over the active notices, most severe first. Several can have the same kind.
+    pub fn active(&self) -> impl Iterator<Item = (NoticeKind, &Notice)> {
+        self.by_topic().filter_map(|(topic, notice)| Some((topic.to_released()?, notice)))
+    }
+}
+
 #[doc(hidden)]
 impl ActiveNotices {
     #[deprecated = "renamed to `record_occurrence`"]

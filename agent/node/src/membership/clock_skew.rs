@@ -12,7 +12,7 @@ use peerage_cluster::wire::{ClockReading, StreamKind};
 use peerage_host::clock::Clock;
 use peerage_mesh::{self as mesh, Mesh, Session, read_frame, write_response};
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::skew::{ClockOff, ClockOffset, Estimate, Level, Skew, could_be_network_delay};
 use peerage_types::time::{HumanDuration, Now};
 use rand::RngExt;
@@ -113,7 +113,7 @@ impl ClockStatusSinks {
         self.replica.refuse_writes(status.blocking_offset());
         let state = status.warning().map(|warning| NoticeText::new(warning, CLOCK_HINT));
         let is_refusing = u8::from(status.level == Level::Refusing);
-        self.notices.set(NoticeKind::Clock, state.map(|state| state.grade(is_refusing)));
+        self.notices.set(NoticeTopic::Clock, state.map(|state| state.grade(is_refusing)));
     }
 }
 

@@ -21,7 +21,7 @@ use peerage_mesh::{Mesh, Session, read_frame, write_response};
 use peerage_types::backoff::Backoff;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::time::HumanDuration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -114,7 +114,7 @@ impl GcCoordinator {
                 .for_each(|node| _ = offline_since.entry(*node).or_insert_with(Instant::now));
             let is_first = reached.iter().all(|node| self.members.me < *node);
             let notice = self.gc_blocked_notice(&roster, &offline_since).filter(|_| is_first);
-            notices.set(NoticeKind::Away, notice);
+            notices.set(NoticeTopic::Away, notice);
             if offline.is_empty() && (is_full_gc || self.is_proposer(&reached, interval)) {
                 // A round has a size limit, so repeat until nothing is left.
                 let last = loop {

@@ -9,7 +9,7 @@ use peerage_host::links::NetworkStateFn;
 use peerage_mesh::Mesh;
 use peerage_swim::isolation::{Connectivity, Network};
 use peerage_swim::liveness::State;
-use peerage_types::notice::{self, NoticeKind};
+use peerage_types::notice::{self, NoticeTopic};
 
 use super::hello::HelloState;
 use super::liveness::MemberStatuses;
@@ -88,7 +88,7 @@ pub(super) async fn update_isolation_notice(detector: IsolationDetector, notices
         let isolation = detector.connectivity().isolation;
         let is_alone = isolation.is_some();
         let state = isolation.map(|i| notice::NoticeText::new(i.to_string(), i.hint()));
-        notices.set(NoticeKind::Peers, state);
+        notices.set(NoticeTopic::Peers, state);
         tokio::select! {
             changed = statuses.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RECHECK_INTERVAL), if is_alone => {}

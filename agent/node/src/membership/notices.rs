@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use peerage_cluster::roster::{self, Roster};
 use peerage_crdt::QuotaUsage;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 
 use super::members::Members;
 use super::node_meta::NodeMetaHandle;
@@ -19,21 +19,21 @@ const QUOTA_HINT: &str = "remove unneeded settings: `peerage settings remove PAT
      and a rejected write lists the largest consumers";
 
 /// The kinds of notice that are cleared when this node stops being a cluster member.
-pub(super) const MEMBER_NOTICE_KINDS: [NoticeKind; 14] = [
-    NoticeKind::Removal,
-    NoticeKind::Peers,
-    NoticeKind::Store,
-    NoticeKind::Bulk,
-    NoticeKind::Clock,
-    NoticeKind::Contested,
-    NoticeKind::Contradiction,
-    NoticeKind::Invitation,
-    NoticeKind::Name,
-    NoticeKind::Mirror,
-    NoticeKind::Consumers,
-    NoticeKind::Notify,
-    NoticeKind::Vitals,
-    NoticeKind::Away,
+pub(super) const MEMBER_NOTICE_KINDS: [NoticeTopic; 14] = [
+    NoticeTopic::Removal,
+    NoticeTopic::Peers,
+    NoticeTopic::Store,
+    NoticeTopic::Bulk,
+    NoticeTopic::Clock,
+    NoticeTopic::Contested,
+    NoticeTopic::Contradiction,
+    NoticeTopic::Invitation,
+    NoticeTopic::Name,
+    NoticeTopic::Mirror,
+    NoticeTopic::Consumers,
+    NoticeTopic::Notify,
+    NoticeTopic::Vitals,
+    NoticeTopic::Away,
 ];
 
 /// Updates the roster-derived notices, and publishes all notices in this node's metadata.
@@ -50,13 +50,14 @@ pub(super) async fn update_member_notices(
         let subset_size = *circles.borrow_and_update();
         let me = roster.member(&members.me);
         let removal = me.and_then(|me| pending_removal_notice(me, &roster));
-        notices.set(NoticeKind::Removal, removal.map(|(what, to_do)| NoticeText::new(what, to_do)));
+        notices
+            .set(NoticeTopic::Removal, removal.map(|(what, to_do)| NoticeText::new(what, to_do)));
         let clash = me.and_then(|me| name_clash(me, &roster));
-        notices.set(NoticeKind::Name, clash.map(|clash| NoticeText::new(clash.0, clash.1)));
+        notices.set(NoticeTopic::Name, clash.map(|clash| NoticeText::new(clash.0, clash.1)));
         let held_back = me.and_then(|me| cannot_admit_notice(me, &roster));
-        notices.set(NoticeKind::Invitation, held_back);
+        notices.set(NoticeTopic::Invitation, held_back);
         let others = roster.others(members.me).count();
-        notices.set(NoticeKind::Vitals, partial_metadata_notice(others, subset_size));
+        notices.set(NoticeTopic::Vitals, partial_metadata_notice(others, subset_size));
         let summary = board.borrow_and_update().to_shared();
         node_meta.update(|own| own.notices = summary);
         tokio::select! {
@@ -81,10 +82,12 @@ pub(super) async fn update_settings_notices(
         let shortage = now.room.nearly_full_warning(was_nearly_full);
         was_nearly_full = shortage.is_some();
         let shortage = shortage.map(|message| quota_notice(message, &now, &members.roster()));
-        notices.set(NoticeKind::Store, shortage);
+        notices.set(NoticeTopic::Store, shortage);
         let equivocations = progress.borrow().twice.clone();
-        notices
-            .set(NoticeKind::Contradiction, equivocation_notice(&equivocations, &members.roster()));
+        notices.set(
+            NoticeTopic::Contradiction,
+            equivocation_notice(&equivocations, &members.roster()),
+        );
         if progress.changed().await.is_err() {
             return;
         }

@@ -1,7 +1,7 @@
 //! Reports members that are reachable, but only by small packets (MTU black holes).
 
 use peerage_mesh::{Mesh, PeerStatus, small_mtu_problem};
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::time::HumanDuration;
 
 use super::members::Members;
@@ -43,5 +43,5 @@ pub(super) fn update_black_hole_notice(members: &Members, mesh: &Mesh, notices: 
         );
         NoticeText::new(message, MTU_HINT)
     });
-    notices.set(NoticeKind::Bulk, state);
+    notices.set(NoticeTopic::Bulk, state);
 }

@@ -10,7 +10,7 @@ use peerage_mesh::{DialError, Mesh};
 use peerage_store::Write;
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use quinn::Connection;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -200,7 +200,7 @@ impl Node {
         self.deps.past.send_if_modified(|past| is_back && past.take().is_some());
         self.notice.send_replace(None);
         self.refresh_departure_notices();
-        self.notices.set(NoticeKind::Joins, None);
+        self.notices.set(NoticeTopic::Joins, None);
         self.start_membership(replica).await;
         Ok(())
     }

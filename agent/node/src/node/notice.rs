@@ -1,7 +1,7 @@
 //! The persistent notice that explains why a node is no longer in its cluster, and what to do.
 
 use peerage_store::{RecoveredState, Write};
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -55,8 +55,8 @@ impl Node {
         let state = |notice: &watch::Sender<Option<Notice>>| {
             notice.borrow().as_ref().map(|n| NoticeText::new(n.message.clone(), n.hint.clone()))
         };
-        self.notices.set_silently(NoticeKind::Copy, state(&self.duplicate_identity));
-        self.notices.set_silently(NoticeKind::Ended, state(&self.notice));
+        self.notices.set_silently(NoticeTopic::Copy, state(&self.duplicate_identity));
+        self.notices.set_silently(NoticeTopic::Ended, state(&self.notice));
         self.update_name_notice();
     }
 
@@ -66,7 +66,7 @@ impl Node {
         if self.membership().is_none() {
             let nameless = self.own_name().err();
             let nameless = nameless.map(|error| NoticeText::new(error.to_string(), NAMELESS_HINT));
-            self.notices.set(NoticeKind::Name, nameless);
+            self.notices.set(NoticeTopic::Name, nameless);
         }
     }
 }

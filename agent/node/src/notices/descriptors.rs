@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -32,7 +32,7 @@ pub async fn watch_descriptors(notices: Notices, mut refused: watch::Receiver<bo
         let is_full = used.is_none_or(|used| limit.saturating_sub(used) <= few);
         is_active = *refused.borrow_and_update() || is_full;
         notices
-            .set(NoticeKind::Descriptors, is_active.then(|| low_descriptors_notice(used, limit)));
+            .set(NoticeTopic::Descriptors, is_active.then(|| low_descriptors_notice(used, limit)));
         tokio::select! {
             changed = refused.changed() => if changed.is_err() { return },
             () = sleep(COUNT_INTERVAL) => {}

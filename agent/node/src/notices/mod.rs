@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage_host::clock::Clock;
-use peerage_types::notice::{ActiveNotices, NoticeKind, NoticeReport, NoticeText};
+use peerage_types::notice::{ActiveNotices, NoticeReport, NoticeText, NoticeTopic};
 use peerage_types::time::HumanDuration;
 use serde_json::json;
 use tokio::sync::watch;
@@ -27,8 +27,8 @@ use crate::feed::FeedEvent;
 pub use descriptors::watch_descriptors;
 pub use disk::watch_disk;
 
-/// The active parts of notices, by kind and source.
-type Parts = BTreeMap<(NoticeKind, &'static str), NoticeText>;
+/// The active parts of notices, by topic and source.
+type Parts = BTreeMap<(NoticeTopic, &'static str), NoticeText>;
 
 /// A handle for reading and setting the active notices. Cheap to clone.
 #[derive(Clone)]
@@ -56,72 +56,84 @@ impl Notices {
         }
     }
 
-    /// Sets the notice of this kind, or clears it with `None`. Call it whenever the state may have
+    /// Sets the notice of this topic, or clears it with `None`. Call it whenever the state may have
     /// changed; an unchanged state is not reported again.
-    pub fn set(&self, kind: NoticeKind, state: Option<NoticeText>) {
+    pub fn set(&self, topic: impl Into<NoticeTopic>, state: Option<NoticeText>) {
+        let topic: NoticeTopic = topic.into();
         let now = self.clock.now();
-        self.update_and_report(kind, |board| board.set(kind, state, now));
+        self.update_and_report(topic, |board| board.set(topic, state, now));
     }
 
-    /// Like [`Notices::set`], with a message and its hint, for a kind that several sources raise.
+    /// Like [`Notices::set`], with a message and its hint, for a topic that several sources raise.
     /// The notice shows the first
     /// source by name, and lasts while any has a problem. The start of each problem is an event.
     #[doc(hidden)]
-    pub fn set_part(&self, kind: NoticeKind, source: &'static str, state: Option<(&str, &str)>) {
+    pub fn set_part(
+        &self,
+        topic: impl Into<NoticeTopic>,
+        source: &'static str,
+        state: Option<(&str, &str)>,
+    ) {
+        let topic: NoticeTopic = topic.into();
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         let first =
-            |parts: &Parts| parts.iter().find(|part| part.0.0 == kind).map(|part| part.1.clone());
+            |parts: &Parts| parts.iter().find(|part| part.0.0 == topic).map(|part| part.1.clone());
         let shown = first(&parts);
-        let is_new = parts.remove(&(kind, source)).is_none();
+        let is_new = parts.remove(&(topic, source)).is_none();
         if let Some((message, hint)) = state {
             if is_new && shown.is_some() {
-                self.report_newly_affected(kind, format!("{message}; {hint}"));
+                self.report_newly_affected(topic, format!("{message}; {hint}"));
             }
-            parts.insert((kind, source), NoticeText::new(message, hint));
+            parts.insert((topic, source), NoticeText::new(message, hint));
         }
-        self.set(kind, first(&parts));
-        self.share_current(kind);
+        self.set(topic, first(&parts));
+        self.share_current(topic);
     }
 
     /// Shares the current message of a notice with other nodes, which otherwise keep its first one.
-    pub fn share_current(&self, kind: NoticeKind) {
-        self.active.send_if_modified(|board| board.share_current(kind));
+    pub fn share_current(&self, topic: impl Into<NoticeTopic>) {
+        let topic: NoticeTopic = topic.into();
+        self.active.send_if_modified(|board| board.share_current(topic));
     }
 
     /// Like [`Notices::set`], but logs nothing and emits no event. For conditions that have their
     /// own event kind.
-    pub fn set_silently(&self, kind: NoticeKind, state: Option<NoticeText>) {
+    pub fn set_silently(&self, topic: impl Into<NoticeTopic>, state: Option<NoticeText>) {
+        let topic: NoticeTopic = topic.into();
         let now = self.clock.now();
-        self.active.send_modify(|board| drop(board.set(kind, state, now)));
+        self.active.send_modify(|board| drop(board.set(topic, state, now)));
     }
 
     /// Records an occurrence of a failure and activates its notice. Occurrences are counted.
-    pub fn record_occurrence(&self, kind: NoticeKind, state: NoticeText) {
+    pub fn record_occurrence(&self, topic: impl Into<NoticeTopic>, state: NoticeText) {
+        let topic: NoticeTopic = topic.into();
         let now = self.clock.now();
-        self.update_and_report(kind, |board| board.record_occurrence(kind, state, now));
+        self.update_and_report(topic, |board| board.record_occurrence(topic, state, now));
     }
 
     /// Logs `text` and emits it as an event. Used when the problem behind an active notice starts
     /// to affect one more item.
-    pub fn report_newly_affected(&self, kind: NoticeKind, text: String) {
+    pub fn report_newly_affected(&self, topic: impl Into<NoticeTopic>, text: String) {
+        let topic: NoticeTopic = topic.into();
         warn!("{text}");
-        self.emit_event(kind, text, "begins");
+        self.emit_event(topic, text, "begins");
     }
 
     /// Removes notices whose subject no longer exists. The event says that the notice ended, not
     /// that the problem was fixed.
-    pub fn forget(&self, kinds: &[NoticeKind]) {
+    pub fn forget<T: Copy + Into<NoticeTopic>>(&self, topics: &[T]) {
+        let forgotten: Vec<NoticeTopic> = topics.iter().copied().map(T::into).collect();
         self.parts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .retain(|(kind, _), _| !kinds.contains(kind));
+            .retain(|(topic, _), _| !forgotten.contains(topic));
         let mut stood = Vec::new();
         self.active.send_if_modified(|board| {
-            stood = board.forget(kinds);
+            stood = board.forget(&forgotten);
             !stood.is_empty()
         });
-        for kind in stood {
-            self.emit_event(kind, "this notice no longer applies".to_owned(), "ends");
+        for topic in stood {
+            self.emit_event(topic, "this notice no longer applies".to_owned(), "ends");
         }
     }
 
@@ -132,7 +144,7 @@ impl Notices {
 
     fn update_and_report(
         &self,
-        kind: NoticeKind,
+        topic: NoticeTopic,
         change: impl FnOnce(&mut ActiveNotices) -> Option<NoticeReport>,
     ) {
         let mut transition = None;
@@ -145,12 +157,12 @@ impl Notices {
             None => {}
             Some(NoticeReport::Begins { message, hint }) => {
                 let text = format!("{message}; {hint}");
-                if kind.is_critical() {
+                if topic.is_critical() {
                     error!("{text}")
                 } else {
                     warn!("{text}")
                 }
-                self.emit_event(kind, text, "begins");
+                self.emit_event(topic, text, "begins");
             }
             Some(NoticeReport::Again { message, times, lasted }) => {
                 warn!("{message} ({times} times in {})", HumanDuration(lasted));
@@ -158,15 +170,16 @@ impl Notices {
             Some(NoticeReport::Ends { times, lasted }) => {
                 let lasted = HumanDuration(lasted);
                 let times = if times > 1 { format!(", {times} times") } else { String::new() };
-                info!("{} (it lasted {lasted}{times})", kind.resolved_message());
-                self.emit_event(kind, kind.resolved_message().to_owned(), "ends");
+                info!("{} (it lasted {lasted}{times})", topic.resolved_message());
+                self.emit_event(topic, topic.resolved_message().to_owned(), "ends");
             }
         }
     }
 
-    fn emit_event(&self, kind: NoticeKind, message: String, notice: &str) {
-        let event = FeedEvent::local_observation(kind.as_str(), &(self.name)(), message);
-        let event = FeedEvent { data: json!({ "notice": notice }), ..event };
+    fn emit_event(&self, topic: NoticeTopic, message: String, notice: &str) {
+        let event = FeedEvent::local_observation(topic.kind(), &(self.name)(), message);
+        let event =
+            FeedEvent { data: json!({ "notice": notice, "topic": topic.as_str() }), ..event };
         self.events.publish(event, self.clock.now().wall_ms);
     }
 }
@@ -180,28 +193,28 @@ mod tests {
     async fn source_neither_hides_nor_ends_the_problem_of_another() {
         let (notices, events) = notices();
         let set = |source, is_on: bool| {
-            notices.set_part(NoticeKind::Backups, source, is_on.then_some((source, "fix it")))
+            notices.set_part(NoticeTopic::Backups, source, is_on.then_some((source, "fix it")))
         };
         for (source, is_on) in [("a", true), ("b", false), ("b", true), ("b", true), ("a", false)] {
             set(source, is_on);
         }
         assert_eq!(emitted_events(&events).await, ["backups a; fix it", "backups b; fix it"]);
         set("b", false);
-        assert_eq!(notices.subscribe().borrow().active().count(), 0);
+        assert_eq!(notices.subscribe().borrow().by_topic().count(), 0);
     }
 
     #[tokio::test]
     async fn notice_emits_begin_and_end_events_and_is_listed_between() {
         let (notices, events) = notices();
         let full = || NoticeText::new("the disk is full", "free some space");
-        notices.record_occurrence(NoticeKind::Disk, full());
-        notices.record_occurrence(NoticeKind::Disk, full());
+        notices.record_occurrence(NoticeTopic::Disk, full());
+        notices.record_occurrence(NoticeTopic::Disk, full());
         let shown = notices.subscribe().borrow().clone();
-        let shown: Vec<_> = shown.active().map(|(k, n)| (k, n.times)).collect();
-        assert_eq!(shown, [(NoticeKind::Disk, 2)]);
-        notices.set(NoticeKind::Disk, None);
-        notices.set(NoticeKind::Disk, None);
-        assert_eq!(notices.subscribe().borrow().active().count(), 0);
+        let shown: Vec<_> = shown.by_topic().map(|(k, n)| (k, n.times)).collect();
+        assert_eq!(shown, [(NoticeTopic::Disk, 2)]);
+        notices.set(NoticeTopic::Disk, None);
+        notices.set(NoticeTopic::Disk, None);
+        assert_eq!(notices.subscribe().borrow().by_topic().count(), 0);
         let expected =
             ["disk the disk is full; free some space", "disk writing to the disk works again"];
         assert_eq!(emitted_events(&events).await, expected);

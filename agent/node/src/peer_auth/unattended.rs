@@ -13,7 +13,7 @@ use peerage_cluster::roster::NodeName;
 use peerage_host::config::JoinSource;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::redact::redact;
 use peerage_types::text;
 use tokio::io::AsyncReadExt;
@@ -78,7 +78,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
     while node.membership().is_none() {
         if let Some(notice) = node.notice() {
             info!(notice = notice.message, "not joining by itself");
-            return node.notices().forget(&[NoticeKind::Joins]);
+            return node.notices().forget(&[NoticeTopic::Joins]);
         }
         let (obstacle, why) = match load_token(&source).await {
             Err(unread) => unread,
@@ -111,8 +111,8 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
         };
         let state = obstacle.to_notice(message, &source);
         match obstacle {
-            Obstacle::Transient => node.notices().record_occurrence(NoticeKind::Joins, state),
-            _ => node.notices().set(NoticeKind::Joins, Some(state)),
+            Obstacle::Transient => node.notices().record_occurrence(NoticeTopic::Joins, state),
+            _ => node.notices().set(NoticeTopic::Joins, Some(state)),
         }
         match (obstacle, &source) {
             (Obstacle::Transient, _) => sleep_with_backoff(RETRY, &mut retries).await,
@@ -122,7 +122,7 @@ pub async fn join(node: Arc<Node>, source: JoinSource, name: Option<NodeName>, r
         }
     }
     // The node has joined by other means in the meantime.
-    node.notices().set(NoticeKind::Joins, None);
+    node.notices().set(NoticeTopic::Joins, None);
 }
 
 /// Sleeps for the backoff delay of this `attempt`, and increments the counter.

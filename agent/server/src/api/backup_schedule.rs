@@ -16,7 +16,7 @@ use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege};
 use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup};
 use peerage_node::replica::{Edits, Views};
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 
 use super::commit::commit_and_wait;
 use super::failure::{require_membership, write_error_to_api};
@@ -148,7 +148,7 @@ impl Agent {
         let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
         let reported = members.into_iter().find_map(|member| {
             let notice = member.notices.iter().find(|notice| {
-                notice.kind == NoticeKind::Backups.as_str() && notice.message != BACKUP_NOTICE
+                notice.kind == NoticeTopic::Backups.as_str() && notice.message != BACKUP_NOTICE
             })?;
             Some(format!("{}: {}", member.name, notice.message))
         });

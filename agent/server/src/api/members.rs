@@ -24,7 +24,7 @@ use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, SharedNotice};
+use peerage_types::notice::{NoticeTopic, SharedNotice};
 
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard};
@@ -209,10 +209,10 @@ impl<'a> MembersSnapshot<'a> {
             seen_s: Some(0.0),
             message: join_messages(
                 board
-                    .active()
-                    .filter(|(kind, _)| !ROSTER_NOTICES.contains(kind))
-                    .map(|(kind, notice)| {
-                        self.filter.redact_message(kind.as_str(), &notice.message)
+                    .by_topic()
+                    .filter(|(topic, _)| !ROSTER_NOTICES.contains(topic))
+                    .map(|(topic, notice)| {
+                        self.filter.redact_message(topic.kind(), &notice.message)
                     })
                     .chain(
                         pending_removal_notice(member, &self.roster)
@@ -383,13 +383,13 @@ fn state_message(
 }
 
 /// Kinds of notices that every node can derive from its own roster.
-const ROSTER_NOTICES: [NoticeKind; 3] =
-    [NoticeKind::Removal, NoticeKind::Name, NoticeKind::Invitation];
+const ROSTER_NOTICES: [NoticeTopic; 3] =
+    [NoticeTopic::Removal, NoticeTopic::Name, NoticeTopic::Invitation];
 
 /// Returns whether this node computes this kind of notice about a member itself, from the roster or
 /// from its own measurement of the clock offset. The member's copy is then redundant.
 fn is_derived_locally(notice: &SharedNotice) -> bool {
-    ROSTER_NOTICES.iter().chain(&[NoticeKind::Clock]).any(|kind| notice.kind == kind.as_str())
+    ROSTER_NOTICES.iter().chain(&[NoticeTopic::Clock]).any(|topic| notice.kind == topic.kind())
 }
 
 /// Returns a message that explains why a member is not allowed to admit new nodes, and how to fix

@@ -9,7 +9,7 @@ use peerage_mesh::Totals;
 use peerage_model::guests::Inventory;
 use peerage_services::apply::{ConsumerCounts, MirrorCounts, NotifyCounts};
 use peerage_services::guests::PowerCounts;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
 use super::redaction::NoticeFilter;
@@ -71,7 +71,7 @@ impl Agent {
             return Err(NotReadyError::Stopping);
         }
         let board = self.node.notices().subscribe();
-        if board.borrow().active().any(|(kind, _)| kind == NoticeKind::Disk) {
+        if board.borrow().by_topic().any(|(topic, _)| topic == NoticeTopic::Disk) {
             return Err(NotReadyError::Disk);
         }
         let Some(membership) = self.node.membership() else { return Ok(()) };

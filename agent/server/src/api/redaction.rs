@@ -8,7 +8,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Field, Path, WriteError};
 use peerage_model::access::{Privilege, Resource, decide, is_allowed_everywhere};
 use peerage_node::replica::WriteFailure;
-use peerage_types::notice::{NoticeKind, SharedNotice};
+use peerage_types::notice::{NoticeTopic, SharedNotice};
 
 use super::failure::write_error_to_api;
 use super::{ApiResult, VisibilityFilter, authorize};
@@ -151,21 +151,21 @@ impl NoticeFilter {
     pub(super) fn replacement_text(self, kind: &str) -> Option<(&'static str, &'static str)> {
         const STATUS: &str =
             "`peerage settings status PATH` shows it for a document that you may read";
-        match NoticeKind::ALL.into_iter().find(|known| known.as_str() == kind)? {
-            NoticeKind::Consumers if !self.settings => {
+        match NoticeTopic::named(kind)? {
+            NoticeTopic::Consumers if !self.settings => {
                 Some(("a hook, template, storage or network could not be applied", STATUS))
             }
-            NoticeKind::Notify if !self.settings => {
+            NoticeTopic::Notify if !self.settings => {
                 Some(("notifications cannot be delivered to a target", STATUS))
             }
-            NoticeKind::Resources if !self.settings => Some((
+            NoticeTopic::Resources if !self.settings => Some((
                 "a disk, storage, memory or CPU is beyond its limit",
                 "`peerage top` and the node's Disks page show the details",
             )),
-            NoticeKind::Backups if !self.settings => {
+            NoticeTopic::Backups if !self.settings => {
                 Some(("a scheduled backup failed", "an administrator can see why"))
             }
-            NoticeKind::Certificates if !self.certificates => Some((
+            NoticeTopic::Certificates if !self.certificates => Some((
                 "a certificate or an ACME account needs attention",
                 "`peerage cert list` shows the certificates that you may read",
             )),

@@ -19,7 +19,7 @@ use peerage_node::node::{self, Node, NodeError, SeedReconnectResult};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::links::LinkAddress;
-use peerage_types::notice::{self, NoticeKind};
+use peerage_types::notice::{self, NoticeTopic};
 use peerage_types::skew::{Estimate, Level};
 use tokio::time::timeout;
 
@@ -71,8 +71,8 @@ pub(super) async fn collect_node_status(agent: &Agent, filter: NoticeFilter) -> 
     };
     let clock = membership.as_ref().map(|membership| *membership.time.borrow());
     node.update_name_notice();
-    let to_api = |(kind, notice): (_, &_)| notice_to_api(kind, notice, filter);
-    let notices: Vec<Notice> = node.notices().subscribe().borrow().active().map(to_api).collect();
+    let to_api = |(topic, notice): (_, &_)| notice_to_api(topic, notice, filter);
+    let notices: Vec<Notice> = node.notices().subscribe().borrow().by_topic().map(to_api).collect();
     let totals = node.mesh().totals();
     Ok(Status {
         datacenter: membership.map(|membership| Named {
@@ -134,11 +134,15 @@ async fn web_status_to_api(web_status: &WebStatus) -> Web {
     }
 }
 
-fn notice_to_api(kind: NoticeKind, notice: &notice::Notice, filter: NoticeFilter) -> Notice {
+pub(super) fn notice_to_api(
+    topic: NoticeTopic,
+    notice: &notice::Notice,
+    filter: NoticeFilter,
+) -> Notice {
     let (message, hint) =
-        filter.replacement_text(kind.as_str()).unwrap_or((&notice.message, &notice.hint));
+        filter.replacement_text(topic.kind()).unwrap_or((&notice.message, &notice.hint));
     Notice {
-        kind: Some(kind.as_str().to_owned()),
+        kind: Some(topic.kind().to_owned()),
         message: message.to_owned(),
         hint: Some(hint.to_owned()),
         since: Some(rfc3339(notice.since_ms)),

@@ -10,7 +10,7 @@ use peerage_api::members::{Member, MemberState};
 use peerage_model::guests::{Health, State};
 use peerage_model::metrics;
 use peerage_model::resources::Figure;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 
 use super::host::{HostSnapshot, Sample};
 use crate::api::MetricsSnapshot;
@@ -286,7 +286,7 @@ pub const METRICS: &[Metric] = &[
         |f| {
             let stands =
                 |kind: &str| f.status.notices.iter().any(|n| n.kind.as_deref() == Some(kind));
-            let kinds = NoticeKind::ALL.into_iter().map(NoticeKind::as_str);
+            let kinds = NoticeTopic::kinds();
             kinds.map(|kind| labelled_sample(kind, u8::from(stands(kind)))).collect()
         },
     ),

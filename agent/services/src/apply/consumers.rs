@@ -18,7 +18,7 @@ use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use serde_json::Value;
 use tokio::sync::{self, Notify};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -323,11 +323,11 @@ impl Consumers {
         let join = |(what, hint): (String, String), (more, _)| (format!("{what}; {more}"), hint);
         let state = failure_notice(&failing).into_iter().chain(detached).reduce(join);
         let state = state.as_ref().map(|(what, hint)| (what.as_str(), hint.as_str()));
-        node.notices().set_part(NoticeKind::Consumers, "consumers", state);
+        node.notices().set_part(NoticeTopic::Consumers, "consumers", state);
         if let Some((what, hint)) =
             failure_notice(&(&failing - before)).filter(|_| !before.is_empty())
         {
-            node.notices().report_newly_affected(NoticeKind::Consumers, format!("{what}; {hint}"));
+            node.notices().report_newly_affected(NoticeTopic::Consumers, format!("{what}; {hint}"));
         }
         failing
     }

@@ -16,7 +16,7 @@ use peerage_node::membership::Membership;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::id::{GrantId, NodeId};
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 
@@ -182,13 +182,13 @@ impl Mirror {
                          disk does not respond";
                     let hint =
                         "check the disks of the directories that `mirror` and `data_dir` name";
-                    node.notices().set(NoticeKind::Mirror, Some(NoticeText::new(message, hint)));
+                    node.notices().set(NoticeTopic::Mirror, Some(NoticeText::new(message, hint)));
                     catching_up.await
                 }
             };
             let Some(is_lost) = done else { return };
             self.rounds.send_replace(());
-            node.notices().set(NoticeKind::Mirror, self.failure_notice());
+            node.notices().set(NoticeTopic::Mirror, self.failure_notice());
             due.all = is_lost;
             if !is_lost {
                 tokio::select! {

@@ -12,7 +12,7 @@ use peerage_base::task::spawn_blocking;
 use peerage_cluster::wire::StreamKind;
 use peerage_crdt::{Path, Replica};
 use peerage_mesh::Message;
-use peerage_model::notify::EVENT_KINDS;
+use peerage_model::notify::ALL_EVENT_KINDS;
 use peerage_model::notify::{
     Deduplicator, Dispatch, EventId, Notification, NotificationMessage, Outbox, Pause, Step,
     is_expected_in_maintenance, rank_senders,
@@ -21,7 +21,7 @@ use peerage_model::settings::applies_to_node;
 use peerage_node::feed::{FeedEntry, FeedEvent, FeedMessage};
 use peerage_node::node::Node;
 use peerage_types::id::{DataCenterId, NodeId};
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -236,8 +236,7 @@ impl Notifier {
     async fn on_event(&mut self, FeedEntry { thing: event, at_ms, .. }: FeedEntry<FeedEvent>) {
         let FeedEvent { kind, node, message, data } = &event;
         debug_assert!(
-            EVENT_KINDS.contains(kind)
-                || NoticeKind::ALL.iter().any(|notice| notice.as_str() == *kind),
+            ALL_EVENT_KINDS.contains(kind) || NoticeTopic::kinds().any(|known| known == *kind),
             "matchers cannot name the kind {kind}"
         );
         let membership = &self.delivery.membership;
@@ -273,7 +272,7 @@ impl Notifier {
         for (target, queue) in &mut self.queues {
             // Skip the notice about failed notifications for a target that is itself failing. It
             // would otherwise get one from every node that tried it.
-            let is_own = *kind == NoticeKind::Notify.as_str()
+            let is_own = *kind == NoticeTopic::Notify.as_str()
                 && (queue.failure.is_some() || data["notice"] != "begins");
             // A member that comes back cancels a still queued "down" notification. That does not
             // apply if it restarted, because it then really was down.
@@ -506,7 +505,7 @@ impl Notifier {
             let hint = format!("`peerage settings status {path}` shows why");
             NoticeText::new(format!("notifications cannot be delivered: {path} failed"), hint)
         });
-        self.node.notices().set(NoticeKind::Notify, state);
+        self.node.notices().set(NoticeTopic::Notify, state);
     }
 }
 

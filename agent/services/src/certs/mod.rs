@@ -25,7 +25,7 @@ use peerage_base::task::spawn;
 use peerage_helper::HelperClient;
 use peerage_mesh::Session;
 use peerage_node::node::Node;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::sync::{mpsc, watch};
 
 use self::schedule::CertScheduler;
@@ -79,7 +79,7 @@ impl Certs {
                     changed = memberships.changed() => if changed.is_err() { return },
                 }
                 web.revert_to_self_signed();
-                node.notices().forget(&[NoticeKind::Certificates]);
+                node.notices().forget(&[NoticeTopic::Certificates]);
             }
         });
         certs

@@ -10,7 +10,7 @@ use peerage_crdt::Edit;
 use peerage_model::certs::{
     CertCase, Entry, Fleet, NextAction, OrderBlockers, Permit, Slot, Source, digest,
 };
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::actions::issuing_account;
@@ -252,7 +252,7 @@ impl CertScheduler {
         let notices = self.context.node.notices();
         let mut new = all.iter().filter(|(one, _)| !self.reported.contains(one));
         if let Some(((subject, _), why)) = new.next().filter(|_| !self.reported.is_empty()) {
-            notices.report_newly_affected(NoticeKind::Certificates, format!("{subject}: {why}"));
+            notices.report_newly_affected(NoticeTopic::Certificates, format!("{subject}: {why}"));
         }
         let state = all.iter().min_by_key(|((_, state), _)| *state).map(|((subject, _), why)| {
             let more = (all.len() > 1).then(|| format!(" (and {} more)", all.len() - 1));
@@ -260,7 +260,7 @@ impl CertScheduler {
                 "`peerage cert list` shows more, and `peerage cert order NAME` tries again now";
             NoticeText::new(format!("{subject}: {why}{}", more.unwrap_or_default()), hint)
         });
-        notices.set(NoticeKind::Certificates, state);
+        notices.set(NoticeTopic::Certificates, state);
         self.reported = all.into_keys().collect();
     }
 }

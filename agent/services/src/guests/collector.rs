@@ -7,14 +7,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_base::task::{spawn, spawn_blocking};
 use peerage_engines::{self as engines, EnginePaths, EngineSite};
 use peerage_helper::HelperClient;
 use peerage_model::guests::{
     Engine, Guest, GuestCollector, GuestKey, Inventory, Report, Source, machine_id_hash,
 };
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::NoticeText;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -23,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::cache::FileCache;
 use super::history::GuestHistory;
 use super::local::{InventoryStage, LocalGuests};
+use super::problems::GuestProblems;
 use super::sampling::Samples;
 use super::source;
 
@@ -277,25 +277,13 @@ impl CollectorTask {
         }
     }
 
-    /// A VM that may run nowhere comes first. A failing engine is next, since it is also why a recovery
-    /// fails.
     fn update_notice(&self, inventory: &Inventory) {
-        let doubt = self.migrations.is_in_doubt.then(|| {
-            NoticeText::new(
-                IN_DOUBT_NOTICE,
-                "the two nodes finish or undo it when they reach each other; `peerage guest migration list` shows why they cannot, and what to do if one is gone for good",
-            )
-        });
-        let recovery = self.is_recovery_failing.then(|| {
-            NoticeText::new(
-                "interrupted work on a VM or an image cannot be finished or undone",
-                "the task guest.recover in `peerage task list` shows why; the node keeps trying",
-            )
-        });
-        self.history
-            .node
-            .notices()
-            .set(NoticeKind::Engines, doubt.or_else(|| engines_notice(inventory)).or(recovery));
+        let problems = GuestProblems {
+            engines: engines_notice(inventory),
+            is_migration_in_doubt: self.migrations.is_in_doubt,
+            is_recovery_failing: self.is_recovery_failing,
+        };
+        problems.report(self.history.node.notices());
     }
 
     fn start_scan(&mut self, reads_identity: bool) {

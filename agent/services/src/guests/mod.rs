@@ -17,6 +17,7 @@ mod listing;
 mod local;
 mod operations;
 mod power;
+mod problems;
 mod pve_hosts;
 mod remote;
 mod replication;

@@ -13,7 +13,7 @@ use peerage_base::task::spawn;
 use peerage_model::access::{Access, Realm, RealmLink, RealmStatus, RealmUsers, SyncRecord};
 use peerage_node::replica::Edits;
 use peerage_types::id::{NodeId, UserId};
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
@@ -64,7 +64,7 @@ impl RealmService {
             if notice != current_notice {
                 current_notice = notice;
                 let with_hint = notice.map(|message| (message, "`peerage realm list` shows why"));
-                self.node.notices().set_part(NoticeKind::Consumers, "realms", with_hint);
+                self.node.notices().set_part(NoticeTopic::Consumers, "realms", with_hint);
             }
 
             tokio::select! {

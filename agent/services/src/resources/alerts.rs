@@ -11,7 +11,7 @@ use peerage_model::resources::alerts::{Alert, AlertState, Alerts, Observation};
 use peerage_model::resources::{SharedUsage, StorageUsage};
 use peerage_model::settings::effective_fields;
 use peerage_node::membership::Membership;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tracing::warn;
 
 use super::{Measurement, Resources};
@@ -69,7 +69,7 @@ impl Resources {
         };
         if active_messages(&store.alerts).is_empty() {
             // Nothing has recovered, so the usual all-clear would be wrong.
-            self.0.node.notices().forget(&[NoticeKind::Resources]);
+            self.0.node.notices().forget(&[NoticeTopic::Resources]);
         }
         self.publish_notice(&mut store, Vec::new());
         store.save().await
@@ -142,12 +142,12 @@ impl Resources {
         let message = active_messages(&store.alerts).join("; ");
         let was_active = std::mem::replace(&mut store.has_notice, !message.is_empty());
         notices
-            .set(NoticeKind::Resources, store.has_notice.then(|| NoticeText::new(message, HINT)));
+            .set(NoticeTopic::Resources, store.has_notice.then(|| NoticeText::new(message, HINT)));
         // A notice is only reported when it begins.
         for message in announced.into_iter().filter(|_| was_active) {
-            notices.report_newly_affected(NoticeKind::Resources, message);
+            notices.report_newly_affected(NoticeTopic::Resources, message);
         }
-        notices.share_current(NoticeKind::Resources);
+        notices.share_current(NoticeTopic::Resources);
     }
 }
 

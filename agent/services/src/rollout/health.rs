@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerage_model::rollout::Step;
 use peerage_node::membership::Membership;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::time::{Instant, sleep};
 
 use super::host::{HostCondition, RolloutHost, describe_kind};
@@ -28,15 +28,17 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 const BOOTING: &str = "the host is still booting";
 
 /// The notices that an upgrade or a reboot can cause on the node itself.
-const HEALTH_NOTICES: [NoticeKind; 8] = [
-    NoticeKind::Peers,
-    NoticeKind::Journal,
-    NoticeKind::Disk,
-    NoticeKind::Bulk,
-    NoticeKind::Descriptors,
-    NoticeKind::Clock,
-    NoticeKind::Engines,
-    NoticeKind::Consumers,
+const HEALTH_NOTICES: [NoticeTopic; 10] = [
+    NoticeTopic::Peers,
+    NoticeTopic::Journal,
+    NoticeTopic::Disk,
+    NoticeTopic::Bulk,
+    NoticeTopic::Descriptors,
+    NoticeTopic::Clock,
+    NoticeTopic::Migration,
+    NoticeTopic::Engines,
+    NoticeTopic::VmRecovery,
+    NoticeTopic::Consumers,
 ];
 
 pub(super) struct HealthCheck<'a, H> {
@@ -138,6 +140,10 @@ fn describe_pending(condition: &HostCondition) -> Option<String> {
 /// Returns the kinds of the active notices that count against the node's health.
 fn health_notices(membership: &Membership) -> Vec<String> {
     let notices = membership.notices.subscribe().borrow().clone();
-    let kinds = notices.active().map(|(kind, _)| kind).filter(|kind| HEALTH_NOTICES.contains(kind));
-    kinds.map(|kind| kind.as_str().to_owned()).collect()
+    let topics = notices.by_topic().map(|(topic, _)| topic);
+    // The baseline has kinds, because 0.3 may have recorded it before this step upgraded the node.
+    topics
+        .filter(|topic| HEALTH_NOTICES.contains(topic))
+        .map(|topic| topic.kind().to_owned())
+        .collect()
 }

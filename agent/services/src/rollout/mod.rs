@@ -18,7 +18,7 @@ use peerage_model::rollout::{Plan, Progress, ROOT, Rollout, RolloutRecords, Roll
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -66,7 +66,7 @@ impl Rollouts {
                     never = working => never,
                     changed = memberships.changed() => if changed.is_err() { return },
                 }
-                node.notices().forget(&[NoticeKind::Rollout]);
+                node.notices().forget(&[NoticeTopic::Rollout]);
             }
         }))
     }
@@ -215,7 +215,7 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
                 })
             },
         );
-        node.notices().set(NoticeKind::Rollout, failure);
+        node.notices().set(NoticeTopic::Rollout, failure);
         wait_for_change(&mut records, polls).await;
     }
 }

@@ -7,7 +7,7 @@ use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 
 use super::guest_counts::ClusterGuests;
 use crate::administrator;
@@ -91,7 +91,7 @@ fn render_silent_node(view: &View, member: &Member, unknown_guests: usize) -> Ma
 /// Returns an item for each notice, with all nodes that have it. Those about certificates are left out if `has_cert_alerts`,
 /// because they would repeat them.
 fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
-    let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeKind::Certificates.as_str();
+    let is_listed = |kind: &str| !has_cert_alerts || kind != NoticeTopic::Certificates.as_str();
     let item = |(message, hint, members): (&str, Option<&str>, Vec<&Member>)| {
         let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
         let text = html! {

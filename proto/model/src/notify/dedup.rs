@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -64,16 +64,15 @@ impl Deduplicator {
 pub fn is_expected_in_maintenance(kind: &str, data: &Value) -> bool {
     // A resource alert begins only once, so it would never be sent.
     let is_harmless = || {
-        NoticeKind::ALL
-            .iter()
-            .any(|one| one.as_str() == kind && !one.is_critical() && *one != NoticeKind::Resources)
+        NoticeTopic::named(kind)
+            .is_some_and(|topic| !topic.is_critical() && topic != NoticeTopic::Resources)
     };
     (matches!(kind, "down" | "stopped" | "path" | "guest") && data["overdue"] != true)
         || (data["notice"] == "begins" && is_harmless())
 }
 
 fn event_severity(kind: &str, data: &Value) -> Option<Severity> {
-    let is_grave = || NoticeKind::ALL.iter().any(|one| one.as_str() == kind && one.is_critical());
+    let is_grave = || NoticeTopic::named(kind).is_some_and(NoticeTopic::is_critical);
     Some(match (kind, data["notice"].as_str()) {
         (_, Some("begins")) if is_grave() => Severity::Error,
         (_, Some("begins")) => Severity::Warning,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{NoticeKind, SharedNotice};
+use super::{NoticeTopic, SharedNotice};
 use crate::log_throttle::RepeatSchedule;
 use crate::redact::redact;
 use crate::time::Now;
@@ -76,27 +76,28 @@ pub enum NoticeReport {
     },
 }
 
-/// The active notices, at most one of each kind.
+/// The active notices, at most one of each topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ActiveNotices(BTreeMap<NoticeKind, Notice>);
+pub struct ActiveNotices(BTreeMap<NoticeTopic, Notice>);
 
 impl ActiveNotices {
-    /// Sets the current condition for `kind`, or clears it with `None`. Returns what to report, if
+    /// Sets the current condition for `topic`, or clears it with `None`. Returns what to report, if
     /// anything.
     pub fn set(
         &mut self,
-        kind: NoticeKind,
+        topic: impl Into<NoticeTopic>,
         state: Option<NoticeText>,
         now: Now,
     ) -> Option<NoticeReport> {
+        let topic: NoticeTopic = topic.into();
         let Some(state) = state else {
-            let ended = self.0.remove(&kind)?;
+            let ended = self.0.remove(&topic)?;
             let lasted = now.mono.saturating_sub(ended.started_at);
             return Some(NoticeReport::Ends { times: ended.times, lasted });
         };
         let NoticeText { message, hint, grade } = state;
         let begins = NoticeReport::Begins { message: message.clone(), hint: hint.clone() };
-        match self.0.get_mut(&kind) {
+        match self.0.get_mut(&topic) {
             Some(notice) if notice.grade == grade => {
                 (notice.message, notice.hint) = (message, hint);
                 None
@@ -117,7 +118,7 @@ impl ActiveNotices {
                     started_at: now.mono,
                     reminder: RepeatSchedule::first(now.mono),
                 };
-                self.0.insert(kind, notice);
+                self.0.insert(topic, notice);
                 Some(begins)
             }
         }
@@ -127,13 +128,14 @@ impl ActiveNotices {
     /// reported.
     pub fn record_occurrence(
         &mut self,
-        kind: NoticeKind,
+        topic: impl Into<NoticeTopic>,
         state: NoticeText,
         now: Now,
     ) -> Option<NoticeReport> {
-        let was_active = self.0.contains_key(&kind);
-        let report = self.set(kind, Some(state), now);
-        let Some(notice) = self.0.get_mut(&kind).filter(|_| was_active) else { return report };
+        let topic: NoticeTopic = topic.into();
+        let was_active = self.0.contains_key(&topic);
+        let report = self.set(topic, Some(state), now);
+        let Some(notice) = self.0.get_mut(&topic).filter(|_| was_active) else { return report };
         notice.times += 1;
         if report.is_some() || !notice.reminder.is_due(now.mono) {
             return report;
@@ -148,21 +150,30 @@ impl ActiveNotices {
         })
     }
 
-    /// Removes the notices of these kinds without reporting their end, for when they no longer
-    /// apply. Returns the kinds that were active.
-    pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
-        kinds.iter().filter(|kind| self.0.remove(kind).is_some()).copied().collect()
+    /// Removes the notices of these topics without reporting their end, for when they no longer
+    /// apply. Returns the topics that were active.
+    pub fn forget<T: Copy + Into<NoticeTopic>>(&mut self, topics: &[T]) -> Vec<T> {
+        let mut forgotten = Vec::new();
+        for &requested in topics {
+            let topic: NoticeTopic = requested.into();
+            if self.0.remove(&topic).is_some() {
+                forgotten.push(requested);
+            }
+        }
+        forgotten
     }
 
     /// Iterates over the active notices, most severe first.
-    pub fn active(&self) -> impl Iterator<Item = (NoticeKind, &Notice)> {
-        self.0.iter().map(|(kind, notice)| (*kind, notice))
+    #[doc(hidden)]
+    pub fn by_topic(&self) -> impl Iterator<Item = (NoticeTopic, &Notice)> {
+        self.0.iter().map(|(topic, notice)| (*topic, notice))
     }
 
     /// Makes other nodes see the current message of a notice. Returns whether they saw another.
-    pub fn share_current(&mut self, kind: NoticeKind) -> bool {
+    pub fn share_current(&mut self, topic: impl Into<NoticeTopic>) -> bool {
+        let topic: NoticeTopic = topic.into();
         let outdated =
-            self.0.get_mut(&kind).filter(|notice| notice.reported_message != notice.message);
+            self.0.get_mut(&topic).filter(|notice| notice.reported_message != notice.message);
         outdated.map(|notice| notice.reported_message.clone_from(&notice.message)).is_some()
     }
 
@@ -170,8 +181,8 @@ impl ActiveNotices {
     /// not its current one, so that a number that keeps changing in the message causes no network
     /// traffic.
     pub fn to_shared(&self) -> Vec<SharedNotice> {
-        self.active()
-            .map(|(kind, notice)| SharedNotice::new(kind, &notice.reported_message))
+        self.by_topic()
+            .map(|(topic, notice)| SharedNotice::new(topic, &notice.reported_message))
             .collect()
     }
 }
@@ -180,7 +191,7 @@ impl ActiveNotices {
 mod tests {
     use super::*;
 
-    const DISK: NoticeKind = NoticeKind::Disk;
+    const DISK: NoticeTopic = NoticeTopic::Disk;
 
     fn at_secs(seconds: u64) -> Now {
         Now { mono: Duration::from_secs(seconds), wall_ms: 1000 * seconds }
@@ -202,7 +213,7 @@ mod tests {
             begin_report("full")
         );
         assert_eq!(notices.set(DISK, Some(disk_full_text("fuller")), at_secs(5)), None);
-        let shown: Vec<_> = notices.active().map(|(_, n)| (&*n.message, n.since_ms)).collect();
+        let shown: Vec<_> = notices.by_topic().map(|(_, n)| (&*n.message, n.since_ms)).collect();
         assert_eq!(shown, [("fuller", 0)]);
         assert_eq!(
             notices.to_shared(),
@@ -243,19 +254,19 @@ mod tests {
             .collect();
         assert_eq!(counts[..3], [(121, 60), (361, 180), (841, 420)]);
         assert!(counts.len() < 13, "{counts:?}");
-        assert_eq!(notices.active().next().unwrap().1.times, 2 * day);
+        assert_eq!(notices.by_topic().next().unwrap().1.times, 2 * day);
     }
 
     #[test]
     fn notices_are_ordered_by_severity_and_can_be_removed() {
         let mut notices = ActiveNotices::default();
-        for kind in [NoticeKind::Clock, NoticeKind::Peers, NoticeKind::Name] {
-            notices.set(kind, Some(disk_full_text("x")), at_secs(0));
+        for topic in [NoticeTopic::Clock, NoticeTopic::Peers, NoticeTopic::Name] {
+            notices.set(topic, Some(disk_full_text("x")), at_secs(0));
         }
-        let kinds: Vec<_> = notices.active().map(|(kind, _)| kind).collect();
-        assert_eq!(kinds, [NoticeKind::Peers, NoticeKind::Clock, NoticeKind::Name]);
-        let forgotten = notices.forget(&[NoticeKind::Peers, NoticeKind::Disk]);
-        assert_eq!(forgotten, [NoticeKind::Peers]);
-        assert_eq!(notices.set(NoticeKind::Peers, None, at_secs(1)), None);
+        let topics: Vec<_> = notices.by_topic().map(|(topic, _)| topic).collect();
+        assert_eq!(topics, [NoticeTopic::Peers, NoticeTopic::Clock, NoticeTopic::Name]);
+        let forgotten = notices.forget(&[NoticeTopic::Peers, NoticeTopic::Disk]);
+        assert_eq!(forgotten, [NoticeTopic::Peers]);
+        assert_eq!(notices.set(NoticeTopic::Peers, None, at_secs(1)), None);
     }
 }

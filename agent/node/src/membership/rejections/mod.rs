@@ -17,7 +17,7 @@ use peerage_mesh::{DialError, Mesh};
 use peerage_model::node_meta::OBJECTORS_MAX;
 use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeKind, NoticeText};
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::time::sleep;
 
 use self::messages::describe_rejection;
@@ -126,7 +126,7 @@ impl MembershipRejections {
             contested.iter().map(each).collect::<Vec<_>>().join("; ")
         };
         let state = NoticeText::new(all(|c| &c.message), all(|c| &c.hint)).grade(grade);
-        self.notices.set(NoticeKind::Contested, (grade > 0).then_some(state));
+        self.notices.set(NoticeTopic::Contested, (grade > 0).then_some(state));
         let mut objectors = self.table.mutually_removed_nodes();
         objectors.truncate(OBJECTORS_MAX);
         self.node_meta.update(|own| own.objectors = objectors);

@@ -6,13 +6,13 @@ mod paths;
 use std::time::Duration;
 
 use peerage_api::doctor::{CheckNode, Finding, Level};
-use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::section_status::{DocumentState, ListSectionStatus};
 use peerage_model::access::Caller;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
 
+use super::status::notice_to_api;
 use super::{Agent, ApiResult, Serve, WebStatus};
 
 /// The sections whose documents a node applies to its host.
@@ -58,24 +58,22 @@ impl Serve<CheckNode> for Agent {
             [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
         // The findings for single documents say more than their common notice.
-        let is_explained = |kind: Option<&str>| {
-            kind == Some(NoticeKind::Consumers.as_str())
-                && settings.iter().any(|finding| finding.level != Level::Ok)
-        };
-        for notice in status.notices.iter().filter(|notice| !is_explained(notice.kind.as_deref())) {
-            let kind = NoticeKind::ALL
-                .into_iter()
-                .find(|kind| Some(kind.as_str()) == notice.kind.as_deref());
-            let (check, level) = match kind {
-                Some(NoticeKind::Vitals | NoticeKind::Resources) => continue,
-                _ if notice.message == IN_DOUBT_NOTICE => ("migration", Level::Failed),
-                Some(NoticeKind::Bulk) => ("mtu", Level::Failed),
-                Some(NoticeKind::Consumers | NoticeKind::Mirror) => ("settings", Level::Failed),
-                Some(kind @ (NoticeKind::Away | NoticeKind::Name | NoticeKind::Invitation)) => {
-                    (kind.as_str(), Level::Warning)
+        let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);
+        let notices = self.node.notices().subscribe().borrow().clone();
+        let filter = self.visibility_filter(caller).notice_filter();
+        for (topic, notice) in notices.by_topic() {
+            let (check, level) = match topic {
+                NoticeTopic::Consumers if has_document_findings => continue,
+                NoticeTopic::Vitals | NoticeTopic::Resources => continue,
+                NoticeTopic::Migration => ("migration", Level::Failed),
+                NoticeTopic::Bulk => ("mtu", Level::Failed),
+                NoticeTopic::Consumers | NoticeTopic::Mirror => ("settings", Level::Failed),
+                NoticeTopic::Away | NoticeTopic::Name | NoticeTopic::Invitation => {
+                    (topic.kind(), Level::Warning)
                 }
-                kind => (kind.map_or("agent", NoticeKind::as_str), Level::Failed),
+                _ => (topic.kind(), Level::Failed),
             };
+            let notice = notice_to_api(topic, notice, filter);
             let remedy = notice.hint.as_deref().unwrap_or("see `peerage guide troubleshooting`");
             findings.push(Finding { level, ..Finding::failed(check, &notice.message, remedy) });
         }

@@ -17,7 +17,7 @@ use peerage_model::guests::Guest;
 use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
 use peerage_node::membership::Membership;
 use peerage_types::backoff::Backoff;
-use peerage_types::notice::NoticeKind;
+use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -320,10 +320,12 @@ impl Scheduler<'_> {
         const HINT: &str = "`peerage guest backup status` shows which VM, and why";
         let notices = self.vms.0.node.notices();
         if !self.affected.is_empty() && !affected.is_subset(&self.affected) {
-            notices.report_newly_affected(NoticeKind::Backups, format!("{BACKUP_NOTICE}; {HINT}"));
+            notices
+                .report_newly_affected(NoticeTopic::VmBackups, format!("{BACKUP_NOTICE}; {HINT}"));
         }
-        let warning = if affected.is_empty() { None } else { Some((BACKUP_NOTICE, HINT)) };
-        notices.set_part(NoticeKind::Backups, "vms", warning);
+        let warning =
+            if affected.is_empty() { None } else { Some(NoticeText::new(BACKUP_NOTICE, HINT)) };
+        notices.set(NoticeTopic::VmBackups, warning);
         self.affected = affected;
     }
 }
