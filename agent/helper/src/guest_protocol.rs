@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::vm::{VmContext, VmRequest};
 use peerage_guest::{GuestOperation, GuestRef};
+use peerage_types::features::Feature;
 use serde::{Deserialize, Serialize};
 
 /// A request whose response is a `Result` with a [`GuestError`](peerage_guest::GuestError).
@@ -17,6 +18,20 @@ pub(super) enum GuestRequest {
     Console { target: ConsoleTarget, request: ConsoleRequest },
     /// Its result comes with a socket to the worker.
     Vm { request: VmRequest, context: VmContext },
+    /// Its result is the helper's advertisement of features.
+    Features,
+}
+
+impl GuestRequest {
+    /// Returns the feature without which a helper cannot parse this request.
+    pub(super) fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::GuestOperation { .. } => Some(Feature::GuestOperations),
+            Self::Console { .. } => Some(Feature::Consoles),
+            Self::Vm { .. } => Some(Feature::Vms),
+            Self::Features => None,
+        }
+    }
 }
 
 /// Where a console is opened.

@@ -5,20 +5,18 @@
 use peerage_crdt::Replica;
 use peerage_node::membership::Membership;
 use peerage_types::redact::SecretMask;
+use peerage_types::released;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-/// How the helper's error ends before it quotes a command. Only the quotation is masked: the rest has
-/// names that a user has chosen, and masking those would confirm a guessed secret.
-const BEFORE_OUTPUT: [&str; 2] = [" failed (", ", and was ended"];
-
-/// Masks the secrets of all documents in the output that an error of the helper quotes.
+/// Masks the secrets of all documents in the output that an error of the helper quotes. The rest
+/// has names that a user has chosen, and masking those would confirm a guessed secret.
 pub(crate) async fn mask_secrets<T>(
     membership: &Membership,
     result: Result<T, String>,
 ) -> Result<T, String> {
     let Err(why) = &result else { return result };
-    let Some(at) = BEFORE_OUTPUT.iter().filter_map(|marker| why.find(marker)).min() else {
+    let Some(at) = released::command_output_start(why) else {
         return result;
     };
     let (message, output) = why.split_at(at);

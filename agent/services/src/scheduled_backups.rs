@@ -14,11 +14,11 @@ use peerage_helper::HelperClient;
 use peerage_host::clock::rfc3339;
 use peerage_model::backup_schedule::{BackupSchedule, BackupStorage, LastBackup, file_name};
 use peerage_model::helper::BackupUpload;
-use peerage_model::node_meta::is_version_0_1;
 use peerage_model::settings::applies_to_node;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::sleep;
@@ -194,7 +194,7 @@ impl Scheduler<'_> {
             !metadata
                 .borrow()
                 .get(node)
-                .is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
+                .is_some_and(|meta| meta.extension.lacks(Feature::ScheduledBackups))
         });
         nodes.insert(self.membership.me);
         let mut ranked = Vec::from_iter(

@@ -14,12 +14,12 @@ use peerage_base::atomic_file::Replacement;
 use peerage_base::task::{spawn, spawn_blocking};
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::{Session, read_frame, write_response};
-use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{CopyRequest, SignedCopy, TaskEntry, keepers_of};
 use peerage_node::membership::Membership;
 use peerage_node::membership::join_debounce::JoinDebounce;
 use peerage_node::node::Node;
 use peerage_swim::liveness::State;
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use sha2::{Digest, Sha256};
@@ -227,13 +227,12 @@ impl TaskCopies {
     }
 }
 
-/// Returns the other online members, except those known to run version 0.1.
+/// Returns the other online members, except those known to keep no tasks.
 fn candidates(membership: &Membership) -> BTreeSet<NodeId> {
     let mut alive = membership.members.alive();
     let metadata = membership.vitals.all().borrow().clone();
-    let is_old = |node: &NodeId| {
-        metadata.get(node).is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
-    };
+    let is_old =
+        |node: &NodeId| metadata.get(node).is_some_and(|meta| meta.extension.lacks(Feature::Tasks));
     alive.retain(|node| *node != membership.me && !is_old(node));
     alive
 }

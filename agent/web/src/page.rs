@@ -6,9 +6,9 @@ use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use peerage_api::ApiError;
 use peerage_api::guests::Phase;
-use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_guide::TOPICS;
 use peerage_model::access::Requirement;
+use peerage_types::notice::NoticeTopic;
 
 use super::assets::{ICON, SCRIPT, STYLE};
 use super::i18n::Language;
@@ -167,11 +167,8 @@ impl View {
 
     /// Renders the banner of the nodes on which a migration is in doubt.
     fn render_migration_banner(&self) -> Markup {
-        let members = self
-            .current_members()
-            .filter(|member| member.notices.iter().any(|notice| notice.message == IN_DOUBT_NOTICE));
         let labels = &self.messages().migration;
-        let names = Vec::from_iter(members.map(|member| member.name.as_str()));
+        let names = self.members_with_notice(NoticeTopic::Migration);
         html! {
             @if !names.is_empty() {
                 div.banner #migration-in-doubt role="status" {

@@ -19,6 +19,7 @@ use peerage_server::api::{
 };
 use peerage_server::http::{cookie_value, require_caller};
 use peerage_services::access::RequestContext;
+use peerage_types::notice::NoticeTopic;
 
 use super::i18n::{Language, MessageCatalog};
 use super::impersonate;
@@ -209,6 +210,19 @@ impl View {
             let caller = self.request_context.who.as_ref().ok();
             caller.and_then(|caller| self.agent.members_for(caller).ok()).unwrap_or_default()
         })
+    }
+
+    /// Returns the names of the visible members that have a notice of this topic.
+    pub(super) fn members_with_notice(&self, topic: NoticeTopic) -> Vec<String> {
+        // Every page asks, so the members are listed again only if one has a notice of that kind.
+        let mut notices = self.current_members().flat_map(|member| &member.notices);
+        if !notices.any(|notice| notice.kind == topic.kind()) {
+            return Vec::new();
+        }
+        let Ok(caller) = &self.request_context.who else { return Vec::new() };
+        let mut members = self.agent.member_details_for(caller).unwrap_or_default();
+        members.retain(|details| details.notice(topic).is_some());
+        members.into_iter().map(|details| details.member.name).collect()
     }
 
     /// Returns the status of this node when the request arrived, or `None` if the user may not see it.

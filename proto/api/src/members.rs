@@ -5,11 +5,17 @@ use std::fmt;
 use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::{Maintenance, Summary};
 use peerage_types::notice::SharedNotice;
+use peerage_types::released;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::target::{Key, Subject};
-use super::{JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag};
+use super::{
+    HasDetails, JsonResponse, Listed, Method, Operation, Recording, Restricted, deserialize_flag,
+};
+
+pub use peerage_types::features::Feature;
+pub use peerage_types::notice::NoticeTopic;
 
 /// Lists the members, sorted by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -207,6 +213,56 @@ impl Restricted for Member {
     fn requirement(&self) -> Option<Requirement<'_>> {
         Some(Privilege::MemberAudit.on(Resource::Node(&self.id)))
     }
+}
+
+/// A member, as this node sees it. A field that this node does not know is `None`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Member")]
+pub struct MemberDetails {
+    /// The member.
+    #[serde(flatten)]
+    pub member: Member,
+    /// The names of the features that the member's version has, such as `migration`.
+    #[serde(default)]
+    pub features: Option<Vec<String>>,
+    /// The topic of each of `notices`, in the same order. It distinguishes notices of one kind.
+    #[serde(default)]
+    pub notice_topics: Vec<String>,
+}
+
+impl MemberDetails {
+    /// Returns whether the member is known to lack a feature.
+    pub fn lacks(&self, feature: Feature) -> bool {
+        if let Some(names) = &self.features {
+            return !names.iter().any(|name| name == feature.as_str());
+        }
+        let features = self.member.version.as_deref().and_then(released::features);
+        features.is_some_and(|features| !features.has(feature))
+    }
+
+    /// Returns the member's notice of this topic.
+    pub fn notice(&self, topic: NoticeTopic) -> Option<&SharedNotice> {
+        for (index, notice) in self.member.notices.iter().enumerate() {
+            let name = match self.notice_topics.get(index) {
+                Some(name) => name.as_str(),
+                None => released::notice_topic(notice),
+            };
+            if name == topic.as_str() {
+                return Some(notice);
+            }
+        }
+        None
+    }
+}
+
+impl Restricted for MemberDetails {
+    fn requirement(&self) -> Option<Requirement<'_>> {
+        self.member.requirement()
+    }
+}
+
+impl HasDetails for ListMembers {
+    type Details = Listed<MemberDetails>;
 }
 
 /// Returns the default of `accepted`, for responses from older agents that do not send the field.

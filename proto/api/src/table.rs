@@ -37,7 +37,7 @@ macro_rules! operations {
             $crate::backup::MakeEncryptedBackup,
             $crate::backup::SendBackup,
             $crate::backup::Restore,
-            $crate::members::ListMembers,
+            $crate::Detailed<$crate::members::ListMembers>,
             $crate::members::RenameMember,
             $crate::members::AcceptMember,
             $crate::members::RemoveMember,
@@ -225,6 +225,7 @@ are_in_table!(
 // now served by types with more fields.
 are_in_table!(
     crate::node::Create,
+    crate::members::ListMembers,
     crate::access::SetPassword,
     crate::apply_status::ListApplyStatus,
     crate::access::AddGrant,

@@ -6,6 +6,7 @@
 //! interoperate. Metadata is always displayed with its age and the node's state, so that a stale
 //! value never looks live.
 
+mod extension;
 mod record;
 mod table;
 
@@ -18,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::guests::Summary;
 
+pub use extension::MetaExtension;
+pub use peerage_types::released::is_version_0_1;
 pub use record::RECORD_BYTES_MAX;
 pub use table::{InvalidMessage, MESSAGE_MAX, MetaExchangeOutcome, NodeMetaTable, RETENTION};
 
@@ -66,6 +69,8 @@ mod name {
     pub(super) const OBJECTORS: &str = "objectors";
     pub(super) const WEB_PORT: &str = "web_port";
     pub(super) const GUESTS: &str = "guests";
+    pub(super) const FEATURES: &str = "features";
+    pub(super) const TOPICS: &str = "topics";
 }
 
 /// The metadata that a node reports about itself. Values that are absent, or that this version
@@ -126,11 +131,6 @@ impl ChangeCount {
         let (cuts, changes) = text.split_once(' ')?;
         Some(Self { cuts: cuts.parse().ok()?, changes: changes.parse().ok()? })
     }
-}
-
-/// Returns whether an agent's version is 0.1, which lacks the later features.
-pub fn is_version_0_1(version: Option<&str>) -> bool {
-    version.is_some_and(|version| version.starts_with("0.1."))
 }
 
 impl NodeMeta {

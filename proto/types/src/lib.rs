@@ -5,6 +5,7 @@ pub mod address;
 pub mod backoff;
 pub mod codec;
 mod compat;
+pub mod features;
 pub mod hash;
 pub mod id;
 pub mod identity;

@@ -10,7 +10,7 @@ use peerage_api::backup_schedule::{GetBackupSchedule, ScheduleDetails};
 use peerage_api::certs::{Cert, CertState, ListCerts};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
-use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_api::members::{ListMembers, Member, MemberDetails, MemberState, NoticeTopic};
 use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
@@ -37,7 +37,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     let list_certs = ListCerts::default();
     let list_approvals = ListPendingApprovals::default();
     let (members, certs, approvals, backups, schedule, former_nodes) = tokio::join!(
-        client.call(&ListMembers {}),
+        client.call(&Detailed(ListMembers {})),
         client.call(&list_certs),
         client.call(&list_approvals),
         client.call(&backups),
@@ -87,10 +87,11 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     findings
 }
 
-fn check_members(members: &[Member]) -> Vec<Finding> {
+fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
+    let current = || members.iter().filter(|details| !details.member.state.is_gone());
     let mut findings = Vec::new();
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for member @ Member { name, .. } in members.iter().filter(|member| !member.state.is_gone()) {
+    for member @ Member { name, .. } in current().map(|details| &details.member) {
         if member.is_overdue(now_ms()) {
             findings.push(Finding::failed("members", format!("{name} is down, and has not come back from maintenance"), format!("look at the console of {name}; if it is gone for good, run `peerage node remove {name}`")));
         } else if let Some(by) = member.shut_down_by() {
@@ -128,27 +129,22 @@ fn check_members(members: &[Member]) -> Vec<Finding> {
         findings.push(Finding::ok("members", "all members are online"));
     }
     // This node's own checks report its notices.
-    for Member { name, notices, .. } in
-        members.iter().filter(|member| !member.is_self && !member.state.is_gone())
-    {
-        findings.extend(notices.iter().filter(|notice| notice.message == BACKUP_NOTICE).map(
-            |_| {
-                Finding::warning(
-                    "backups",
-                    format!("{BACKUP_NOTICE} on {name}"),
-                    "`peerage guest backup status` shows which VM, and why",
-                )
-            },
-        ));
-        findings.extend(notices.iter().filter(|notice| notice.message == IN_DOUBT_NOTICE).map(
-            |_| {
-                Finding::failed(
-                    "migration",
-                    format!("{IN_DOUBT_NOTICE} on {name}"),
-                    "`peerage guest migration list` shows what it waits for, and what to do",
-                )
-            },
-        ));
+    for details in current().filter(|details| !details.member.is_self) {
+        let name = &details.member.name;
+        if details.notice(NoticeTopic::VmBackups).is_some() {
+            findings.push(Finding::warning(
+                "backups",
+                format!("{BACKUP_NOTICE} on {name}"),
+                "`peerage guest backup status` shows which VM, and why",
+            ));
+        }
+        if details.notice(NoticeTopic::Migration).is_some() {
+            findings.push(Finding::failed(
+                "migration",
+                format!("{IN_DOUBT_NOTICE} on {name}"),
+                "`peerage guest migration list` shows what it waits for, and what to do",
+            ));
+        }
     }
     let listed = Vec::from_iter(
         versions.iter().map(|(version, names)| format!("{version} on {:.200}", names.join(", "))),

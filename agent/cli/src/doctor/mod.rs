@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use peerage_api::doctor::{CheckNode, Finding};
-use peerage_api::members::{ListMembers, Member, MemberState};
+use peerage_api::members::{Feature, ListMembers, Member, MemberState};
 use peerage_api::node::GetStatus;
-use peerage_api::{ApiError, ErrorCode, Exit};
+use peerage_api::{ApiError, Detailed, ErrorCode, Exit};
 
 use super::config::Setting;
 use super::findings::{Row, fail_on_failures, print_rows};
@@ -131,12 +131,10 @@ fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
 /// Runs the checks of the node `own`. The others run theirs too, or only probe its port.
 async fn check_nodes(own: &str, all: bool, client: &Client) -> Vec<Row> {
     let direct = client.clone().through(None);
-    let members = direct.call(&ListMembers {}).await.unwrap_or_default();
-    let takes_part = |member: &&Member| {
-        member.name != own
-            && member.state == MemberState::Alive
-            && member.version.as_ref().is_none_or(|version| !version.starts_with("0.1."))
-    };
+    let mut listed = direct.call(&Detailed(ListMembers {})).await.unwrap_or_default();
+    listed.retain(|details| !details.lacks(Feature::Doctor));
+    let members: Vec<Member> = listed.into_iter().map(|details| details.member).collect();
+    let takes_part = |member: &&Member| member.name != own && member.state == MemberState::Alive;
     let others = members.iter().filter(takes_part).take(if all { usize::MAX } else { WITNESSES });
     let others = others.map(|member| {
         (

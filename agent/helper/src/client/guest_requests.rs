@@ -9,6 +9,8 @@ use peerage_base::descriptor::receive_fd;
 use peerage_guest::console::ConsoleRequest;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::helper::{HelperResponse, REPORT_BYTES_MAX};
+use peerage_types::features::Features;
+use peerage_types::released;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -19,9 +21,6 @@ use crate::guest_protocol::{ConsoleTarget, GuestRequest};
 
 /// How long the helper may take to start a process.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The part of serde's error with which the helpers of all releases refuse an unknown request.
-const UNKNOWN_REQUEST: &str = r"unknown variant";
 
 impl HelperClient {
     /// Has the helper carry out an operation. `configured_path` is the engine's socket or
@@ -86,6 +85,25 @@ impl HelperClient {
             .map_err(GuestError::failed)
     }
 
+    /// Returns the features that the helper advertises. Those of 0.1 to 0.3 do not answer this.
+    pub(crate) async fn advertised_features(&self) -> Option<Features> {
+        let stream = self.connect_and_send(&GuestRequest::Features).await.ok()?;
+        let mut line = Vec::new();
+        BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await.ok()?;
+        let response: Result<String, GuestError> = serde_json::from_slice(&line).ok()?;
+        Some(Features::parse(&response.ok()?))
+    }
+
+    /// Returns the error for a request that the helper could not read. The features are not cached,
+    /// because the helper can be upgraded at any time.
+    async fn explain_rejection(&self, request: &GuestRequest, why: String) -> GuestError {
+        let is_outdated = match self.advertised_features().await {
+            Some(features) => request.feature().is_some_and(|feature| !features.has(feature)),
+            None => released::is_unknown_helper_request(&why),
+        };
+        if is_outdated { GuestError::HelperOutdated } else { GuestError::Failed(why) }
+    }
+
     async fn exchange_guest<T: DeserializeOwned>(
         &self,
         request: &GuestRequest,
@@ -96,13 +114,11 @@ impl HelperClient {
             let (first, socket) = receive_fd(&stream).await?;
             let mut line = vec![first];
             BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
-            Ok(match serde_json::from_slice(&line) {
-                Ok(HelperResponse::Failed(why)) if why.contains(UNKNOWN_REQUEST) => {
-                    Err(GuestError::HelperOutdated)
-                }
-                Ok(HelperResponse::Failed(why)) => Err(GuestError::Failed(why)),
-                _ => serde_json::from_slice::<Result<T, _>>(&line)?.map(|value| (value, socket)),
-            })
+            if let Ok(HelperResponse::Failed(why)) = serde_json::from_slice(&line) {
+                return Ok(Err(self.explain_rejection(request, why).await));
+            }
+            let result = serde_json::from_slice::<Result<T, GuestError>>(&line)?;
+            Ok(result.map(|value| (value, socket)))
         };
         let response = with_response_timeout(exchange).await.map_err(GuestError::Failed)?;
         response.unwrap_or_else(|| Err(GuestError::NotAllowed(helper_absent_message(capability))))

@@ -6,6 +6,7 @@ use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::guests::Action;
+use peerage_types::features::Features;
 use tokio::net::UnixStream;
 use tokio::process::Child;
 use tokio::sync::SemaphorePermit;
@@ -23,6 +24,9 @@ pub(super) const CONSOLES_MAX: usize = 48;
 impl HelperServer {
     pub(super) async fn serve_guest_request(&self, request: GuestRequest, mut stream: UnixStream) {
         match request {
+            GuestRequest::Features => {
+                respond(&mut stream, &Ok::<_, GuestError>(Features::advertisement())).await;
+            }
             GuestRequest::GuestOperation { operation, configured_path } => {
                 respond(&mut stream, &self.perform(&operation, configured_path).await).await;
             }

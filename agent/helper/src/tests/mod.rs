@@ -3,6 +3,7 @@
 mod challenges;
 mod deploy;
 mod editing;
+mod features;
 mod legacy_file;
 
 use std::fs::{self, Permissions};

@@ -14,6 +14,7 @@ use peerage_cluster::wire::{ALPN_BULK, Refusal};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
 use peerage_types::links::{NAMES_MAX, canonical};
+use peerage_types::released;
 use peerage_types::time::HumanDuration;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quinn_proto::TransportErrorCode;
@@ -122,7 +123,7 @@ impl DialError {
     /// Returns whether the node has answered, but is too old for this kind of connection.
     #[doc(hidden)]
     pub fn is_unknown_protocol(&self) -> bool {
-        matches!(self, Self::Unreachable { tried, .. } if tried.iter().any(|(_, why)| why.ends_with(UNKNOWN_PROTOCOL)))
+        matches!(self, Self::Unreachable { tried, .. } if tried.iter().any(|(_, why)| released::is_unknown_protocol(why)))
     }
 
     /// Classifies this error for the backoff policy.

@@ -58,8 +58,8 @@ pub(super) async fn update_member_notices(
         notices.set(NoticeTopic::Invitation, held_back);
         let others = roster.others(members.me).count();
         notices.set(NoticeTopic::Vitals, partial_metadata_notice(others, subset_size));
-        let summary = board.borrow_and_update().to_shared();
-        node_meta.update(|own| own.notices = summary);
+        let active = board.borrow_and_update().clone();
+        node_meta.share_notices(&active);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             changed = circles.changed() => if changed.is_err() { return },

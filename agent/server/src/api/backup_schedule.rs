@@ -6,7 +6,6 @@ use peerage_api::backup_schedule::{
     ConfigureBackups, GetBackupSchedule, RemoveBackupSchedule, ScheduleDetails, ScheduledBackups,
     SetBackupSchedule, StoredBackup,
 };
-use peerage_api::vm_backups::BACKUP_NOTICE;
 use peerage_api::{ApiError, Detailed, ErrorCode, Wait};
 use peerage_base::age;
 use peerage_cluster::roster::Roster;
@@ -145,12 +144,10 @@ impl Agent {
         else {
             return Ok(None);
         };
-        let members = self.members_for(&Arc::new(caller.clone())).unwrap_or_default();
-        let reported = members.into_iter().find_map(|member| {
-            let notice = member.notices.iter().find(|notice| {
-                notice.kind == NoticeTopic::Backups.as_str() && notice.message != BACKUP_NOTICE
-            })?;
-            Some(format!("{}: {}", member.name, notice.message))
+        let members = self.member_details_for(&Arc::new(caller.clone())).unwrap_or_default();
+        let reported = members.into_iter().find_map(|details| {
+            let notice = details.notice(NoticeTopic::Backups)?;
+            Some(format!("{}: {}", details.member.name, notice.message))
         });
         let schedule = &mut scheduled.schedule;
         schedule.problem = schedule.problem.take().or(reported.filter(|_| schedule.due));

@@ -4,7 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberState};
+use peerage_api::Detailed;
+use peerage_api::members::{Lag, ListLag, ListMembers, Member, MemberDetails, MemberState};
 use peerage_api::node::MemberCounts;
 use peerage_cluster::roster::{self, MembershipState, Roster};
 use peerage_host::clock::rfc3339;
@@ -23,8 +24,9 @@ use peerage_node::node::Node;
 use peerage_swim::isolation::Connectivity;
 use peerage_swim::liveness::{self, State};
 use peerage_types::address::Address;
+use peerage_types::features::{Feature, Features};
 use peerage_types::id::NodeId;
-use peerage_types::notice::{NoticeTopic, SharedNotice};
+use peerage_types::notice::{ActiveNotices, NoticeTopic, SharedNotice};
 
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard};
@@ -38,16 +40,42 @@ impl Serve<ListMembers> for Agent {
     }
 }
 
+impl Serve<Detailed<ListMembers>> for Agent {
+    async fn serve(
+        &self,
+        caller: &Caller,
+        _: Detailed<ListMembers>,
+    ) -> ApiResult<List<MemberDetails>> {
+        let filter = self.visibility_filter(caller).notice_filter();
+        Ok(List::from_vec(member_details(&self.node, filter)))
+    }
+}
+
 impl Agent {
+    /// Returns whether a member is known to lack a feature.
+    pub(super) fn lacks_feature(&self, member: &Member, feature: Feature) -> bool {
+        let Some(membership) = self.node.membership() else { return false };
+        member.id.parse::<NodeId>().is_ok_and(|id| membership.lacks_feature(&id, feature))
+    }
+
     /// Returns the members that the caller may see.
     ///
     /// # Errors
     /// The caller may not list members.
     pub fn members_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<Member>> {
+        Ok(self.member_details_for(caller)?.into_iter().map(|details| details.member).collect())
+    }
+
+    /// Like [`members_for`](Self::members_for), with features and the topics of notices.
+    ///
+    /// # Errors
+    /// The caller may not list members.
+    #[doc(hidden)]
+    pub fn member_details_for(&self, caller: &Arc<Caller>) -> ApiResult<Vec<MemberDetails>> {
         let policy = self.sign_in.rights().policy();
         authorize_operation(&policy, caller, &ListMembers {})?;
         let visibility = super::VisibilityFilter::new(policy, caller.clone());
-        let members = filtered_members(&self.node, visibility.notice_filter());
+        let members = member_details(&self.node, visibility.notice_filter());
         Ok(members.into_iter().filter(|member| visibility.is_visible(member)).collect())
     }
 }
@@ -58,11 +86,15 @@ pub(super) fn list_members(node: &Node) -> Vec<Member> {
 }
 
 fn filtered_members(node: &Node, filter: NoticeFilter) -> Vec<Member> {
+    member_details(node, filter).into_iter().map(|details| details.member).collect()
+}
+
+fn member_details(node: &Node, filter: NoticeFilter) -> Vec<MemberDetails> {
     let Some(view) = MembersSnapshot::capture(node, filter) else { return Vec::new() };
-    let mut members: Vec<Member> =
-        view.roster.all().map(|member| view.member_to_api(member)).collect();
+    let mut members: Vec<MemberDetails> =
+        view.roster.all().map(|member| view.details_of(member)).collect();
     // Current members come first. Each group is sorted by name.
-    members.sort_by(|a, b| {
+    members.sort_by(|MemberDetails { member: a, .. }, MemberDetails { member: b, .. }| {
         (a.state.is_gone(), &a.name, &a.id).cmp(&(b.state.is_gone(), &b.name, &b.id))
     });
     members
@@ -107,6 +139,7 @@ struct MembersSnapshot<'a> {
     vitals: AllNodeMeta,
     /// This node's own metadata.
     own_metadata: NodeMeta,
+    own_notices: ActiveNotices,
     /// The digest of the settings on this node's disk.
     digest: String,
     rejections: MembershipRejections,
@@ -119,18 +152,37 @@ impl<'a> MembersSnapshot<'a> {
     /// Takes a snapshot. Returns `None` if this node is not in a cluster.
     fn capture(node: &'a Node, filter: NoticeFilter) -> Option<Self> {
         let membership = node.membership()?;
+        let own_notices = node.notices().subscribe().borrow().clone();
         Some(Self {
             node,
             roster: membership.roster(),
             statuses: membership.members.statuses(),
             vitals: membership.vitals.all().borrow().clone(),
             own_metadata: membership.vitals.own(),
+            own_notices,
             digest: membership.replica.progress().borrow().digest.clone(),
             rejections: membership.objections.clone(),
             connectivity: membership.horizon.connectivity(),
             labels: membership.marks(),
             filter,
         })
+    }
+
+    fn details_of(&self, record: &roster::Member) -> MemberDetails {
+        let member = self.member_to_api(record);
+        let mut features = None;
+        let mut notice_topics: Vec<String> = Vec::new();
+        if member.is_self {
+            features = Some(Features::current().names());
+            notice_topics
+                .extend(self.own_notices.by_topic().map(|(topic, _)| topic.as_str().to_owned()));
+        } else if let Some(entry) = self.vitals.get(&record.id) {
+            features = entry.extension.features.as_ref().map(Features::names);
+            notice_topics.clone_from(&entry.extension.notice_topics);
+        }
+        // The notices of an offline member are not shown.
+        notice_topics.truncate(member.notices.len());
+        MemberDetails { member, features, notice_topics }
     }
 
     fn member_to_api(&self, member: &roster::Member) -> Member {
@@ -200,8 +252,7 @@ impl<'a> MembersSnapshot<'a> {
     }
 
     fn local_member_to_api(&self, member: &roster::Member, base: Member) -> Member {
-        let board = self.node.notices().subscribe();
-        let board = board.borrow();
+        let board = &self.own_notices;
         Member {
             is_self: true,
             version: Some(self.node.version().to_owned()),

@@ -10,8 +10,8 @@ use peerage_api::tasks::{GetTask, ListTasks, MissingNode, Task, TaskPage};
 use peerage_api::{ApiError, Detailed, ErrorCode, Output, Since};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, Resource, decide};
-use peerage_model::node_meta::is_version_0_1;
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -81,7 +81,7 @@ impl Serve<Detailed<ListTasks>> for Agent {
                 page.tasks.into_iter().map(to_entry).collect()
             } else {
                 let copy = timeout_at(deadline, self.copied_tasks(id)).await.ok().flatten();
-                missing = Some(missing_node(&member, copy.is_some()))
+                missing = Some(missing_node(self, &member, copy.is_some()))
                     .filter(|_| may_see_node(visibility, &member));
                 copy.unwrap_or_default()
             };
@@ -292,9 +292,9 @@ fn may_see_node(visibility: &VisibilityFilter, member: &Member) -> bool {
     may(Privilege::MemberAudit) || may(Privilege::EventsAudit)
 }
 
-fn missing_node(member: &Member, has_copy: bool) -> MissingNode {
+fn missing_node(agent: &Agent, member: &Member, has_copy: bool) -> MissingNode {
     let name = &member.name;
-    let message = match is_version_0_1(member.version.as_deref()) {
+    let message = match agent.lacks_feature(member, Feature::Tasks) {
         true => format!("{name} runs version 0.1, which records no tasks"),
         false if has_copy => format!(
             "{name} does not answer: only its recent tasks are shown, from a copy on another node"

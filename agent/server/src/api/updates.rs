@@ -8,7 +8,7 @@ use peerage_api::updates::{GetUpdates, ListUpdates, NODES_TIMEOUT, NodeUpdates, 
 use peerage_api::{ApiError, Detailed, ErrorCode, Operation as _};
 use peerage_model::access::{Caller, Resource};
 use peerage_model::helper::{HostRequest, HostResponse};
-use peerage_model::node_meta::is_version_0_1;
+use peerage_types::features::Feature;
 use tokio::time::timeout;
 
 use super::failure::require_membership;
@@ -91,7 +91,7 @@ impl Agent {
         request: &GetUpdates,
     ) -> Vec<UpdateDetails> {
         let mut asked = members.to_vec();
-        asked.retain(|member| !member.is_self && !is_version_0_1(member.version.as_deref()));
+        asked.retain(|member| !member.is_self && !self.lacks_feature(member, Feature::Rollouts));
         let others = self.fan_out(caller, asked, LIMITS, |member| {
             Detailed(GetUpdates { node: member.id.clone(), ..*request })
         });

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use peerage_cluster::wire::StreamKind;
 use peerage_mesh::Message;
-use peerage_model::node_meta::is_version_0_1;
 use peerage_model::resources::deadband::has_record_changed;
 use peerage_model::resources::gossip::{RecordTable, record_interval};
 use peerage_model::resources::history::{Range, Series};
 use peerage_model::resources::{Figure, Record, node_prefix};
 use peerage_node::membership::Membership;
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use rand::seq::IndexedRandom;
 use tokio::sync::mpsc;
@@ -194,8 +194,8 @@ fn choose_partner(membership: &Membership) -> Option<NodeId> {
     peers.retain(|peer| {
         metadata
             .get(peer)
-            .and_then(|meta| meta.vitals.version.as_ref())
-            .is_some_and(|version| !is_version_0_1(Some(version)))
+            .and_then(|meta| meta.extension.features.as_ref())
+            .is_some_and(|features| features.has(Feature::Resources))
     });
     peers.choose(&mut rand::rng()).copied()
 }

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use peerage_base::task::spawn;
 use peerage_crdt::Replica;
-use peerage_model::node_meta::is_version_0_1;
 use peerage_model::rollout::{Plan, Progress, ROOT, Rollout, RolloutRecords, RolloutState};
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
 use peerage_node::node::Node;
+use peerage_types::features::Feature;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -201,7 +201,7 @@ async fn report_failure(node: &Node, membership: &Membership, mut records: Recor
                     metadata
                         .borrow()
                         .get(node)
-                        .is_some_and(|meta| is_version_0_1(meta.vitals.version.as_deref()))
+                        .is_some_and(|meta| meta.extension.lacks(Feature::Rollouts))
                 };
                 let candidates = membership.members.alive().into_iter().chain([membership.me]);
                 let reporter = candidates.min_by_key(|node| {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::NodeMeta;
+use super::extension::MetaExtension;
 
 /// Maximum size of a signed record, in bytes.
 pub const RECORD_BYTES_MAX: usize = 4096;
@@ -51,6 +52,7 @@ pub(super) struct SignedNodeMeta {
     pub(super) node: NodeId,
     pub(super) version: MetaVersion,
     pub(super) meta: Arc<NodeMeta>,
+    pub(super) extension: Arc<MetaExtension>,
     /// The signature followed by the encoded body.
     pub(super) bytes: ByteBuf,
 }
@@ -88,8 +90,10 @@ impl SignedNodeMeta {
         let body = bytes.get(SIGNATURE_LEN..).unwrap_or_default();
         let body: Body = codec::decode(body, RECORD_BYTES_MAX - SIGNATURE_LEN)?;
         let Body { datacenter, node, moment: version, facts } = body;
-        let facts = facts.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        Ok(Self { datacenter, node, version, meta: Arc::new(NodeMeta::read(facts)), bytes })
+        let meta =
+            NodeMeta::read(facts.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let extension = Arc::new(MetaExtension::read(&facts, &meta));
+        Ok(Self { datacenter, node, version, meta: Arc::new(meta), extension, bytes })
     }
 
     /// Returns whether the record carries a valid signature of its node.

@@ -13,10 +13,12 @@ use std::time::Duration;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
+use peerage_types::notice::NoticeTopic;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::NodeMeta;
+use super::extension::{MetaExtension, own_facts};
 use super::record::{MetaVersion, SignedNodeMeta};
 
 /// Maximum size of a message, in bytes.
@@ -125,7 +127,7 @@ impl NodeMetaTable {
     /// Creates the table for the node with this key, with `own` as its metadata. `boot` is the
     /// number of times that its agent has started.
     pub fn new(key: Keypair, datacenter: DataCenterId, boot: u64, own: &NodeMeta) -> Self {
-        let facts = own.facts();
+        let facts = own_facts(own, &[]);
         let own =
             SignedNodeMeta::sign(&key, datacenter, MetaVersion { boot, count: 1 }, facts.clone());
         let members = BTreeMap::new();
@@ -150,7 +152,13 @@ impl NodeMetaTable {
 
     /// Updates this node's metadata. No new record is signed if the facts are unchanged.
     pub fn set_own_metadata(&mut self, own: &NodeMeta) {
-        let facts = own.facts();
+        self.set_own_with_topics(own, &[]);
+    }
+
+    /// Like [`set_own_metadata`](Self::set_own_metadata), with the topic of each notice.
+    #[doc(hidden)]
+    pub fn set_own_with_topics(&mut self, own: &NodeMeta, topics: &[NoticeTopic]) {
+        let facts = own_facts(own, topics);
         if self.facts != facts {
             self.facts = facts;
             self.renew();
@@ -180,6 +188,12 @@ impl NodeMetaTable {
     /// Returns the other members' metadata, each with its last-seen time.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeMeta>, Duration)> {
         self.stored.iter().map(|(node, known)| (*node, &known.record.meta, known.last_seen))
+    }
+
+    /// Returns the features and the topics in a member's record.
+    #[doc(hidden)]
+    pub fn extension(&self, node: &NodeId) -> Option<&Arc<MetaExtension>> {
+        self.stored.get(node).map(|known| &known.record.extension)
     }
 
     /// Returns when a node was last heard from.

@@ -17,13 +17,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerage_base::task::spawn;
 use peerage_model::node_meta::{
-    InvalidMessage, MetaExchangeOutcome, NodeMeta, NodeMetaTable, RETENTION,
+    InvalidMessage, MetaExchangeOutcome, MetaExtension, NodeMeta, NodeMetaTable, RETENTION,
 };
 use peerage_model::resources::deadband::has_usage_changed;
 use peerage_swim::overlay::ActiveView;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::{DataCenterId, NodeId};
 use peerage_types::identity::Keypair;
+use peerage_types::notice::{ActiveNotices, NoticeTopic};
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
@@ -103,6 +104,9 @@ pub struct ReceivedMessage {
 pub struct NodeMetaEntry {
     /// The metadata.
     pub vitals: Arc<NodeMeta>,
+    /// The node's features, and the topics of its notices.
+    #[doc(hidden)]
+    pub extension: Arc<MetaExtension>,
     /// The record's age when it was published here, and the time of publishing.
     age_at_publish: Duration,
     published_at: Instant,
@@ -118,10 +122,17 @@ impl NodeMetaEntry {
 /// The known metadata of all other members.
 pub type AllNodeMeta = Arc<BTreeMap<NodeId, NodeMetaEntry>>;
 
+/// This node's metadata. The topics share its channel, so that they always match its notices.
+#[derive(Debug)]
+struct OwnMeta {
+    meta: NodeMeta,
+    notice_topics: Vec<NoticeTopic>,
+}
+
 /// A handle to the metadata task. The task ends when all handles are dropped.
 #[derive(Debug, Clone)]
 pub struct NodeMetaHandle {
-    own: watch::Sender<NodeMeta>,
+    own: watch::Sender<OwnMeta>,
     all: watch::Receiver<AllNodeMeta>,
     subset_size: watch::Receiver<usize>,
     /// Keeps the task running: the channel closes when the last handle is dropped. Sending on it
@@ -144,7 +155,7 @@ impl NodeMetaHandle {
         let me = key.node_id();
         let table = NodeMetaTable::new(key, datacenter, boot, &own);
         let output = (own.clone(), Instant::now());
-        let (own, own_rx) = watch::channel(own);
+        let (own, own_rx) = watch::channel(OwnMeta { meta: own, notice_topics: Vec::new() });
         let (all_tx, all) = watch::channel(AllNodeMeta::default());
         let (circle_tx, circle) = watch::channel(0);
         let (alive, handles) = mpsc::channel(1);
@@ -177,15 +188,26 @@ impl NodeMetaHandle {
     /// Updates this node's metadata. Nothing is sent if it is unchanged.
     pub fn update(&self, change: impl FnOnce(&mut NodeMeta)) {
         self.own.send_if_modified(|own| {
-            let before = own.clone();
-            change(own);
-            *own != before
+            let before = own.meta.clone();
+            change(&mut own.meta);
+            own.meta != before
+        });
+    }
+
+    /// Updates the notices in this node's metadata.
+    pub(super) fn share_notices(&self, active: &ActiveNotices) {
+        let notices = active.to_shared();
+        self.own.send_if_modified(|own| {
+            let has_changed = own.meta.notices != notices;
+            own.meta.notices = notices;
+            own.notice_topics = active.by_topic().map(|(topic, _)| topic).collect();
+            has_changed
         });
     }
 
     /// Returns this node's metadata.
     pub fn own(&self) -> NodeMeta {
-        self.own.borrow().clone()
+        self.own.borrow().meta.clone()
     }
 
     /// Returns a watch channel of the other members' metadata.
@@ -223,7 +245,7 @@ struct NodeMetaTask<M> {
     started: Instant,
     transport: M,
     members: watch::Receiver<BTreeSet<NodeId>>,
-    own: watch::Receiver<NodeMeta>,
+    own: watch::Receiver<OwnMeta>,
     /// Token buckets for the accepted senders: this node's peer subset, and nodes whose subset may
     /// include this node.
     rate_limits: BTreeMap<NodeId, TokenBucket>,
@@ -351,8 +373,9 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
 
     /// Signs this node's current metadata.
     fn sign_own(&mut self) {
-        self.last_signed = (self.own.borrow().clone(), Instant::now());
-        self.table.set_own_metadata(&self.last_signed.0);
+        let own = self.own.borrow();
+        self.last_signed = (own.meta.clone(), Instant::now());
+        self.table.set_own_with_topics(&own.meta, &own.notice_topics);
     }
 
     /// Signs an urgent update, subject to the rate limit for large clusters.
@@ -360,7 +383,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let members =
             if self.active_view.borrow().is_partial { self.table.entries() - 1 } else { 0 };
         if self.last_signed.1.elapsed() >= URGENT_PER_MEMBER * members as u32
-            && self.own.borrow().is_urgent_after(&self.last_signed.0)
+            && self.own.borrow().meta.is_urgent_after(&self.last_signed.0)
         {
             self.sign_own();
             (self.fast_rounds_left, self.renewal_share) = (FAST_ROUNDS, rand::random());
@@ -372,7 +395,7 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let renewal =
             if self.active_view.borrow().is_partial { RENEWAL } else { FULL_MESH_RENEWAL };
         let mut interval = renewal.mul_f64(self.renewal_share);
-        if has_usage_changed(&self.last_signed.0, &self.own.borrow()) {
+        if has_usage_changed(&self.last_signed.0, &self.own.borrow().meta) {
             interval = interval.min(SAMPLE_PER_MEMBER * self.table.entries() as u32);
         }
         if self.last_signed.1.elapsed() >= interval {
@@ -441,17 +464,15 @@ impl<M: NodeMetaTransport> NodeMetaTask<M> {
         let then = Instant::now();
         self.table.evict_stale(now);
         let vital = |(node, vitals, heard): (NodeId, &Arc<NodeMeta>, Duration)| {
-            let age_then = now.saturating_sub(heard);
-            (
-                node,
-                NodeMetaEntry {
-                    vitals: vitals.clone(),
-                    age_at_publish: age_then,
-                    published_at: then,
-                },
-            )
+            let entry = NodeMetaEntry {
+                vitals: vitals.clone(),
+                extension: self.table.extension(&node)?.clone(),
+                age_at_publish: now.saturating_sub(heard),
+                published_at: then,
+            };
+            Some((node, entry))
         };
-        self.all.send_replace(Arc::new(self.table.all().map(vital).collect()));
+        self.all.send_replace(Arc::new(self.table.all().filter_map(vital).collect()));
     }
 }
 

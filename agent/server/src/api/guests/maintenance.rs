@@ -13,6 +13,7 @@ use peerage_model::guests::{Maintenance, Phase};
 use peerage_node::replica::Views;
 use peerage_services::guests::Drain;
 use peerage_types::id::NodeId;
+use peerage_types::released;
 
 use super::power::validate_timeout;
 use crate::api::agent::run_to_completion;
@@ -136,9 +137,7 @@ impl Serve<EndMaintenance> for Agent {
 
 /// Returns whether a node has rejected a request because its version lacks the field `migrate`.
 pub(in crate::api) fn is_unknown_migrate_flag(error: &ApiError) -> bool {
-    error.code == ErrorCode::BadRequest
-        && error.message.contains("unknown field")
-        && error.message.contains("migrate")
+    error.code == ErrorCode::BadRequest && released::is_unknown_migrate_field(&error.message)
 }
 
 /// Returns a job's task with `plan`, or without one waits for its report.

@@ -12,6 +12,7 @@ use peerage_guest::vm::{MigrationCheck, MigrationId, MigrationPhase, VmError, Vm
 use peerage_mesh::{BulkConnection, BulkRoute, read_frame, write_frame};
 use peerage_model::guests::{GuestKey, Moment};
 use peerage_node::membership::Membership;
+use peerage_types::features::Feature;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
 use serde::de::DeserializeOwned;
@@ -91,7 +92,7 @@ impl Control {
         }
 
         let bulk = membership.mesh.dial_bulk(peer, route).await.map_err(|why| {
-            if why.is_unknown_protocol() {
+            if membership.lacks_feature(&peer, Feature::Migration) || why.is_unknown_protocol() {
                 CheckKind::Versions.failed(format!(
                     "{name} runs an older version, which cannot migrate VMs: upgrade it"
                 ))
