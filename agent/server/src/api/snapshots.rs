@@ -1,20 +1,20 @@
 //! Handlers for the snapshots of guests. The guest's node authorizes each request and runs its job.
 
-use peerage_api::Operation as _;
 use peerage_api::snapshots::{
     AcceptedJob, AddSnapshot, ListSnapshots, RemoveSnapshot, RollBackSnapshot, SnapshotList,
 };
+use peerage_api::{Operation as _, RequestResult};
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::{Engine, GuestKey};
 
-use super::{Agent, ApiResult, Serve, Target};
+use super::{Agent, ApiResult, Handle, Serve, Target};
 
-impl Serve<ListSnapshots> for Agent {
-    async fn serve(&self, caller: &Caller, request: ListSnapshots) -> ApiResult<SnapshotList> {
+impl Handle<ListSnapshots> for Agent {
+    async fn handle(&self, caller: &Caller, request: ListSnapshots) -> RequestResult<SnapshotList> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ListSnapshots { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
         let ListSnapshots { engine, key, .. } = request;
         self.vms.list_snapshots(&self.guests.local_guest(&GuestKey { engine, key }).await?).await

@@ -1,7 +1,7 @@
 //! The snapshots of this node's guests: by a worker for libvirt, and otherwise by the engine.
 
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::snapshot::{SnapshotChange, SnapshotList};
 use peerage_guest::vm::{VmDetails, VmId, VmOutcome, VmRequest};
 use peerage_guest::{EngineSnapshot, GuestError, GuestOperation, GuestOutcome};
@@ -21,26 +21,24 @@ impl Vms {
     ///
     /// # Errors
     /// The guest's engine has no snapshots, or root does not allow them.
-    pub async fn list_snapshots(&self, guest: &Guest) -> Result<SnapshotList, ApiError> {
+    pub async fn list_snapshots(&self, guest: &Guest) -> RequestResult<SnapshotList> {
         let Guest { engine, name, .. } = guest;
         if !SNAPSHOT_ENGINES.contains(engine) {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                format!("{engine} guests have no snapshots"),
-            ));
+            let message = format!("{engine} guests have no snapshots");
+            return Err(ApiError::new(ErrorCode::Refused, message).into());
         }
 
         if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             return match self.query(VmRequest::ListSnapshots(id), context).await? {
                 VmOutcome::Snapshots(list) => Ok(list),
-                _ => Err(unexpected_outcome()),
+                _ => Err(unexpected_outcome().into()),
             };
         }
 
         let outcome = self.0.guests.perform(&GuestOperation::ListSnapshots(guest.into())).await;
         let GuestOutcome::ListSnapshots(mut list) = outcome.map_err(engine_error)? else {
-            return Err(unexpected_outcome());
+            return Err(unexpected_outcome().into());
         };
         if guest.state.is_off() {
             list.memory_unavailable =

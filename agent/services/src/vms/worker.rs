@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use peerage_api::{ApiError, ErrorCode, HumanDuration};
+use peerage_api::{ApiError, ErrorCause, ErrorCode, HumanDuration, RequestError, RequestResult};
 use peerage_base::task::spawn;
 use peerage_guest::GuestError;
 use peerage_guest::vm::{
@@ -69,7 +69,7 @@ impl Vms {
         &self,
         request: VmRequest,
         mut context: VmContext,
-    ) -> Result<VmOutcome, ApiError> {
+    ) -> RequestResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
         let limit = if context.is_dry_run { DRY_RUN_TIMEOUT } else { READ_TIMEOUT };
         let query = async {
@@ -81,11 +81,12 @@ impl Vms {
                 wait_for_result(events).await
             });
             let result = task.await.map_err(|_| unexpected_outcome())?;
-            self.finish(result)
+            self.recover_if_interrupted(&result);
+            result.map_err(request_error)
         };
         match timeout(limit, query).await {
             Ok(result) => result,
-            Err(_) => Err(self.query_timeout_error(limit)),
+            Err(_) => Err(self.query_timeout_error(limit).into()),
         }
     }
 
@@ -108,8 +109,8 @@ impl Vms {
         &self,
         request: VmRequest,
         context: VmContext,
-    ) -> Result<VmDetails, ApiError> {
-        into_vm(self.query(request, context).await?)
+    ) -> RequestResult<VmDetails> {
+        Ok(into_vm(self.query(request, context).await?)?)
     }
 
     /// Returns what root allows VMs on this host.
@@ -176,10 +177,14 @@ impl Vms {
     /// # Errors
     /// The error in `result`.
     pub fn finish(&self, result: Result<VmOutcome, VmError>) -> Result<VmOutcome, ApiError> {
+        self.recover_if_interrupted(&result);
+        result.map_err(vm_error)
+    }
+
+    fn recover_if_interrupted(&self, result: &Result<VmOutcome, VmError>) {
         if result.as_ref().is_err_and(|error| error.kind == VmErrorKind::Interrupted) {
             self.request_recovery();
         }
-        result.map_err(vm_error)
     }
 }
 
@@ -199,7 +204,7 @@ pub(super) fn into_vm(outcome: VmOutcome) -> Result<VmDetails, ApiError> {
 }
 
 /// Converts the error of a worker.
-pub fn vm_error(VmError { kind, message }: VmError) -> ApiError {
+pub fn vm_error(VmError { kind, message, .. }: VmError) -> ApiError {
     let code = match kind {
         VmErrorKind::Invalid => ErrorCode::BadRequest,
         VmErrorKind::NotFound => ErrorCode::NotFound,
@@ -214,6 +219,17 @@ pub fn vm_error(VmError { kind, message }: VmError) -> ApiError {
         }
     };
     ApiError::new(code, message)
+}
+
+/// Converts the error of a worker, and keeps its field and its cause.
+fn request_error(error: VmError) -> RequestError {
+    if error.kind == VmErrorKind::Unmanaged {
+        return vm_error(error).caused_by(ErrorCause::UnmanagedVm);
+    }
+    match error.field.clone() {
+        Some(field) => vm_error(error).at(field),
+        None => vm_error(error).into(),
+    }
 }
 
 /// Returns the error for an outcome that belongs to another kind of request.

@@ -12,6 +12,9 @@ pub struct VmError {
     pub kind: VmErrorKind,
     /// What happened, and what to do.
     pub message: String,
+    /// The field of the request that the user must correct. An older worker names none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
 }
 
 /// The kinds of [`VmError`].
@@ -44,9 +47,17 @@ pub enum VmErrorKind {
     Failed,
 }
 
+impl VmError {
+    /// Names the field that this error is about.
+    #[must_use]
+    pub fn at(self, field: &str) -> Self {
+        Self { field: Some(field.to_owned()), ..self }
+    }
+}
+
 impl VmErrorKind {
     /// Returns an error of this kind.
     pub fn error(self, message: impl Display) -> VmError {
-        VmError { kind: self, message: message.to_string() }
+        VmError { kind: self, message: message.to_string(), field: None }
     }
 }

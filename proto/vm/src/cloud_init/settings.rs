@@ -10,7 +10,7 @@ use peerage_guest::vm::{CloudInitDetails, CloudInitOptions, VmName};
 use serde::{Deserialize, Serialize};
 use sha_crypt::{PasswordHasher as _, ShaCrypt};
 
-use crate::{Result, fail};
+use crate::{Result, fail, fail_at};
 
 /// Maximum size of a user-data file, and of all SSH keys, in bytes.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
@@ -59,7 +59,8 @@ impl CloudInit {
         let has_login =
             options.user.is_some() || options.password.is_some() || !options.ssh_keys.is_empty();
         if has_login && options.user_data.is_some() {
-            fail!(
+            fail_at!(
+                "user_data",
                 Invalid,
                 "a user-data file replaces the user, the SSH keys and the password: put them into \
                  the file, or leave it out"
@@ -74,7 +75,8 @@ impl CloudInit {
             source.clone()
         };
         if has_login && source.user_data.is_some() {
-            fail!(
+            fail_at!(
+                "user_data",
                 Invalid,
                 "the source has a user-data file, so a user, SSH keys or a password would have no \
                  effect: give the clone a file of its own"
@@ -147,7 +149,8 @@ fn check_user(user: &str) -> Result<String> {
         && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if !is_valid {
-        fail!(
+        fail_at!(
+            "user",
             Invalid,
             "{user:?} is not a valid user name: use up to 32 letters, digits and . _ -, starting \
              with a letter"
@@ -158,7 +161,11 @@ fn check_user(user: &str) -> Result<String> {
 
 fn hash_password(password: &str, salt: u128) -> Result<String> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
-        fail!(Invalid, "the password must be one line of 1 to {PASSWORD_BYTES_MAX} bytes");
+        fail_at!(
+            "password",
+            Invalid,
+            "the password must be one line of 1 to {PASSWORD_BYTES_MAX} bytes"
+        );
     }
     // Twelve bytes make the 16 characters of salt that crypt(3) reads.
     let hash =
@@ -184,7 +191,8 @@ fn parse_keys(files: &[String]) -> Result<Vec<String>> {
     let first_invalid =
         if keys.is_empty() { Some(0) } else { keys.iter().position(|key| !is_public_key(key)) };
     if let Some(index) = first_invalid {
-        fail!(
+        fail_at!(
+            "ssh_keys",
             Invalid,
             "SSH key {} is not a complete OpenSSH public key: use a file such as \
              ~/.ssh/id_ed25519.pub",
@@ -192,7 +200,7 @@ fn parse_keys(files: &[String]) -> Result<Vec<String>> {
         );
     }
     if keys.iter().map(String::len).sum::<usize>() > TEXT_BYTES_MAX {
-        fail!(Invalid, "the SSH keys exceed the limit of {TEXT_BYTES_MAX} bytes");
+        fail_at!("ssh_keys", Invalid, "the SSH keys exceed the limit of {TEXT_BYTES_MAX} bytes");
     }
     Ok(keys)
 }
@@ -232,13 +240,14 @@ fn split_key_fields(blob: &[u8]) -> Option<Vec<&[u8]>> {
 /// Checks that cloud-init can use a user-data file, and returns its normalized text.
 fn check_user_data(text: &str) -> Result<String> {
     if text.len() > TEXT_BYTES_MAX {
-        fail!(Invalid, "the user-data exceeds the limit of {TEXT_BYTES_MAX} bytes");
+        fail_at!("user_data", Invalid, "the user-data exceeds the limit of {TEXT_BYTES_MAX} bytes");
     }
     // cloud-init ignores a file with a BOM, and a script with CRLF finds no interpreter.
     let text = text.trim_start_matches(BYTE_ORDER_MARK).trim_start().replace("\r\n", "\n");
     let first_line = text.lines().next().unwrap_or_default().to_ascii_lowercase();
     if !USER_DATA_STARTS.iter().any(|start| first_line.starts_with(start)) {
-        fail!(
+        fail_at!(
+            "user_data",
             Invalid,
             "cloud-init would ignore this user-data: start it with the line #cloud-config, or \
              with #! for a script"
@@ -247,7 +256,7 @@ fn check_user_data(text: &str) -> Result<String> {
     if first_line.trim_end() == "#cloud-config"
         && let Some(error) = Parser::new_from_str(&text).find_map(std::result::Result::err)
     {
-        fail!(Invalid, "the user-data is not valid YAML: {error}");
+        fail_at!("user_data", Invalid, "the user-data is not valid YAML: {error}");
     }
     Ok(text)
 }
@@ -265,7 +274,8 @@ fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
     for text in &options.addresses {
         match text.trim().parse::<IpNet>() {
             Ok(net) if is_host_address(&net) => nets.push(net),
-            _ => fail!(
+            _ => fail_at!(
+                "addresses",
                 Invalid,
                 "{text:?} is not a host's address with a prefix length, such as 10.0.0.5/24"
             ),
@@ -275,14 +285,15 @@ fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
     for gateway in &options.gateways {
         let is_of_family = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
         if !nets.iter().any(|net| is_of_family(&net.addr()) && net.addr() != *gateway) {
-            fail!(
+            fail_at!(
+                "gateways",
                 Invalid,
                 "the gateway {gateway} needs a fixed address of the same IP version, other than \
                  its own"
             );
         }
         if options.gateways.iter().filter(|other| is_of_family(other)).count() > 1 {
-            fail!(Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
+            fail_at!("gateways", Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
         }
     }
     Ok(nets.iter().map(IpNet::to_string).collect())

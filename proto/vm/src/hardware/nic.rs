@@ -11,7 +11,7 @@ use crate::paths::is_plain_path;
 use crate::render::VLAN_MARK;
 use crate::spec::{Nic, PciAddress};
 use crate::xml::{number, text, value};
-use crate::{Result, fail};
+use crate::{Result, fail_at};
 
 impl Nic {
     /// Returns a card with the defaults, which is not connected yet.
@@ -40,14 +40,18 @@ impl Nic {
         self.is_libvirt_network = false;
 
         if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
-            fail!(Invalid, "a VLAN tag must be between 1 and 4094");
+            fail_at!("tag", Invalid, "a VLAN tag must be between 1 and 4094");
         }
         self.tag = *tag;
 
         let text = mac.as_ref().unwrap_or(&self.mac);
         self.mac = match normalize_mac(text) {
             Some(mac) if is_usable_prefix(&mac) => mac,
-            _ => fail!(Invalid, "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"),
+            _ => fail_at!(
+                "mac",
+                Invalid,
+                "{text:?} is not a unicast MAC address, such as 52:54:00:12:34:56"
+            ),
         };
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::capabilities::{Capabilities, Limits};
 use crate::models::CpuModel;
 use crate::spec::{FirmwareFile, Platform};
 use crate::xml::{number, select, text, value};
-use crate::{Result, fail};
+use crate::{Result, fail, fail_at};
 
 /// The default CPU models, of which the first usable one is taken. They run on Intel and on AMD, so
 /// a VM can move between hosts, and they have the x86-64-v2 level that current guests need.
@@ -242,7 +242,8 @@ impl Platform {
         let memory = memory.aligned();
         let limit = limits.memory;
         if !(MEMORY_MIN..=limit).contains(&memory) {
-            fail!(
+            fail_at!(
+                "memory",
                 Invalid,
                 "the memory must be between {MEMORY_MIN} and {limit} on this node, and is {memory}"
             );
@@ -254,7 +255,8 @@ impl Platform {
     fn set_cores(&mut self, cores: u32, limits: Limits) -> Result<()> {
         let limit = limits.cores;
         if !(1..=limit).contains(&cores) {
-            fail!(
+            fail_at!(
+                "cores",
                 Invalid,
                 "the number of cores must be between 1 and {limit} on this node, and is {cores}"
             );
@@ -271,11 +273,12 @@ impl Platform {
             _ => name,
         };
         if model == "host" && !self.kvm {
-            fail!(Invalid, "the CPU model host needs KVM, and this VM is emulated");
+            fail_at!("cpu", Invalid, "the CPU model host needs KVM, and this VM is emulated");
         }
         let usable = &capabilities.cpus;
         let Some(model) = usable.iter().find(|cpu| cpu.eq_ignore_ascii_case(model)) else {
-            fail!(
+            fail_at!(
+                "cpu",
                 Invalid,
                 "this node cannot run the CPU model {name:?}; it can run: {}",
                 usable.join(", ")

@@ -7,7 +7,7 @@ use peerage_guest::vm::{ByteSize, DiskGrowth, VmChanges};
 use super::draft::{DiskContent, Draft, Plan, PlanHost};
 use crate::domain::Domain;
 use crate::spec::{CDROM, Disk, Nic, VmSpec};
-use crate::{Result, fail};
+use crate::{Result, fail, fail_at};
 
 /// Plans changes. `live` is the state of the VM if it runs.
 ///
@@ -76,7 +76,8 @@ fn change_disks(
         let bytes = if *relative { size.0.saturating_add(current.0) } else { size.0 };
         let size = ByteSize(bytes).aligned();
         if size < current {
-            fail!(
+            fail_at!(
+                "size",
                 Refused,
                 "{disk} has {current}, and shrinking it to {size} would destroy data: give a \
                  larger size, or one that starts with +"

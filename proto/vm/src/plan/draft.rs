@@ -14,7 +14,7 @@ use crate::spec::{
     Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VmSpec, Volume,
 };
 use crate::storage::{CloneLink, VolumeId};
-use crate::{Result, fail};
+use crate::{Result, fail, fail_at};
 
 /// Maximum number of disks of a VM.
 pub const DISKS_MAX: u8 = 10;
@@ -135,7 +135,7 @@ impl<'h> Draft<'h> {
         for nic in &spec.nics {
             let uses = spec.nics.iter().filter(|other| other.mac == nic.mac).count();
             if uses > 1 {
-                fail!(Invalid, "two network cards have the MAC address {}", nic.mac);
+                fail_at!("mac", Invalid, "two network cards have the MAC address {}", nic.mac);
             }
         }
         Ok(Plan { spec, fills, warnings })
@@ -167,7 +167,11 @@ impl<'h> Draft<'h> {
         let settings =
             CloudInit::new(name, options, self.spec.cloud_init.as_ref(), self.host.random())?;
         if settings.has_fixed_address() && self.spec.nics.is_empty() {
-            fail!(Invalid, "a fixed address needs a network card: add one with --net");
+            fail_at!(
+                "addresses",
+                Invalid,
+                "a fixed address needs a network card: add one with --net"
+            );
         }
         if !settings.has_login() {
             self.warnings.push(
@@ -183,7 +187,8 @@ impl<'h> Draft<'h> {
     pub(super) fn check_disk_size(&self, size: ByteSize) -> Result<()> {
         let limit = self.host.limits().disk;
         if size.0 == 0 || size > limit {
-            fail!(
+            fail_at!(
+                "size",
                 Invalid,
                 "the size of a disk must be between 1 MiB and {limit} on this node, and is {size}"
             );
@@ -226,7 +231,8 @@ impl<'h> Draft<'h> {
             self.spec.platform.os.default_disk_size().min(self.host.limits().disk).max(min_size);
         let size = requested.unwrap_or(default_size).aligned();
         if size < min_size {
-            fail!(
+            fail_at!(
+                "size",
                 Invalid,
                 "a disk of {size} would cut off the image: make it at least {least}",
                 least = min_size
@@ -327,7 +333,8 @@ impl<'h> Draft<'h> {
         let Bridge { mtu, is_vlan_aware } = self.host.bridge(network)?;
         nic.change(options)?;
         if nic.tag.is_some() && !is_vlan_aware {
-            fail!(
+            fail_at!(
+                "tag",
                 Refused,
                 "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
                  use a vnet in a VLAN zone"

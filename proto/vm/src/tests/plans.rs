@@ -167,3 +167,20 @@ fn only_a_template_has_linked_clones_and_only_where_its_storage_allows() {
         [&source.disks[0].path(), "/mnt/nas/import/a.qcow2"]
     );
 }
+
+#[test]
+fn refusal_names_the_field_to_correct() {
+    let host = TestHost::new();
+    for (field, options) in [
+        ("memory", json!({"memory": 1})),
+        ("cores", json!({"cores": 99})),
+        ("cpu", json!({"cpu": "memory"})),
+        ("size", json!({"disks": [{"storage": "nas", "size": 0}]})),
+        ("tag", json!({"nets": [{"network": "lan", "tag": 5}]})),
+        ("mac", json!({"nets": [{"network": "lan", "mac": "x"}]})),
+        ("ssh_keys", json!({"cloud_init": {"ssh_keys": ["x"]}})),
+        ("gateways", json!({"cloud_init": {"gateways": ["10.0.0.1"]}})),
+    ] {
+        assert_eq!(host.create(options).unwrap_err().field.as_deref(), Some(field));
+    }
+}

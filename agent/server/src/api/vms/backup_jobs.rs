@@ -9,7 +9,7 @@ use peerage_api::vm_backups::{
     AddBackupJob, BackupCoverage, BackupJobDetails, GetBackupCoverage, JobFilter, JobOptions,
     LastVmBackup, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob, VmCoverage, assess,
 };
-use peerage_api::{ApiError, ErrorCode, Wait};
+use peerage_api::{ApiError, ErrorCode, RequestResult, Wait};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::Replica;
 use peerage_guest::vm::{StorageUse, VmStorage};
@@ -25,7 +25,7 @@ use super::planner::storage_path;
 use crate::api::commit::commit_and_wait;
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::redaction::HIDDEN;
-use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
+use crate::api::{Agent, ApiResult, Handle, Serve, VisibilityFilter};
 
 const DEFAULT_SCHEDULE: &str = "02:00";
 const COMMENT_BYTES_MAX: usize = 1024;
@@ -58,30 +58,42 @@ impl Serve<ListBackupJobs> for Agent {
     }
 }
 
-impl Serve<AddBackupJob> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddBackupJob) -> ApiResult<BackupJobDetails> {
+impl Handle<AddBackupJob> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        request: AddBackupJob,
+    ) -> RequestResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Add(request.options)).await
     }
 }
 
-impl Serve<SetBackupJob> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetBackupJob) -> ApiResult<BackupJobDetails> {
+impl Handle<SetBackupJob> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        request: SetBackupJob,
+    ) -> RequestResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Set(request.options)).await
     }
 }
 
-impl Serve<RunBackupJob> for Agent {
-    async fn serve(&self, caller: &Caller, request: RunBackupJob) -> ApiResult<BackupJobDetails> {
+impl Handle<RunBackupJob> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        request: RunBackupJob,
+    ) -> RequestResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Run).await
     }
 }
 
-impl Serve<RemoveBackupJob> for Agent {
-    async fn serve(
+impl Handle<RemoveBackupJob> for Agent {
+    async fn handle(
         &self,
         caller: &Caller,
         request: RemoveBackupJob,
-    ) -> ApiResult<BackupJobDetails> {
+    ) -> RequestResult<BackupJobDetails> {
         self.write_backup_job(caller, request.job, JobChange::Remove).await
     }
 }
@@ -134,11 +146,9 @@ impl Agent {
         caller: &Caller,
         id: String,
         change: JobChange,
-    ) -> ApiResult<BackupJobDetails> {
+    ) -> RequestResult<BackupJobDetails> {
         let now_ms = self.now_ms();
-        // `decide` can return only edits, so the details leave it through a channel.
-        let (sender, details) = tokio::sync::oneshot::channel();
-        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+        let plan = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             visibility.authorize_backup_jobs()?;
             let mut job = job_before_change(BackupJob::all(replica), &id, &change)?;
             let is_removal = matches!(change, JobChange::Remove);
@@ -152,12 +162,12 @@ impl Agent {
                         Ok(location) => location,
                         // A disabled job, such as an imported one, may precede its storage.
                         Err(_) if !job.enabled => String::new(),
-                        Err(error) => return Err(error),
+                        Err(error) => return Err(error.at("storage")),
                     };
                 }
                 JobChange::Run => {
                     if let Some(why) = job.storage_problem(&id, replica, &views.roster) {
-                        return Err(ApiError::new(ErrorCode::Refused, why));
+                        return Err(ApiError::new(ErrorCode::Refused, why).into());
                     }
                     // Each request gets a later time than the last, whatever the clock says.
                     job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
@@ -166,14 +176,30 @@ impl Agent {
             }
 
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
-            // This fails only if the request was cancelled, and then nobody needs the details.
-            let _ = sender.send(visibility.job_details(id, job, replica, now_ms));
-            Ok(vec![edit])
+            Ok((edit, visibility.job_details(id, job, replica, now_ms)))
         };
 
-        commit_and_wait(&self.node, &self.visibility_filter(caller), Wait::Local, None, decide)
-            .await?;
-        details.await.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))
+        // `decide` can return only edits or a plain error, so the rest leaves through a channel.
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+            let planned: RequestResult<_> = plan(replica, views, visibility);
+            let (edits, response) = match planned {
+                Ok((edit, details)) => (Ok(vec![edit]), Ok(details)),
+                Err(rejection) => (Err(rejection.error.clone()), Err(rejection)),
+            };
+            // This fails only if the request was cancelled, and then nobody needs the response.
+            let _ = sender.send(response);
+            edits
+        };
+
+        let visibility = self.visibility_filter(caller);
+        let committed = commit_and_wait(&self.node, &visibility, Wait::Local, None, decide).await;
+        let response = receiver.try_recv();
+        if let Ok(Err(rejection)) = response {
+            return Err(rejection);
+        }
+        committed?;
+        response.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?
     }
 }
 
@@ -182,14 +208,14 @@ fn job_before_change(
     mut jobs: BTreeMap<String, BackupJob>,
     id: &str,
     change: &JobChange,
-) -> ApiResult<BackupJob> {
+) -> RequestResult<BackupJob> {
     // The ID is not validated yet, so messages show only its start.
     let shown = format!("{id:.80}");
     let JobChange::Add(options) = change else {
         return jobs.remove(id).ok_or_else(|| {
             let message =
                 format!("there is no backup job {shown:?}: see `peerage guest backup-job list`");
-            ApiError::new(ErrorCode::NotFound, message)
+            ApiError::new(ErrorCode::NotFound, message).into()
         });
     };
 
@@ -197,19 +223,22 @@ fn job_before_change(
         return Err(invalid(format!(
             "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and \
              underscores"
-        )));
+        ))
+        .at("job"));
     }
     if jobs.contains_key(id) {
         let message =
             format!("the backup job {id} already exists: change it, or choose another ID");
-        return Err(ApiError::new(ErrorCode::Refused, message));
+        return Err(ApiError::new(ErrorCode::Refused, message).at("job"));
     }
     if jobs.len() >= JOBS_MAX {
         let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
-        return Err(ApiError::new(ErrorCode::Refused, message));
+        return Err(ApiError::new(ErrorCode::Refused, message).into());
     }
     let Some(storage) = options.storage.clone() else {
-        return Err(invalid("a new backup job needs a storage: name one with --storage"));
+        return Err(
+            invalid("a new backup job needs a storage: name one with --storage").at("storage")
+        );
     };
 
     Ok(BackupJob {
@@ -229,14 +258,14 @@ fn job_before_change(
 }
 
 /// Returns the job with the options applied, if the result is valid.
-fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<BackupJob> {
+fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestResult<BackupJob> {
     let mut schedule = old.schedule.clone();
     if let Some(text) = options.schedule {
-        schedule = text.parse().map_err(invalid)?;
+        schedule = text.parse().map_err(|why| invalid(why).at("schedule"))?;
     }
     let mut retention = old.retention;
     if let Some(text) = options.retention {
-        retention = text.parse().map_err(invalid)?;
+        retention = text.parse().map_err(|why| invalid(why).at("retention"))?;
     }
     // The schedule counts from now if the job is new, was disabled, or is rescheduled.
     let schedule_continues = old.enabled && old.since_ms > 0 && schedule == old.schedule;
@@ -260,7 +289,8 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> ApiResult<
     JobFilter::of(&job).map_err(invalid)?;
     peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
     if job.comment.len() > COMMENT_BYTES_MAX {
-        return Err(invalid(format!("the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes")));
+        return Err(invalid(format!("the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes"))
+            .at("comment"));
     }
     Ok(job)
 }

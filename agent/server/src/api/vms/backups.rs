@@ -9,13 +9,13 @@ use peerage_api::vm_backups::{
     VmBackupList,
 };
 use peerage_api::vms::{VmTask, vm_resource};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse, VmRequest};
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, storage_path};
-use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, ApiResult, Handle, Serve, Target, VisibilityFilter};
 
 /// What a task does to a stored backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,11 +147,11 @@ impl Serve<RemoveVmBackup> for Agent {
     }
 }
 
-impl Serve<RestoreVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: RestoreVm) -> ApiResult<VmTask> {
+impl Handle<RestoreVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = RestoreVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;

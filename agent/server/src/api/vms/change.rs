@@ -1,22 +1,22 @@
 //! Handlers that change, remove and adopt a VM.
 
-use peerage_api::Operation as _;
 use peerage_api::vms::{
     AdoptVm, ChangeVm, GetVm, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
 };
+use peerage_api::{Operation as _, RequestResult};
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
 use peerage_model::access::{Caller, Privilege};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
-use crate::api::{Agent, ApiResult, Serve, Target};
+use crate::api::{Agent, ApiResult, Handle, Serve, Target};
 
-impl Serve<ChangeVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: ChangeVm) -> ApiResult<VmTask> {
+impl Handle<ChangeVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: ChangeVm) -> RequestResult<VmTask> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = ChangeVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;

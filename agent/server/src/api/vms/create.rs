@@ -3,7 +3,7 @@
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
 use peerage_api::vms::{CloneVm, CreateVm, DiskOptions, ImageRef, VmName, VmOptions, VmTask};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
@@ -11,10 +11,10 @@ use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
-use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
+use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
 
-impl Serve<CreateVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: CreateVm) -> ApiResult<VmTask> {
+impl Handle<CreateVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: CreateVm) -> RequestResult<VmTask> {
         let mut placement_note = None;
         let node = match &request.node {
             Some(node) => node.clone(),
@@ -35,13 +35,13 @@ impl Serve<CreateVm> for Agent {
     }
 }
 
-impl Serve<CloneVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: CloneVm) -> ApiResult<VmTask> {
+impl Handle<CloneVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
         let visibility = self.visibility_filter(caller);
         visibility.authorize_new_vm(&request.node, request.options.start)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = CloneVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         let CloneVm { node, uuid, name, options, dry_run } = request;
@@ -91,12 +91,12 @@ impl Agent {
         caller: &Caller,
         node: &str,
         request: CreateVm,
-    ) -> ApiResult<VmTask> {
+    ) -> RequestResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
         self.visibility_filter(caller).authorize_new_vm(node, starts)?;
         if let Target::There(other) = self.resolve_target(node)? {
             let request = CreateVm { node: Some(other.id.to_string()), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         let CreateVm { name, mut options, dry_run, .. } = request;
@@ -139,7 +139,7 @@ impl Agent {
 
     /// Refuses the name of a libvirt VM on any node that answers. This is no lock: two nodes can
     /// still create the same name at once, and their VMs then differ by node or UUID.
-    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> ApiResult<()> {
+    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> RequestResult<()> {
         let mut nodes = self.matching_nodes(&Selector::default());
         nodes.retain(|node| node.state == MemberState::Alive);
         let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
@@ -158,7 +158,7 @@ impl Agent {
             Some(node) if is_visible => format!("{} already has a VM named {name}", node.name),
             _ => format!("the name {name} belongs to another VM"),
         };
-        Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"))
+        Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name").at("name"))
     }
 
     /// Returns the node and the ID of a libvirt VM with this name. Ignores stale inventories.

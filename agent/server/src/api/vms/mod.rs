@@ -11,13 +11,14 @@ mod mac_addresses;
 mod placement;
 mod planner;
 
+use peerage_api::RequestResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
 
 use self::planner::Planner;
-use super::{Agent, ApiResult, Serve, Target};
+use super::{Agent, ApiResult, Handle, Serve, Target};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 
@@ -34,11 +35,11 @@ impl Serve<GetVmHost> for Agent {
     }
 }
 
-impl Serve<GetVm> for Agent {
-    async fn serve(&self, caller: &Caller, request: GetVm) -> ApiResult<VmDetails> {
+impl Handle<GetVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: GetVm) -> RequestResult<VmDetails> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = GetVm { node: other.id.to_string(), ..request };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         let context = self.vms.settings().await?.context();

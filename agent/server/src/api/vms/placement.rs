@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{TryFutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost};
@@ -166,7 +166,7 @@ impl Agent {
         let mut dry_runs = Vec::new();
         for (member, _) in &hosts {
             let dry_run = self.create_vm_on(caller, &member.id, probe.clone());
-            dry_runs.push(with_timeout(member, dry_run));
+            dry_runs.push(with_timeout(member, dry_run.err_into::<ApiError>()));
         }
         // `buffered` yields the results in the order of `hosts`.
         let mut results = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
@@ -207,6 +207,7 @@ impl Rejections {
     /// Returns the error that all nodes have in common, or else an error that lists the first few
     /// reasons, with the code and the hint of the first.
     fn into_error(self) -> ApiError {
+        let asked_count = self.by_dry_run.len() + self.unavailable.len();
         let rejections = [self.by_dry_run, self.unavailable, self.not_asked].concat();
         let first_error = rejections.first().map(|(_, error)| error);
         if let Some(first) = first_error
@@ -216,8 +217,10 @@ impl Rejections {
         }
 
         let mut reasons = Vec::new();
-        for (node, error) in rejections.iter().take(REASONS_MAX) {
-            if error.message.contains(node) {
+        for (position, (node, error)) in rejections.iter().enumerate().take(REASONS_MAX) {
+            // This node has worded these reasons, and has named the other node in them.
+            let is_own_reason = position >= asked_count || error.code == ErrorCode::NodeUnreachable;
+            if is_own_reason {
                 reasons.push(error.message.clone());
             } else {
                 reasons.push(format!("{node}: {error}"));

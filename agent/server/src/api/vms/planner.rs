@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use peerage_api::vms::{DiskOptions, ImageRef, NicOptions, VmDetails, VmHost, VmTask};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
 use peerage_services::vms::{VmSettings, vm_error};
@@ -234,7 +234,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Has a worker check the request, and returns its plan.
-    pub(super) async fn plan(&self, request: &VmRequest) -> ApiResult<VmDetails> {
+    pub(super) async fn plan(&self, request: &VmRequest) -> RequestResult<VmDetails> {
         self.agent.vms.query_vm(request.clone(), self.context.clone()).await
     }
 

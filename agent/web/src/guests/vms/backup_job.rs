@@ -13,16 +13,11 @@ use peerage_model::access::{Privilege, Resource};
 use super::backups::render_page;
 use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
-use crate::form::field_named_in;
 use crate::menu::Page;
 use crate::view::View;
 
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(super) const PATH: &str = "/backup/job";
-
-/// The words of the API's errors, and the fields that they are about.
-const KEYWORDS: &[(&str, &str)] =
-    &[("schedule", "schedule"), ("retention", "retention"), ("ID", "name"), ("comment", "comment")];
 
 pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Response {
     let view = view.without_live_updates();
@@ -79,10 +74,10 @@ async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryE
     };
 
     let saved = match entries.text("job") {
-        Some(job) => view.call(SetBackupJob { job, options }).await,
-        None => view.call(AddBackupJob { job: entries.require("name", missing)?, options }).await,
+        Some(job) => view.submit(SetBackupJob { job, options }).await,
+        None => view.submit(AddBackupJob { job: entries.require("name", missing)?, options }).await,
     };
-    saved.map_err(|error| EntryError { field: field_named_in(&error, KEYWORDS), error })
+    Ok(saved?)
 }
 
 fn to_entries(job: BackupJobDetails) -> Entries {

@@ -48,7 +48,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>
         },
         dry_run: entries.step() == Step::Review,
     };
-    let accepted = view.call(request).await?;
+    let accepted = view.submit(request).await?;
 
     // A dry run starts no task.
     let next = match accepted.task {

@@ -72,7 +72,7 @@ async fn submit(view: &View, entries: &mut Entries) -> Result<Option<Response>, 
     if entries.step() == Step::Edit {
         return Ok(None);
     }
-    let accepted = view.call(parse_request(view, entries)?).await?;
+    let accepted = view.submit(parse_request(view, entries)?).await?;
     // A dry run starts no task.
     let next = match accepted.task {
         Some(task) => follow_job(view, &task).await?,
@@ -155,7 +155,7 @@ async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError
         },
         // Let the user choose another node, and keep the other entries in hidden inputs.
         Err(problem) => html! {
-            @if error.is_none_or(|rejection| rejection.error.message != problem.message) {
+            @if error.is_none_or(|rejection| rejection.error != *problem) {
                 (view.render_error(problem))
             }
             form.panel.form method="post" action=(PATH) {

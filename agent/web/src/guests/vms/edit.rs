@@ -57,7 +57,7 @@ async fn submit(
     }
     let node = guest.node_id.clone();
     let uuid = vm.id.clone();
-    let task = view.call(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
+    let task = view.submit(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 

@@ -4,33 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError};
 use serde::Deserialize;
 
-use crate::form::field_named_in;
-
-/// The words of the API's errors about invalid input, and the fields that they are about.
-const KEYWORDS: &[(&str, &str)] = &[
-    ("memory", "memory"),
-    ("cores", "cores"),
-    ("CPU", "cpu"),
-    ("size", "size"),
-    ("cut", "size"),
-    ("VLAN", "tag"),
-    ("user", "user"),
-    ("MAC", "mac"),
-    ("SSH", "keys"),
-    ("user-data", "user_data"),
-    ("password", "password"),
-    ("gateway", "gateway"),
-    ("address", "ip"),
-    ("DNS", "dns"),
-];
-
-/// The keywords for all other errors. Their messages often start with a VM's name, which could be
-/// one of [`KEYWORDS`], such as `gateway`.
-const REFUSAL_KEYWORDS: &[(&str, &str)] =
-    &[("named", "name"), ("shrinking", "size"), ("VLAN-aware", "tag")];
+/// The fields of requests that have another name in the forms.
+const FORM_NAMES: [(&str, &str); 4] =
+    [("ssh_keys", "keys"), ("addresses", "ip"), ("gateways", "gateway"), ("job", "name")];
 
 /// The fields of a form, as text.
 #[derive(Default, Deserialize)]
@@ -40,14 +19,14 @@ pub(super) struct Entries(pub(super) BTreeMap<String, String>);
 /// An error, and the field that it is about.
 #[derive(Debug)]
 pub(super) struct EntryError {
-    pub(super) field: Option<&'static str>,
+    pub(super) field: Option<String>,
     pub(super) error: ApiError,
 }
 
 impl EntryError {
     pub(super) fn at(field: &'static str, message: impl Display) -> Self {
         Self {
-            field: Some(field),
+            field: Some(field.to_owned()),
             error: ApiError::new(ErrorCode::BadRequest, message.to_string()),
         }
     }
@@ -67,9 +46,17 @@ pub(super) fn error_to_show<'e>(
 
 impl From<ApiError> for EntryError {
     fn from(error: ApiError) -> Self {
-        let keywords =
-            if error.code == ErrorCode::BadRequest { KEYWORDS } else { REFUSAL_KEYWORDS };
-        Self { field: field_named_in(&error, keywords), error }
+        Self { field: None, error }
+    }
+}
+
+impl From<RequestError> for EntryError {
+    fn from(RequestError { error, field, .. }: RequestError) -> Self {
+        let renamed = FORM_NAMES.iter().find(|(name, _)| field.as_deref() == Some(*name));
+        match renamed {
+            Some(&(_, form_name)) => Self { field: Some(form_name.to_owned()), error },
+            None => Self { field, error },
+        }
     }
 }
 

@@ -48,13 +48,13 @@ async fn submit(
 
     // To confirm a restore in place, the user types the VM's name. A dry run returns that name.
     if in_place {
-        let preview = view.call(RestoreVm { dry_run: true, ..request.clone() }).await?;
+        let preview = view.submit(RestoreVm { dry_run: true, ..request.clone() }).await?;
         if preview.plan.name.trim() != entries.raw("name").trim() {
             return Err(EntryError::at("name", labels.wrong_name));
         }
     }
 
-    let task = view.call(request).await?.task;
+    let task = view.submit(request).await?.task;
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 

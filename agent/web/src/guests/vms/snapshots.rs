@@ -69,7 +69,7 @@ async fn render_page(
     };
     let request =
         ListSnapshots { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
-    let list = match view.call(request).await {
+    let list = match view.submit(request).await {
         Ok(list) => list,
         Err(problem) => {
             return render_unavailable(
@@ -77,6 +77,7 @@ async fn render_page(
                 &guest,
                 labels.snapshots,
                 error_to_show(error, &problem),
+                problem.cause,
             );
         }
     };

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::guests::{Engine, GetGuest, Guest};
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCause, ErrorCode};
 use peerage_model::access::Privilege;
 use peerage_server::api::{Agent, ApiResult};
 use serde::Deserialize;
@@ -44,7 +44,7 @@ impl FromRequestParts<Agent> for VmView {
             Ok(uuid) if engine == Engine::Libvirt => uuid,
             _ => return Err(Redirect::to(&guest_url(&guest)).into_response()),
         };
-        match view.call(GetVm { node: guest.node_id.clone(), uuid }).await {
+        match view.submit(GetVm { node: guest.node_id.clone(), uuid }).await {
             Ok(vm) => Ok(Self { view, guest, vm }),
             Err(error) => {
                 let title = if view.current_path().ends_with("/backups") {
@@ -52,7 +52,7 @@ impl FromRequestParts<Agent> for VmView {
                 } else {
                     view.messages().vms.hardware
                 };
-                Err(render_unavailable(&view, &guest, title, &error))
+                Err(render_unavailable(&view, &guest, title, &error, error.cause))
             }
         }
     }
@@ -65,12 +65,10 @@ pub(super) fn render_unavailable(
     guest: &Guest,
     title: &str,
     error: &ApiError,
+    cause: Option<ErrorCause>,
 ) -> Response {
     let labels = &view.messages().vms;
-    // The API has no error code for an unmanaged VM, but the error names the `adopt` command.
-    let mentions_adopt = |text: &str| text.contains(" adopt");
-    let is_unmanaged =
-        error.hint.as_deref().is_some_and(mentions_adopt) || mentions_adopt(&error.message);
+    let is_unmanaged = cause == Some(ErrorCause::UnmanagedVm);
     let content = html! {
         header.head { (render_title(view, guest, title)) }
         div.stack {

@@ -58,7 +58,7 @@ impl<'w> Widgets<'w> {
     }
 
     fn is_invalid(&self, name: &str) -> bool {
-        self.error.is_some_and(|error| error.field == Some(name))
+        self.error.is_some_and(|error| error.field.as_deref() == Some(name))
     }
 
     /// Renders a text input with `if_empty` as its placeholder. The field `password` is masked, and
