@@ -19,6 +19,17 @@ use crate::view::View;
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(super) const PATH: &str = "/backup/job";
 
+/// The values of the field `do`.
+const ACTIONS: &[(&str, Action)] =
+    &[("run", Action::Run), ("remove", Action::Remove), ("", Action::Save)];
+
+#[derive(Clone, Copy)]
+enum Action {
+    Run,
+    Remove,
+    Save,
+}
+
 pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Response {
     let view = view.without_live_updates();
     let Some(id) = query.text("job") else { return render_form(&view, &Entries::default(), None) };
@@ -39,10 +50,11 @@ pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
 /// Runs, removes or saves a job, as the field `do` says.
 pub(super) async fn change_job(view: View, Form(entries): Form<Entries>) -> Response {
     let job = entries.raw("job").to_owned();
-    let outcome = match entries.raw("do") {
-        "run" => view.call(RunBackupJob { job }).await,
-        "remove" => view.call(RemoveBackupJob { job }).await,
-        _ => match save(&view, &entries).await {
+    let outcome = match entries.action(ACTIONS) {
+        Err(rejection) => Err(rejection.error),
+        Ok(Action::Run) => view.call(RunBackupJob { job }).await,
+        Ok(Action::Remove) => view.call(RemoveBackupJob { job }).await,
+        Ok(Action::Save) => match save(&view, &entries).await {
             Ok(saved) => Ok(saved),
             Err(error) => return render_form(&view, &entries, Some(&error)),
         },

@@ -22,6 +22,15 @@ use crate::page::with_error_status;
 use crate::table::Column;
 use crate::view::View;
 
+/// The values of the field `do`.
+const ACTIONS: &[(&str, Action)] = &[("remove", Action::Remove), ("verify", Action::Verify)];
+
+#[derive(Clone, Copy)]
+enum Action {
+    Remove,
+    Verify,
+}
+
 pub(super) async fn show_vm_backups(page: VmView) -> Response {
     render_vm_page(&page.without_live_updates(), &Entries::default(), None).await
 }
@@ -105,9 +114,9 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
     let missing = view.messages().vms.enter_value;
     let uuid = entries.require("vm", missing)?;
     let backup = entries.require("backup", missing)?;
-    let accepted = match entries.raw("do") {
-        "remove" => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
-        _ => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
+    let accepted = match entries.action(ACTIONS)? {
+        Action::Remove => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
+        Action::Verify => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
     };
     Ok(follow_job(view, &accepted.task).await?)
 }

@@ -85,6 +85,14 @@ impl Entries {
         self.raw(name) == "true"
     }
 
+    /// Returns the action that the field `do` names. The empty name is that of a form without it.
+    pub(super) fn action<A: Copy>(&self, actions: &[(&str, A)]) -> Result<A, EntryError> {
+        match actions.iter().find(|(name, _)| *name == self.raw("do")) {
+            Some(&(_, action)) => Ok(action),
+            None => Err(EntryError::at("do", "this page has no such action: reload it")),
+        }
+    }
+
     /// Parses an optional field. Returns `None` if the field is blank.
     pub(super) fn parse<T>(&self, name: &'static str) -> Result<Option<T>, EntryError>
     where
@@ -101,5 +109,28 @@ impl Entries {
         T: FromStr<Err: Display>,
     {
         self.parse(name)?.ok_or_else(|| EntryError::at(name, if_empty))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_action_does_not_select_the_default() {
+        let actions = [("", "add"), ("remove", "remove")];
+        let mut entries = Entries::default();
+        assert_eq!(entries.action(&actions).unwrap(), "add");
+        entries.set("do", "remove");
+        assert_eq!(entries.action(&actions).unwrap(), "remove");
+        entries.set("do", "delete");
+        assert_eq!(entries.action(&actions).unwrap_err().error.code, ErrorCode::BadRequest);
+    }
+
+    #[test]
+    fn error_is_shown_only_at_the_field_that_it_names() {
+        let error = ApiError::new(ErrorCode::BadRequest, "the memory is wrong");
+        assert_eq!(EntryError::from(error.clone()).field, None);
+        assert_eq!(EntryError::from(error.at("ssh_keys")).field.as_deref(), Some("keys"));
     }
 }

@@ -23,6 +23,17 @@ const INDENT_MAX: usize = 8;
 
 type GuestPath = Path<(String, Engine, String)>;
 
+/// The values of the field `do`.
+const ACTIONS: &[(&str, Action)] =
+    &[("rollback", Action::RollBack), ("remove", Action::Remove), ("", Action::Take)];
+
+#[derive(Clone, Copy)]
+enum Action {
+    RollBack,
+    Remove,
+    Take,
+}
+
 pub(super) async fn show_snapshots(view: View, Path((node, engine, key)): GuestPath) -> Response {
     render_page(&view, GetGuest { node, engine, key }, &Entries::default(), None).await
 }
@@ -43,10 +54,10 @@ pub(super) async fn change_snapshots(
 async fn submit(view: &View, guest: GetGuest, entries: &Entries) -> Result<Response, EntryError> {
     let Guest { node_id: node, engine, key, .. } = view.call(guest).await?.guest;
     let snapshot = entries.raw("snapshot").to_owned();
-    let accepted = match entries.raw("do") {
-        "rollback" => view.call(RollBackSnapshot { node, engine, key, snapshot }).await,
-        "remove" => view.call(RemoveSnapshot { node, engine, key, snapshot }).await,
-        _ => {
+    let accepted = match entries.action(ACTIONS)? {
+        Action::RollBack => view.call(RollBackSnapshot { node, engine, key, snapshot }).await,
+        Action::Remove => view.call(RemoveSnapshot { node, engine, key, snapshot }).await,
+        Action::Take => {
             let snapshot = entries.require("name", view.messages().vms.enter_value)?;
             let description = entries.text("description").unwrap_or_default();
             let memory = entries.is_on("memory");
