@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use peerage_api::doctor::Finding;
 use peerage_cluster::preauth::Source;
 use peerage_model::access::{Access, Account, Bearer, Identity, Realm};
 use peerage_types::id::{SessionId, UserId};
@@ -13,7 +12,9 @@ use peerage_types::id::{SessionId, UserId};
 use super::passwords::Overloaded;
 use super::sessions::ClientInfo;
 use super::sign_in::{IssuedTicket, SignIn, SignInError, lock_ignoring_poison};
-use crate::realms::{Callback, Claims, Flow, PasswordCheck, Replication, UserQuery};
+use crate::realms::{
+    Callback, Claims, Flow, PasswordCheck, RealmError, RealmErrorKind, Replication, UserQuery,
+};
 
 impl SignIn {
     /// Returns the directory that checks the password for this name, if there is one. A local user
@@ -108,7 +109,7 @@ impl SignIn {
         let state = self.realms().state(realm);
         let check = async {
             let Some(_permit) = state.admit_sign_in().await else {
-                return Err(Finding::failed("connection", Overloaded.to_string(), ""));
+                return Err(RealmErrorKind::Connection.error(Overloaded.to_string(), ""));
             };
             let provider = self.realms().provider(realm).await?;
             Ok(provider.authenticate(query, password).await)
@@ -129,7 +130,7 @@ impl SignIn {
         let state = self.realms().state(&realm);
         let _permit = state.admit_redirect().await.ok_or(Overloaded)?;
 
-        let unavailable = |finding| self.unavailable(&realm, &finding);
+        let unavailable = |error| self.unavailable(&realm, &error);
         let provider = self.realms().provider(&realm).await.map_err(unavailable)?;
         let oidc = provider.discover().await.map_err(unavailable)?;
         let url = oidc.authorization_url(flow).map_err(unavailable)?;
@@ -177,28 +178,28 @@ impl SignIn {
         realm: &Arc<Realm>,
         flow: &Flow,
         callback: &Callback,
-    ) -> Result<(Identity, Option<Finding>), SignInError> {
-        let unavailable = |finding| self.unavailable(realm, &finding);
+    ) -> Result<(Identity, Option<RealmError>), SignInError> {
+        let unavailable = |error| self.unavailable(realm, &error);
         let provider = self.realms().provider(realm).await.map_err(unavailable)?;
         let mut oidc = provider.discover().await.map_err(unavailable)?;
-        let tokens = oidc.redeem(flow, callback).await.map_err(|finding| {
+        let tokens = oidc.redeem(flow, callback).await.map_err(|error| {
             // Anyone can send a callback, so the text of a refusal stays out of the events.
-            let why = if finding.check == "provider" {
+            let why = if error.kind == RealmErrorKind::Provider {
                 "the provider did not confirm the sign-in"
             } else {
-                &finding.message
+                &error.message
             };
             self.report_realm_failure(realm, why);
-            SignInError::Barred(describe(&finding))
+            SignInError::Barred(describe(&error))
         })?;
 
         let result = match oidc.read_claims(flow, &tokens).await {
             Ok(claims) => self.identity_from_claims(realm, &claims),
-            Err(finding) => Err(finding),
+            Err(error) => Err(error),
         };
         let why = match result {
             Ok((identity, warning)) => return Ok((identity, warning)),
-            Err(finding) => describe(&finding),
+            Err(error) => describe(&error),
         };
 
         // `realm test` cannot see a token, so the problem is recorded for that command to show.
@@ -219,11 +220,11 @@ impl SignIn {
         &self,
         realm: &Realm,
         claims: &Claims<'_>,
-    ) -> Result<(Identity, Option<Finding>), Finding> {
+    ) -> Result<(Identity, Option<RealmError>), RealmError> {
         let identity = claims.to_identity()?;
         let is_new = realm.users_with(&self.rights().policy().access, &identity.subject).is_empty();
-        if is_new && let Some(finding) = claims.missing_name() {
-            return Err(finding);
+        if is_new && let Some(error) = claims.missing_name() {
+            return Err(error);
         }
         Ok((identity, claims.missing_groups()))
     }
@@ -233,7 +234,7 @@ impl SignIn {
         &self,
         realm: &Arc<Realm>,
         identity: Identity,
-        warning: Option<Finding>,
+        warning: Option<RealmError>,
     ) -> Result<Account, SignInError> {
         let name = realm.user_name(&identity.login);
         let committed = self.realms().commit(realm, Replication::Awaited, move |users| {
@@ -290,8 +291,8 @@ impl SignIn {
 
     /// Reports a provider's failure, and returns the error for the user. The cause goes to the
     /// events only, because the caller may be anyone.
-    pub(super) fn unavailable(&self, realm: &Realm, finding: &Finding) -> SignInError {
-        self.report_realm_failure(realm, &finding.message);
+    pub(super) fn unavailable(&self, realm: &Realm, error: &RealmError) -> SignInError {
+        self.report_realm_failure(realm, &error.message);
         let name = &realm.name;
         SignInError::Barred(format!(
             "the realm {name} is not available: try again later, or ask an administrator to run \
@@ -308,6 +309,6 @@ fn enabled_directory<'a>(access: &'a Access, name: &str) -> Option<&'a Arc<Realm
     access.realms().named(name).filter(|realm| realm.is_in_use() && realm.kind.is_directory())
 }
 
-fn describe(finding: &Finding) -> String {
-    format!("{}; {}", finding.message, finding.remedy.as_deref().unwrap_or_default())
+fn describe(error: &RealmError) -> String {
+    format!("{}; {}", error.message, error.remedy)
 }

@@ -127,7 +127,10 @@ impl Egress {
         let origin = Origin::of(&uri).map_err(DownloadError::Connection)?;
         let route = self.permitted_route(&uri, &origin, rules).await?;
         let exchange = async {
-            let mut connection = self.connect_by_route(route, origin, None, true).await?;
+            let mut connection = self
+                .connect_by_route(route, origin, None, true)
+                .await
+                .map_err(|error| error.to_string())?;
             Ok((connection.send(build_request(&request, &uri)?, &uri).await?, connection))
         };
         exchange.await.map_err(DownloadError::Connection)

@@ -19,6 +19,7 @@ use hyper_util::client::proxy::matcher::Intercept;
 use peerage_model::notify::FailureKind;
 use peerage_types::web_request::WebRequest;
 
+use super::error::ConnectionError;
 use super::origin::Origin;
 use super::tls::{self, TrustStore};
 use super::{DeliveryError, Egress, Http, Stream, proxy};
@@ -77,7 +78,10 @@ impl Egress {
     pub(crate) async fn deliver_request(&self, request: &WebRequest) -> Result<(), DeliveryError> {
         let url = parse_url(request)?;
         let http_request = build_request(request, &url)?;
-        let mut connection = self.connect_http(&url, None, request.is_verified).await?;
+        let mut connection = self
+            .connect_http(&url, None, request.is_verified)
+            .await
+            .map_err(|error| error.to_string())?;
         let response = connection.send(http_request, &url).await?;
         let status = response.status();
         let kind = match (status.as_u16(), retry_after(response.headers())) {
@@ -93,7 +97,10 @@ impl Egress {
 
     /// Connects to the server of a request, without sending it.
     pub(crate) async fn connect_for(&self, request: &WebRequest) -> Result<(), String> {
-        self.connect_http(&parse_url(request)?, None, request.is_verified).await.map(drop)
+        self.connect_http(&parse_url(request)?, None, request.is_verified)
+            .await
+            .map_err(|error| error.to_string())
+            .map(drop)
     }
 
     /// Connects to the origin of `url`, through the proxy if one applies. `roots` replaces the
@@ -103,7 +110,7 @@ impl Egress {
         url: &Uri,
         roots: Option<Arc<TrustStore>>,
         is_verified: bool,
-    ) -> Result<Connection, String> {
+    ) -> Result<Connection, ConnectionError> {
         let origin = Origin::of(url)?;
         let route = self.find_route(url, &origin).await?;
         self.connect_by_route(route, origin, roots, is_verified).await
@@ -122,7 +129,7 @@ impl Egress {
         origin: Origin,
         roots: Option<Arc<TrustStore>>,
         is_verified: bool,
-    ) -> Result<Connection, String> {
+    ) -> Result<Connection, ConnectionError> {
         let (stream, forwarder): (Stream, _) = match route {
             Route::Proxy(proxy) if origin.is_https => {
                 (self.open_tunnel(&proxy, &origin).await?, None)
@@ -142,7 +149,7 @@ impl Egress {
         origin: &Origin,
         roots: Option<Arc<TrustStore>>,
         is_verified: bool,
-    ) -> Result<Stream, String> {
+    ) -> Result<Stream, ConnectionError> {
         let secured = match roots {
             _ if !origin.is_https => return Ok(stream),
             None => self.roots.handshake(stream, &origin.host, is_verified).await,

@@ -6,6 +6,7 @@
 
 mod download;
 mod download_url;
+mod error;
 pub(crate) mod http;
 mod local_address;
 mod mail;
@@ -37,6 +38,7 @@ use tokio_rustls::client::TlsStream;
 
 pub(crate) use download::{Download, DownloadError, DownloadRules};
 pub(crate) use download_url::DownloadUrl;
+pub(crate) use error::ConnectionError;
 pub use mail::compose;
 pub(crate) use mail_name::default_sender;
 pub use session::Session;
@@ -118,10 +120,11 @@ impl Egress {
         stream: TcpStream,
         host: &str,
         plain_hint: &str,
-    ) -> Result<TlsStream<TcpStream>, String> {
+    ) -> Result<TlsStream<TcpStream>, ConnectionError> {
         self.roots.handshake(stream, host, true).await.map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
                 format!("the server closed the connection during the TLS handshake: {plain_hint}")
+                    .into()
             }
             _ => tls::describe_failure(&error, plain_hint),
         })

@@ -113,7 +113,7 @@ impl Egress {
         let connecting = async {
             let origin = Origin::of(proxy.uri())?;
             let stream = Box::new(self.connect_tcp(&origin.host, origin.port).await?);
-            self.secure(stream, &origin, None, true).await
+            self.secure(stream, &origin, None, true).await.map_err(|error| error.to_string())
         };
         connecting.await.map_err(|why| format!("{}: {why}", describe(proxy)))
     }

@@ -10,6 +10,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::Egress;
+use super::error::ConnectionError;
 use super::http::{Connection, build_request, no_response_error, parse_url};
 use super::origin::Origin;
 use super::tls::TrustStore;
@@ -55,6 +56,14 @@ impl Session {
     /// The server is unreachable or untrusted, or closes the connection. It could still have
     /// received the request.
     pub async fn send(&mut self, request: &WebRequest) -> Result<Response<Bytes>, String> {
+        self.exchange(request).await.map_err(|error| error.to_string())
+    }
+
+    /// Like [`send`](Self::send), with an error on which the caller can branch.
+    pub(crate) async fn exchange(
+        &mut self,
+        request: &WebRequest,
+    ) -> Result<Response<Bytes>, ConnectionError> {
         let url = parse_url(request)?;
         let origin =
             Origin::of(&url).ok().filter(|origin| origin.is_https || self.allows_plain_http);

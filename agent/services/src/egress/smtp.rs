@@ -110,7 +110,7 @@ impl Egress {
     ) -> Result<TlsStream<TcpStream>, String> {
         let plain_hint = "set mode=starttls, as port 587 and most servers on port 25 expect";
         let secured = self.roots.handshake(stream, &to.server, true).await;
-        secured.map_err(|error| tls::describe_failure(&error, plain_hint))
+        secured.map_err(|error| tls::describe_failure(&error, plain_hint).to_string())
     }
 }
 

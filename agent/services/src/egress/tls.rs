@@ -22,6 +22,8 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::error::ConnectionError;
+
 /// How long the root certificates are cached before they are reloaded.
 const ROOTS_TTL: Duration = Duration::from_secs(300);
 
@@ -102,17 +104,22 @@ pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Describes a failed handshake and its remedy. `plain_hint` is the remedy if the server does not
 /// speak TLS.
-pub(super) fn describe_failure(error: &io::Error, plain_hint: &str) -> String {
+pub(super) fn describe_failure(error: &io::Error, plain_hint: &str) -> ConnectionError {
     let untrusted = "the server's certificate is not trusted: add it, or that of its CA, to the \
                      host's trust store, for example under `trust/`";
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidMessage(_)) => {
-            format!("the server does not speak TLS on this port: {plain_hint}")
+            format!("the server does not speak TLS on this port: {plain_hint}").into()
         }
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            format!("TLS with the server failed (UnknownIssuer): {untrusted}")
+            ConnectionError::UnknownIssuer(format!(
+                "TLS with the server failed (UnknownIssuer): {untrusted}"
+            ))
         }
-        _ => format!("TLS with the server failed: {error}"),
+        Some(Error::InvalidCertificate(_) | Error::NoCertificatesPresented) => {
+            ConnectionError::InvalidCertificate(format!("TLS with the server failed: {error}"))
+        }
+        _ => format!("TLS with the server failed: {error}").into(),
     }
 }
 

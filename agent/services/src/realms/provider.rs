@@ -10,7 +10,8 @@ use peerage_node::membership::Membership;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
-use crate::egress::Egress;
+use super::error::{RealmError, RealmErrorKind};
+use crate::egress::{ConnectionError, Egress};
 
 /// Maximum number of a realm's sign-ins that talk to the provider at once.
 const SIGN_INS_MAX: usize = 8;
@@ -95,7 +96,7 @@ impl Provider {
         realm: &Arc<Realm>,
         state: Arc<RealmState>,
         now_ms: u64,
-    ) -> Result<Self, Finding> {
+    ) -> Result<Self, RealmError> {
         let stored = realm.clone();
         let read = membership
             .replica
@@ -119,31 +120,30 @@ impl Provider {
     }
 
     /// Describes a failure of the connection to `address`, given the error of [`Egress`].
-    pub(super) fn connection_failure(&self, address: &str, why: &str) -> Finding {
-        let message = format!("{address}: {why}");
-        if why.contains("UnknownIssuer") {
-            let remedy = match self.unapproved.clone() {
+    pub(super) fn egress_failure(&self, address: &str, error: &ConnectionError) -> RealmError {
+        let remedy = match error {
+            ConnectionError::UnknownIssuer(_) => match self.unapproved.clone() {
                 Some(warning) => [warning.message, warning.remedy.unwrap_or_default()].join("; "),
                 None => {
                     "add the CA: `peerage settings set trust/NAME certificates=@FILE`".to_owned()
                 }
-            };
-            Finding::failed("certificate", message, remedy)
-        } else if why.contains("certificate") {
-            Finding::failed(
-                "certificate",
-                message,
+            },
+            ConnectionError::InvalidCertificate(_) => {
                 "use a name that the certificate has as an alternative name, or reissue it with \
-                 one; also compare its dates with this node's clock",
-            )
-        } else {
-            Finding::failed(
-                "connection",
-                message,
-                "check the address with its scheme and port, the firewall, and that \
-                 the server runs",
-            )
-        }
+                 one; also compare its dates with this node's clock"
+                    .to_owned()
+            }
+            ConnectionError::Other(why) => return self.connection_failure(address, why),
+        };
+        RealmErrorKind::Certificate.error(format!("{address}: {error}"), remedy)
+    }
+
+    /// Describes a server that cannot be reached, or that does not answer properly.
+    pub(super) fn connection_failure(&self, address: &str, why: &str) -> RealmError {
+        RealmErrorKind::Connection.error(
+            format!("{address}: {why}"),
+            "check the address with its scheme and port, the firewall, and that the server runs",
+        )
     }
 
     /// Runs `work` against the server at `address`, for at most `limit`.
@@ -151,8 +151,8 @@ impl Provider {
         &self,
         limit: Duration,
         address: &str,
-        work: impl Future<Output = Result<T, Finding>>,
-    ) -> Result<T, Finding> {
+        work: impl Future<Output = Result<T, RealmError>>,
+    ) -> Result<T, RealmError> {
         let seconds = limit.as_secs();
         timeout(limit, work).await.map_err(|_| {
             self.connection_failure(
@@ -192,15 +192,12 @@ fn unapproved_trust_warning(
 }
 
 /// Decrypts the realm's secret. Fails if the realm has an address that the secret is not bound to.
-fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, Finding> {
+fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, RealmError> {
     let Some(sealed) = &realm.secret else { return Ok(None) };
     let name = &realm.name;
     let failed = |why| {
-        Finding::failed(
-            "secret",
-            why,
-            format!("enter it again: `peerage realm set {name} --secret-stdin`"),
-        )
+        RealmErrorKind::Secret
+            .error(why, format!("enter it again: `peerage realm set {name} --secret-stdin`"))
     };
 
     let unreadable = || failed("this node cannot decrypt the realm's secret");
@@ -217,8 +214,8 @@ fn open_secret(replica: &Replica, realm: &Realm) -> Result<Option<String>, Findi
 }
 
 /// Describes a failure of this node, and not of the provider.
-pub(super) fn node_failure(why: impl ToString) -> Finding {
-    Finding::failed("agent", why.to_string(), "see `peerage guide troubleshooting`")
+pub(super) fn node_failure(why: impl ToString) -> RealmError {
+    RealmErrorKind::Agent.error(why.to_string(), "see `peerage guide troubleshooting`")
 }
 
 /// Shortens a provider's text, and removes what a terminal or a page would interpret.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use peerage_api::doctor::Finding;
+use peerage_api::doctor::{Finding, Level};
 use peerage_crdt::{Actor, Replica};
 use peerage_model::access::{AuditStamp, Identity, Realm, RealmUsers};
 use peerage_node::node::Node;
 use peerage_node::replica::{Edits, TransactionError, Views};
 
+use super::error::RealmError;
 use super::provider::{Provider, RealmState, node_failure};
 
 const NO_CLUSTER: &str = "this node is not in a cluster";
@@ -49,27 +50,30 @@ impl RealmService {
         self.states.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
     }
 
-    pub(crate) async fn provider(&self, realm: &Arc<Realm>) -> Result<Provider, Finding> {
+    pub(crate) async fn provider(&self, realm: &Arc<Realm>) -> Result<Provider, RealmError> {
         let membership = self.node.membership().ok_or_else(|| node_failure(NO_CLUSTER))?;
         Provider::load(&membership, realm, self.state(realm), self.node.now().wall_ms).await
     }
 
     /// Checks a realm's provider. `login` is a name to look up in a directory, and `redirect_url`
     /// an address that an OpenID Connect provider should know.
+    ///
+    /// `refused_redirect` is the level of the finding if the provider refuses `redirect_url`.
     pub async fn check(
         &self,
         realm: &Arc<Realm>,
         login: Option<&str>,
         redirect_url: Option<&str>,
+        refused_redirect: Level,
     ) -> Vec<Finding> {
         let provider = match self.provider(realm).await {
             Ok(provider) => provider,
-            Err(finding) => return vec![finding],
+            Err(error) => return vec![error.into()],
         };
         let mut findings = if realm.kind.is_directory() {
             provider.check_directory(login).await
         } else {
-            provider.check_oidc(redirect_url).await
+            provider.check_oidc(redirect_url, refused_redirect).await
         };
         findings.extend(provider.unapproved);
         findings
@@ -79,7 +83,7 @@ impl RealmService {
     ///
     /// # Errors
     /// No server answers, or none has the user.
-    pub async fn find_user(&self, realm: &Arc<Realm>, login: &str) -> Result<Identity, Finding> {
+    pub async fn find_user(&self, realm: &Arc<Realm>, login: &str) -> Result<Identity, RealmError> {
         self.provider(realm).await?.look_up(login).await
     }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::doctor::Finding;
 use peerage_base::task::spawn;
 use peerage_model::access::{Access, Realm, RealmLink, RealmStatus, RealmUsers, SyncRecord};
 use peerage_node::replica::Edits;
@@ -18,6 +17,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
+use super::error::RealmError;
 use super::ldap::DirectorySnapshot;
 use super::provider::node_failure;
 use super::service::{RealmService, Replication};
@@ -133,8 +133,8 @@ impl RealmService {
 
             // Another node's sync counts, unless its clock is ahead.
             let is_done = status().success != before.success && sync_age().is_some();
-            if !is_done && let Err(finding) = self.sync(&realm, false).await {
-                debug!(realm = realm.name, finding.message, "the sync failed");
+            if !is_done && let Err(error) = self.sync(&realm, false).await {
+                debug!(realm = realm.name, error.message, "the sync failed");
                 sleep(retry_delay).await;
             }
         }
@@ -144,7 +144,7 @@ impl RealmService {
     ///
     /// # Errors
     /// No server gave a complete and plausible answer.
-    pub async fn sync(&self, realm: &Arc<Realm>, force: bool) -> Result<(), Finding> {
+    pub async fn sync(&self, realm: &Arc<Realm>, force: bool) -> Result<(), RealmError> {
         let state = self.state(realm);
         let _permit = state.sync.acquire().await;
         let access = self.access();
@@ -160,8 +160,8 @@ impl RealmService {
         let committed = self.commit(realm, Replication::Background, move |users| {
             let snapshot = match snapshot {
                 Ok(snapshot) => snapshot,
-                Err(finding) => {
-                    DirectorySnapshot { failure: Some(finding), ..DirectorySnapshot::default() }
+                Err(error) => {
+                    DirectorySnapshot { failure: Some(error), ..DirectorySnapshot::default() }
                 }
             };
             let mut edits = user_edits(users, &links, &snapshot);
@@ -184,7 +184,7 @@ impl RealmService {
         realm: &Arc<Realm>,
         links: &BTreeMap<UserId, RealmLink>,
         force: bool,
-    ) -> Result<DirectorySnapshot, Finding> {
+    ) -> Result<DirectorySnapshot, RealmError> {
         let provider = self.provider(realm).await?;
         let links: Vec<_> = links.values().collect();
         provider.read_snapshot(&links, force).await
@@ -205,12 +205,12 @@ impl RealmService {
 
 /// Returns the record of a sync. Its problem is the snapshot's failure, or else its warning.
 fn sync_record(users: RealmUsers<'_>, snapshot: &DirectorySnapshot) -> SyncRecord {
-    let problem = snapshot.failure.as_ref().or(snapshot.warning.as_ref());
+    let failure = snapshot.failure.as_ref().map(|error| &error.message);
     SyncRecord {
         at_ms: users.stamp.at_ms,
         node: users.stamp.by,
         revision: users.realm.revision(),
-        problem: problem.map(|finding| finding.message.clone()),
+        problem: failure.or(snapshot.warning.as_ref()).cloned(),
     }
 }
 

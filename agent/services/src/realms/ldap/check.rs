@@ -6,6 +6,7 @@ use peerage_api::doctor::Finding;
 use super::directory::{Directory, QUERY_TIMEOUT};
 use super::groups::GroupResolver;
 use super::users::UserQuery;
+use crate::realms::error::RealmError;
 use crate::realms::provider::{Provider, excerpt};
 
 impl Provider {
@@ -21,7 +22,7 @@ impl Provider {
                     })
                     .await;
                 if let Err(failure) = result {
-                    findings.push(failure);
+                    findings.push(Finding::from(failure));
                 }
                 findings
             });
@@ -36,7 +37,7 @@ impl Directory<'_> {
         mut self,
         login: Option<&str>,
         findings: &mut Vec<Finding>,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), RealmError> {
         let address = self.address;
         let realm = &self.provider.realm;
         // Opening the connection has already checked the certificate and the search account.

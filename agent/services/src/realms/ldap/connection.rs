@@ -12,7 +12,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
 use url::Url;
 
-use crate::egress::Egress;
+use crate::egress::{ConnectionError, Egress};
 
 const LDAP_PORT: u16 = 389;
 const LDAPS_PORT: u16 = 636;
@@ -67,12 +67,12 @@ impl Server {
     pub(super) async fn connect(
         &self,
         egress: &Egress,
-    ) -> Result<(Ldap, AbortOnDropHandle<()>), String> {
+    ) -> Result<(Ldap, AbortOnDropHandle<()>), ConnectionError> {
         let mut stream = egress.connect_tcp(&self.host, self.port).await?;
         if self.uses_start_tls && !start_tls(&mut stream).await.unwrap_or(false) {
             let why = "the server does not offer StartTLS on this port: enable TLS there, or \
                        use ldaps://";
-            return Err(why.to_owned());
+            return Err(why.into());
         }
         let stream = egress.secure_tcp(stream, &self.host, "for StartTLS, use ldap://").await?;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use ldap3::controls::{Control, ControlType, PagedResults};
 use ldap3::{Ldap, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult};
-use peerage_api::doctor::Finding;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Server;
 use super::entry::Entry;
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
 
 /// Timeout for TCP, TLS and the bind of the search account together.
@@ -57,12 +57,12 @@ impl Provider {
     }
 
     /// Runs `work` on one server.
-    pub(super) async fn on_server<'p, T, F: Future<Output = Result<T, Finding>>>(
+    pub(super) async fn on_server<'p, T, F: Future<Output = Result<T, RealmError>>>(
         &'p self,
         address: &'p str,
         limit: Duration,
         work: impl FnOnce(Directory<'p>) -> F,
-    ) -> Result<T, Finding> {
+    ) -> Result<T, RealmError> {
         let run = async {
             let directory =
                 self.within(CONNECT_TIMEOUT, address, Directory::open(self, address)).await?;
@@ -81,11 +81,11 @@ impl Provider {
 
     /// Runs `work` on the preferred server, and after an error on the other. If both fail, returns
     /// the preferred server's error.
-    pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, Finding>>>(
+    pub(super) async fn with_failover<'p, T, F: Future<Output = Result<T, RealmError>>>(
         &'p self,
         limit: Duration,
         work: impl Fn(Directory<'p>) -> F,
-    ) -> Result<T, Finding> {
+    ) -> Result<T, RealmError> {
         let servers = self.servers();
         let has_failed_over =
             self.failed_over().is_some_and(|since| since.elapsed() < FALLBACK_PERIOD);
@@ -105,11 +105,14 @@ impl Provider {
 }
 
 impl<'p> Directory<'p> {
-    async fn open(provider: &'p Provider, address: &'p str) -> Result<Self, Finding> {
+    async fn open(provider: &'p Provider, address: &'p str) -> Result<Self, RealmError> {
         let failed = |why: &str| provider.connection_failure(address, why);
         let server = Server::parse(address)
             .ok_or_else(|| failed("this is not the address of an LDAP server"))?;
-        let (ldap, _driver) = server.connect(&provider.egress).await.map_err(|why| failed(&why))?;
+        let (ldap, _driver) = server
+            .connect(&provider.egress)
+            .await
+            .map_err(|error| provider.egress_failure(address, &error))?;
         let mut directory = Self { provider, address, ldap, _driver };
         directory.bind_search_account().await?;
         Ok(directory)
@@ -120,10 +123,11 @@ impl<'p> Directory<'p> {
     }
 
     /// Binds as the search account, or anonymously if the realm has none.
-    pub(super) async fn bind_search_account(&mut self) -> Result<(), Finding> {
+    pub(super) async fn bind_search_account(&mut self) -> Result<(), RealmError> {
         let provider = self.provider;
         let address = self.address;
-        let failed = |why: String| Finding::failed("bind", why, provider.secret_remedy("bind_dn"));
+        let failed =
+            |why: String| RealmErrorKind::Bind.error(why, provider.secret_remedy("bind_dn"));
         let secret = option(&provider.secret);
         let (dn, password) = match &provider.realm.options.bind_dn {
             None => ("", ""),
@@ -147,7 +151,7 @@ impl<'p> Directory<'p> {
         &mut self,
         entry: &Entry,
         password: &str,
-    ) -> Result<bool, Finding> {
+    ) -> Result<bool, RealmError> {
         // An empty password or DN makes an anonymous bind, which succeeds (RFC 4513, section 5.1).
         if password.is_empty() || password.starts_with('\0') || entry.dn.is_empty() {
             return Ok(false);
@@ -161,7 +165,7 @@ impl<'p> Directory<'p> {
         }
     }
 
-    async fn bind(&mut self, dn: &str, password: &str) -> Result<LdapResult, Finding> {
+    async fn bind(&mut self, dn: &str, password: &str) -> Result<LdapResult, RealmError> {
         self.ldap.simple_bind(dn, password).await.map_err(|_| self.connection_lost())
     }
 
@@ -172,7 +176,7 @@ impl<'p> Directory<'p> {
         base: &str,
         filter: &str,
         attributes: &[&str],
-    ) -> Result<Vec<Entry>, Finding> {
+    ) -> Result<Vec<Entry>, RealmError> {
         let mut all = Vec::new();
         let mut cookie = Vec::new();
         loop {
@@ -193,7 +197,7 @@ impl<'p> Directory<'p> {
         base: &str,
         filter: &str,
         attributes: &[&str],
-    ) -> Result<Vec<Entry>, Finding> {
+    ) -> Result<Vec<Entry>, RealmError> {
         self.ldap.with_search_options(SearchOptions::new().sizelimit(SAMPLE_ENTRIES));
         let (entries, _) =
             self.request(base, Scope::Subtree, filter, attributes, &[SIZE_LIMIT_EXCEEDED]).await?;
@@ -201,7 +205,11 @@ impl<'p> Directory<'p> {
     }
 
     /// Returns the entry `dn`, if it exists and matches.
-    pub(super) async fn read(&mut self, dn: &str, filter: &str) -> Result<Option<Entry>, Finding> {
+    pub(super) async fn read(
+        &mut self,
+        dn: &str,
+        filter: &str,
+    ) -> Result<Option<Entry>, RealmError> {
         let (mut entries, _) =
             self.request(dn, Scope::Base, filter, NO_ATTRIBUTES, &NO_SUCH_ENTRY).await?;
         Ok(entries.pop())
@@ -215,7 +223,7 @@ impl<'p> Directory<'p> {
         filter: &str,
         attributes: &[&str],
         tolerated: &[u32],
-    ) -> Result<(Vec<Entry>, LdapResult), Finding> {
+    ) -> Result<(Vec<Entry>, LdapResult), RealmError> {
         let attributes: Vec<_> = attributes.iter().map(|name| (*name).to_owned()).collect();
         let answer =
             self.ldap.with_timeout(QUERY_TIMEOUT).search(base, scope, filter, attributes).await;
@@ -223,8 +231,7 @@ impl<'p> Directory<'p> {
         if result.rc != SUCCESS && !tolerated.contains(&result.rc) {
             let address = self.address;
             let why = describe(&result);
-            return Err(Finding::failed(
-                "search",
+            return Err(RealmErrorKind::Search.error(
                 format!("the search below {base} failed on {address}: {why}"),
                 "check base_dn and group_dn, and the permissions and limits of the search account",
             ));
@@ -234,7 +241,7 @@ impl<'p> Directory<'p> {
         Ok((entries, result))
     }
 
-    fn connection_lost(&self) -> Finding {
+    fn connection_lost(&self) -> RealmError {
         self.provider.connection_failure(self.address, "the server stopped answering")
     }
 }

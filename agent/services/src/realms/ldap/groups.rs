@@ -11,6 +11,7 @@ use peerage_model::access::{ProviderGroups, RealmType};
 
 use super::directory::{Directory, NO_ATTRIBUTES};
 use super::entry::{Entry, escape};
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::option;
 
 /// The groups that a realm's rules name, and the nesting that has been seen so far.
@@ -26,7 +27,7 @@ pub(super) struct GroupResolver {
 
 impl GroupResolver {
     /// Looks up the groups of the rules.
-    pub(super) async fn new(directory: &mut Directory<'_>) -> Result<Self, Finding> {
+    pub(super) async fn new(directory: &mut Directory<'_>) -> Result<Self, RealmError> {
         let realm = &directory.provider.realm;
         let base = directory.group_base();
         let mut resolver = Self::default();
@@ -70,7 +71,7 @@ impl GroupResolver {
         &mut self,
         directory: &mut Directory<'_>,
         user: &Entry,
-    ) -> Result<ProviderGroups, Finding> {
+    ) -> Result<ProviderGroups, RealmError> {
         if directory.provider.realm.rules.is_empty() {
             return Ok(ProviderGroups::default());
         }
@@ -111,7 +112,7 @@ impl GroupResolver {
         directory: &mut Directory<'_>,
         member: &str,
         other_terms: &str,
-    ) -> Result<BTreeSet<String>, Finding> {
+    ) -> Result<BTreeSet<String>, RealmError> {
         let mut pending = directory.groups_with(member, other_terms).await?;
         let mut seen = BTreeSet::new();
         while let Some(group) = pending.pop() {
@@ -156,7 +157,7 @@ fn alias_terms(kind: RealmType, user: &Entry) -> String {
 
 impl<'p> Directory<'p> {
     /// Checks that the server shows the members of any group at all, if the realm has rules.
-    pub(super) async fn check_groups_are_visible(&mut self) -> Result<(), Finding> {
+    pub(super) async fn check_groups_are_visible(&mut self) -> Result<(), RealmError> {
         let realm = &self.provider.realm;
         let base = self.group_base();
         let address = self.address;
@@ -167,8 +168,7 @@ impl<'p> Directory<'p> {
         if realm.rules.is_empty() || !self.sample(base, &filter, NO_ATTRIBUTES).await?.is_empty() {
             return Ok(());
         }
-        Err(Finding::failed(
-            "filter",
+        Err(RealmErrorKind::Filter.error(
             format!("{address} shows no group with members below {base}"),
             "check group_dn, group_filter and the permissions of the search account",
         ))
@@ -180,7 +180,7 @@ impl<'p> Directory<'p> {
     }
 
     /// Returns the group `dn` as the server spells it, if it is below the base.
-    async fn read_group(&mut self, dn: &str) -> Result<Option<Entry>, Finding> {
+    async fn read_group(&mut self, dn: &str) -> Result<Option<Entry>, RealmError> {
         let filter = option(&self.provider.realm.options.group_filter);
         let Some(group) = self.read(dn, filter).await? else { return Ok(None) };
 
@@ -199,7 +199,7 @@ impl<'p> Directory<'p> {
         &mut self,
         member: &str,
         other_terms: &str,
-    ) -> Result<Vec<String>, Finding> {
+    ) -> Result<Vec<String>, RealmError> {
         let dn = escape(member);
         // The other directories have no index for this attribute.
         let unique = if self.provider.realm.kind == RealmType::Ldap {

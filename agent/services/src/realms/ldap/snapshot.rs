@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::doctor::Finding;
 use peerage_api::realms::SYNC_TIMEOUT;
 use peerage_model::access::{ProviderGroups, RealmLink};
 
 use super::directory::Directory;
 use super::entry::{Entry, escape};
 use super::groups::GroupResolver;
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, option};
 
 /// The number of users in one search. OpenLDAP's default limit is 500, even with paging.
@@ -25,9 +25,9 @@ pub(in crate::realms) struct DirectorySnapshot {
     /// Whether the answers are from the fallback server.
     pub(in crate::realms) may_be_stale: bool,
     /// Why some users have no answer.
-    pub(in crate::realms) failure: Option<Finding>,
+    pub(in crate::realms) failure: Option<RealmError>,
     /// The first rule that matches nobody.
-    pub(in crate::realms) warning: Option<Finding>,
+    pub(in crate::realms) warning: Option<String>,
 }
 
 impl Provider {
@@ -36,7 +36,7 @@ impl Provider {
         &self,
         links: &[&RealmLink],
         force: bool,
-    ) -> Result<DirectorySnapshot, Finding> {
+    ) -> Result<DirectorySnapshot, RealmError> {
         // The second server may be a replica that lags, so each sync gives the first another try.
         *self.failed_over() = None;
         self.with_failover(SYNC_TIMEOUT, |directory| directory.read_snapshot(links, force)).await
@@ -48,7 +48,7 @@ impl Directory<'_> {
         mut self,
         links: &[&RealmLink],
         force: bool,
-    ) -> Result<DirectorySnapshot, Finding> {
+    ) -> Result<DirectorySnapshot, RealmError> {
         let mut users = self.read_users(links).await?;
         if users.is_empty() && !force {
             self.check_users_are_visible().await?;
@@ -73,12 +73,12 @@ impl Directory<'_> {
         users.retain(|subject, _| !snapshot.answers.contains_key(subject));
 
         // Those who have left lose their access even if the groups of the others are unknown.
-        if let Err(finding) = self.add_groups(&users, force, &mut snapshot).await {
-            if finding.check == "connection" {
-                return Err(finding);
+        if let Err(error) = self.add_groups(&users, force, &mut snapshot).await {
+            if error.kind == RealmErrorKind::Connection {
+                return Err(error);
             }
             if !is_mass_departure {
-                snapshot.failure = Some(finding);
+                snapshot.failure = Some(error);
             }
         }
         Ok(snapshot)
@@ -89,7 +89,7 @@ impl Directory<'_> {
         &self,
         links: &[&RealmLink],
         users: &BTreeMap<String, Entry>,
-    ) -> Option<Finding> {
+    ) -> Option<RealmError> {
         let active: BTreeSet<_> =
             links.iter().filter(|link| link.left_ms.is_none()).map(|link| &link.subject).collect();
         let missing = active.iter().filter(|subject| !users.contains_key(**subject)).count();
@@ -99,8 +99,7 @@ impl Directory<'_> {
         }
 
         let address = self.address;
-        Some(Finding::failed(
-            "filter",
+        Some(RealmErrorKind::Filter.error(
             format!("{address} no longer shows {missing} of the realm's {count} users"),
             "check base_dn, user_filter and the permissions of the search account",
         ))
@@ -110,7 +109,7 @@ impl Directory<'_> {
     async fn read_users(
         &mut self,
         links: &[&RealmLink],
-    ) -> Result<BTreeMap<String, Entry>, Finding> {
+    ) -> Result<BTreeMap<String, Entry>, RealmError> {
         let attribute = option(&self.provider.realm.options.id_attribute);
         let mut users = BTreeMap::new();
         let subjects: Vec<_> = links.iter().map(|link| link.subject.as_str()).collect();
@@ -135,7 +134,7 @@ impl Directory<'_> {
         users: &BTreeMap<String, Entry>,
         force: bool,
         snapshot: &mut DirectorySnapshot,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), RealmError> {
         let mut resolver = GroupResolver::new(self).await?;
         let mut answers = Vec::new();
         for (subject, user) in users {
@@ -149,7 +148,7 @@ impl Directory<'_> {
         for (subject, groups) in answers {
             snapshot.answers.insert(subject, Some(groups));
         }
-        snapshot.warning = resolver.warnings.into_iter().next();
+        snapshot.warning = resolver.warnings.into_iter().next().map(|warning| warning.message);
         Ok(())
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use peerage_api::doctor::Finding;
 use peerage_model::access::{Identity, same_name};
 
 use super::directory::{Directory, QUERY_TIMEOUT};
 use super::entry::{Entry, USER_ATTRIBUTES, escape};
 use super::groups::GroupResolver;
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
 
 const FILTER_REMEDY: &str =
@@ -33,7 +33,7 @@ pub(crate) enum PasswordCheck {
     Refused(Option<String>),
     /// No server has decided. An attempt counts against the limit only if the password was sent.
     Unavailable {
-        cause: Finding,
+        cause: RealmError,
         was_sent: bool,
     },
 }
@@ -45,8 +45,8 @@ impl Provider {
         let work = |mut directory| async move {
             let user = match Directory::find_user(&mut directory, query).await? {
                 Ok(user) => user,
-                Err(finding) if finding.check == "user" => {
-                    return Ok(PasswordCheck::Refused(Some(finding.message)));
+                Err(error) if error.kind == RealmErrorKind::User => {
+                    return Ok(PasswordCheck::Refused(Some(error.message)));
                 }
                 // An unknown name is not repeated, because people type passwords into that field.
                 Err(_) => return Ok(PasswordCheck::Refused(None)),
@@ -67,7 +67,7 @@ impl Provider {
     }
 
     /// Returns the identity of an enabled user, without checking a password.
-    pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, Finding> {
+    pub(in crate::realms) async fn look_up(&self, login: &str) -> Result<Identity, RealmError> {
         let work = |mut directory| async move {
             let user = Directory::find_user(&mut directory, UserQuery::Login(login)).await??;
             directory.identity_of(&user).await
@@ -81,7 +81,7 @@ impl<'p> Directory<'p> {
     pub(super) async fn find_user(
         &mut self,
         query: UserQuery<'_>,
-    ) -> Result<Result<Entry, Finding>, Finding> {
+    ) -> Result<Result<Entry, RealmError>, RealmError> {
         let attribute = option(&self.provider.realm.options.user_attribute);
         let (name, mut users) = match query {
             UserQuery::Subject(subject) => (subject, self.users_with_subjects(&[subject]).await?),
@@ -100,25 +100,20 @@ impl<'p> Directory<'p> {
         let address = self.address;
         Ok(match users.len() {
             1 if !users[0].is_disabled(self.provider.now_s) => Ok(users.remove(0)),
-            1 => Err(Finding::failed(
-                "user",
+            1 => Err(RealmErrorKind::User.error(
                 format!("{name} is disabled or has expired on {address}"),
                 "enable the account in the directory",
             )),
-            0 => Err(Finding::failed(
-                "filter",
-                format!("{address} has no user with {attribute}={name}"),
-                FILTER_REMEDY,
-            )),
-            _ => Err(Finding::failed(
-                "user",
+            0 => Err(RealmErrorKind::Filter
+                .error(format!("{address} has no user with {attribute}={name}"), FILTER_REMEDY)),
+            _ => Err(RealmErrorKind::User.error(
                 format!("{address} has several users with {attribute}={name}"),
                 FILTER_REMEDY,
             )),
         })
     }
 
-    async fn users_named(&mut self, login: &str) -> Result<Vec<Entry>, Finding> {
+    async fn users_named(&mut self, login: &str) -> Result<Vec<Entry>, RealmError> {
         let attribute = option(&self.provider.realm.options.user_attribute);
         let mut users = self.search_users(&format!("({attribute}={})", escape(login))).await?;
         // A server also matches other spellings, each of which would get its own rate limit.
@@ -129,7 +124,7 @@ impl<'p> Directory<'p> {
     pub(super) async fn users_with_subjects(
         &mut self,
         subjects: &[&str],
-    ) -> Result<Vec<Entry>, Finding> {
+    ) -> Result<Vec<Entry>, RealmError> {
         let attribute = option(&self.provider.realm.options.id_attribute);
         let terms: String =
             subjects.iter().map(|subject| format!("({attribute}={subject})")).collect();
@@ -137,7 +132,7 @@ impl<'p> Directory<'p> {
     }
 
     /// Checks that the server shows any user besides the search account, and finds it by its ID.
-    pub(super) async fn check_users_are_visible(&mut self) -> Result<(), Finding> {
+    pub(super) async fn check_users_are_visible(&mut self) -> Result<(), RealmError> {
         let options = &self.provider.realm.options;
         let address = self.address;
         let base = option(&options.base_dn);
@@ -148,8 +143,7 @@ impl<'p> Directory<'p> {
         let other =
             sample.into_iter().find(|user| !same_name(&user.dn.replace(' ', ""), &search_account));
         let user = other.ok_or_else(|| {
-            Finding::failed(
-                "filter",
+            RealmErrorKind::Filter.error(
                 format!("{address} shows no user below {base} who matches {filter}"),
                 FILTER_REMEDY,
             )
@@ -163,7 +157,7 @@ impl<'p> Directory<'p> {
     }
 
     /// Returns the escaped value of the user's ID attribute, which must have exactly one value.
-    pub(super) fn subject_of(&self, user: &Entry) -> Result<String, Finding> {
+    pub(super) fn subject_of(&self, user: &Entry) -> Result<String, RealmError> {
         let attribute = option(&self.provider.realm.options.id_attribute);
         let ids: Vec<_> = user.values(attribute).collect();
         match ids[..] {
@@ -172,7 +166,7 @@ impl<'p> Directory<'p> {
         }
     }
 
-    pub(super) async fn identity_of(&mut self, user: &Entry) -> Result<Identity, Finding> {
+    pub(super) async fn identity_of(&mut self, user: &Entry) -> Result<Identity, RealmError> {
         let subject = self.subject_of(user)?;
         // Two entries with one ID would be the same user here.
         if self.users_with_subjects(&[&subject]).await?.len() != 1 {
@@ -194,17 +188,16 @@ impl<'p> Directory<'p> {
         })
     }
 
-    fn unusable_id(&self, user: &Entry) -> Finding {
+    fn unusable_id(&self, user: &Entry) -> RealmError {
         let dn = excerpt(&user.dn);
         let attribute = option(&self.provider.realm.options.id_attribute);
-        Finding::failed(
-            "attribute",
+        RealmErrorKind::Attribute.error(
             format!("the user {dn} has no unique and searchable {attribute}"),
             "set id_attribute to one that never changes, and let the search account read it",
         )
     }
 
-    async fn search_users(&mut self, term: &str) -> Result<Vec<Entry>, Finding> {
+    async fn search_users(&mut self, term: &str) -> Result<Vec<Entry>, RealmError> {
         let options = &self.provider.realm.options;
         let filter = format!("(&{}{term})", option(&options.user_filter));
         self.search(option(&options.base_dn), &filter, &self.user_attributes()).await

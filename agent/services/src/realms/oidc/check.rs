@@ -8,17 +8,22 @@ use serde_json::Value;
 use super::client::{LOG_REMEDY, OidcClient, is_code_refused, refusal, response_time_s};
 use super::flow::Flow;
 use super::id_token::{ALGORITHM_REMEDY, CLOCK_LEEWAY_S, CLOCK_REMEDY, is_usable_key};
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, option};
 
 impl Provider {
-    pub(in crate::realms) async fn check_oidc(&self, redirect_url: Option<&str>) -> Vec<Finding> {
+    pub(in crate::realms) async fn check_oidc(
+        &self,
+        redirect_url: Option<&str>,
+        refused_redirect: Level,
+    ) -> Vec<Finding> {
         let client = match self.discover().await {
             Ok(client) => client,
-            Err(failure) => return vec![failure],
+            Err(failure) => return vec![failure.into()],
         };
         let mut findings = Vec::new();
-        if let Err(failure) = client.check(redirect_url, &mut findings).await {
-            findings.push(failure);
+        if let Err(failure) = client.check(redirect_url, refused_redirect, &mut findings).await {
+            findings.push(Finding::from(failure));
         }
         findings
     }
@@ -29,8 +34,9 @@ impl OidcClient<'_> {
     async fn check(
         mut self,
         redirect_url: Option<&str>,
+        refused_redirect: Level,
         findings: &mut Vec<Finding>,
-    ) -> Result<(), Finding> {
+    ) -> Result<(), RealmError> {
         let realm = &self.provider.realm;
         let now_s = self.provider.now_s;
         let address = option(&realm.options.issuer);
@@ -50,21 +56,23 @@ impl OidcClient<'_> {
         // A node without a web UI has no redirect address, and signs nobody in.
         let Some(redirect_url) = redirect_url else { return Ok(()) };
         let flow = Flow::new(&realm.name, redirect_url.to_owned(), "/", 0);
-        let redirect = self.check_redirect(&flow).await.unwrap_or_else(|finding| finding);
+        let redirect =
+            self.check_redirect(&flow, refused_redirect).await.unwrap_or_else(Finding::from);
         let is_redirect_accepted = redirect.level == Level::Ok;
         findings.push(redirect);
 
         let response = match self.request_tokens(&flow, "peerage-realm-test").await {
             Ok(response) => response,
             // Some providers refuse the client because of its redirect address.
-            Err(finding) if finding.check == "client" && !is_redirect_accepted => {
-                return Err(Finding::warning(
+            Err(error) if error.kind == RealmErrorKind::Client && !is_redirect_accepted => {
+                findings.push(Finding::warning(
                     "client",
-                    finding.message,
+                    error.message,
                     "check client_id, register the redirect address, and test again",
                 ));
+                return Ok(());
             }
-            Err(finding) => return Err(finding),
+            Err(error) => return Err(error),
         };
         findings.push(check_client(&response));
 
@@ -78,7 +86,7 @@ impl OidcClient<'_> {
     /// Checks that the provider knows the flow's redirect address.
     ///
     /// With `prompt=none`, a provider redirects at once, but only to an address that it knows.
-    async fn check_redirect(&mut self, flow: &Flow) -> Result<Finding, Finding> {
+    async fn check_redirect(&mut self, flow: &Flow, level: Level) -> Result<Finding, RealmError> {
         let mut request = self.authorization_url(flow)?;
         let url = &flow.redirect_url;
         request.query_pairs_mut().append_pair("prompt", "none");
@@ -89,7 +97,7 @@ impl OidcClient<'_> {
                 "register it for this client ID, or set public_url to the address that users open";
             if response.status().is_client_error() {
                 let message = format!("the provider refuses the redirect address {url}");
-                return Ok(Finding::failed("redirect", message, remedy));
+                return Ok(Finding { level, ..Finding::failed("redirect", message, remedy) });
             }
             let message = format!("the provider did not confirm the redirect address {url}");
             return Ok(Finding::warning("redirect", message, remedy));
@@ -100,7 +108,7 @@ impl OidcClient<'_> {
             error.as_str(),
             "invalid_scope" | "unauthorized_client" | "unsupported_response_type"
         ) {
-            return Ok(refusal(&error, &query_parameter(query, "error_description")));
+            return Err(refusal(&error, &query_parameter(query, "error_description")));
         }
         Ok(Finding::ok("redirect", format!("the provider accepts the redirect address {url}")))
     }

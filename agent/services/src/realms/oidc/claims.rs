@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use peerage_api::doctor::Finding;
 use peerage_model::access::{Identity, ProviderGroups, Realm};
 use serde_json::Value;
 
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{excerpt, option};
 
 /// Maximum length of a subject (OpenID Connect Core 1.0, section 2).
@@ -20,7 +20,7 @@ pub(crate) struct Claims<'r> {
     pub(super) id_token: Value,
     /// Null if the endpoint was not asked.
     pub(super) user_info: Value,
-    pub(super) user_info_error: Option<Finding>,
+    pub(super) user_info_error: Option<RealmError>,
 }
 
 impl Claims<'_> {
@@ -48,14 +48,13 @@ impl Claims<'_> {
     }
 
     /// Describes the lack of the claim after which a new user is named.
-    pub(crate) fn missing_name(&self) -> Option<Finding> {
+    pub(crate) fn missing_name(&self) -> Option<RealmError> {
         let name = option(&self.realm.options.username_claim);
         if self.text(name).is_some() {
             return None;
         }
         if self.get(name).is_some() {
-            return Some(Finding::failed(
-                "claim",
+            return Some(RealmErrorKind::Claim.error(
                 format!("the claim {name} is empty, unverified or not a text"),
                 CLAIM_REMEDY,
             ));
@@ -68,7 +67,7 @@ impl Claims<'_> {
 
     /// Describes the lack of the groups claim, if the realm has rules. Some providers omit the
     /// claim when it is empty.
-    pub(crate) fn missing_groups(&self) -> Option<Finding> {
+    pub(crate) fn missing_groups(&self) -> Option<RealmError> {
         let name = option(&self.realm.options.groups_claim);
         if self.get(name).is_some() || self.realm.rules.is_empty() {
             return None;
@@ -76,19 +75,16 @@ impl Claims<'_> {
         Some(self.missing(name))
     }
 
-    fn missing(&self, name: &str) -> Finding {
+    fn missing(&self, name: &str) -> RealmError {
         let objects = [&self.id_token, &self.user_info].into_iter().filter_map(Value::as_object);
         let names: BTreeSet<_> =
             objects.flat_map(|object| object.keys()).map(String::as_str).collect();
         let sent = excerpt(&names.into_iter().collect::<Vec<_>>().join(", "));
-        Finding::failed(
-            "claim",
-            format!("the claim {name} is missing; the provider sent {sent}"),
-            CLAIM_REMEDY,
-        )
+        RealmErrorKind::Claim
+            .error(format!("the claim {name} is missing; the provider sent {sent}"), CLAIM_REMEDY)
     }
 
-    pub(crate) fn to_identity(&self) -> Result<Identity, Finding> {
+    pub(crate) fn to_identity(&self) -> Result<Identity, RealmError> {
         let options = &self.realm.options;
         let subject = match self.id_token["sub"].as_str() {
             Some(subject) if (1..=SUBJECT_BYTES_MAX).contains(&subject.len()) => subject,
@@ -98,8 +94,7 @@ impl Claims<'_> {
         let claim = option(&options.groups_claim);
         // Entra ID replaces more than 200 groups with a reference to its own API.
         if self.missing_groups().is_some() && !self.id_token["_claim_names"][claim].is_null() {
-            return Err(Finding::failed(
-                "claim",
+            return Err(RealmErrorKind::Claim.error(
                 "the provider left out the groups, because the user is in too many",
                 "have it send only the groups that are assigned to this application",
             ));

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 use data_encoding::BASE64;
 use hyper::header::{CONTENT_TYPE, DATE};
 use hyper::{Response, StatusCode};
-use peerage_api::doctor::Finding;
 use peerage_types::text::url_encoded;
 use peerage_types::web_request::WebRequest;
 use serde_json::Value;
@@ -18,6 +17,7 @@ use super::claims::{Claims, strings};
 use super::flow::{Callback, Flow};
 use super::id_token::Expectation;
 use crate::egress::Session;
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub(crate) struct OidcClient<'p> {
 
 impl Provider {
     /// Reads the discovery document (OpenID Connect Discovery 1.0, section 4).
-    pub(crate) async fn discover(&self) -> Result<OidcClient<'_>, Finding> {
+    pub(crate) async fn discover(&self) -> Result<OidcClient<'_>, RealmError> {
         let issuer = option(&self.realm.options.issuer);
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let mut client = OidcClient {
@@ -47,13 +47,11 @@ impl Provider {
             if head.status.is_success() { metadata["issuer"].as_str() } else { None };
         match declared_issuer {
             Some(declared) if declared == issuer => Ok(OidcClient { metadata, ..client }),
-            Some(declared) => Err(Finding::failed(
-                "issuer",
+            Some(declared) => Err(RealmErrorKind::Issuer.error(
                 format!("the provider's issuer is {}, and not {issuer}", excerpt(declared)),
                 "set issuer to exactly that URL, including any final slash",
             )),
-            None => Err(Finding::failed(
-                "issuer",
+            None => Err(RealmErrorKind::Issuer.error(
                 format!("{url} is not a discovery document ({})", head.status),
                 "copy the issuer's URL from the provider's settings",
             )),
@@ -63,7 +61,7 @@ impl Provider {
 
 impl<'p> OidcClient<'p> {
     /// Returns the address at which the browser signs in.
-    pub(crate) fn authorization_url(&self, flow: &Flow) -> Result<Url, Finding> {
+    pub(crate) fn authorization_url(&self, flow: &Flow) -> Result<Url, RealmError> {
         let mut url = self.endpoint("authorization_endpoint")?;
         let options = &self.provider.realm.options;
         let mut scopes = vec!["openid"];
@@ -91,14 +89,12 @@ impl<'p> OidcClient<'p> {
         &mut self,
         flow: &Flow,
         callback: &Callback,
-    ) -> Result<Value, Finding> {
+    ) -> Result<Value, RealmError> {
         // A callback that names its issuer must name the realm's (RFC 9207).
         if callback.iss.is_some() && callback.iss != self.provider.realm.options.issuer {
-            return Err(Finding::failed(
-                "issuer",
-                "the answer is from another issuer",
-                "sign in again",
-            ));
+            return Err(
+                RealmErrorKind::Issuer.error("the answer is from another issuer", "sign in again")
+            );
         }
         if let Some(error) = &callback.error {
             return Err(refusal(error, &callback.error_description));
@@ -107,8 +103,7 @@ impl<'p> OidcClient<'p> {
         let response = self.request_tokens(flow, &callback.code).await?;
         match response.body()["error"].as_str() {
             None if response.status().is_success() => Ok(response.into_body()),
-            _ if is_code_refused(&response) => Err(Finding::failed(
-                "code",
+            _ if is_code_refused(&response) => Err(RealmErrorKind::Code.error(
                 "the provider refused the code, which was already used or has expired",
                 "sign in again",
             )),
@@ -121,7 +116,7 @@ impl<'p> OidcClient<'p> {
         &mut self,
         flow: &Flow,
         tokens: &Value,
-    ) -> Result<Claims<'p>, Finding> {
+    ) -> Result<Claims<'p>, RealmError> {
         let realm = &*self.provider.realm;
         let keys = self.fetch_keys().await?;
         let issuer = option(&realm.options.issuer);
@@ -141,8 +136,8 @@ impl<'p> OidcClient<'p> {
             match self.fetch_user_info(tokens, &claims.id_token["sub"], &expectation).await {
                 Ok(user_info) => claims.user_info = user_info,
                 // An outage must not look like the loss of all groups.
-                Err(finding) if claims.missing_groups().is_some() => return Err(finding),
-                Err(finding) => claims.user_info_error = Some(finding),
+                Err(error) if claims.missing_groups().is_some() => return Err(error),
+                Err(error) => claims.user_info_error = Some(error),
             }
         }
         Ok(claims)
@@ -154,7 +149,7 @@ impl<'p> OidcClient<'p> {
         tokens: &Value,
         subject: &Value,
         expectation: &Expectation<'_>,
-    ) -> Result<Value, Finding> {
+    ) -> Result<Value, RealmError> {
         let url = self.endpoint("userinfo_endpoint")?;
         let response = self.get(url.as_str(), tokens["access_token"].as_str()).await?;
         let (head, mut body) = response.into_parts();
@@ -167,8 +162,7 @@ impl<'p> OidcClient<'p> {
         }
 
         if !head.status.is_success() || body["sub"] != *subject {
-            return Err(Finding::failed(
-                "claim",
+            return Err(RealmErrorKind::Claim.error(
                 format!("the UserInfo endpoint sent no claims about this user ({})", head.status),
                 "have the provider put the groups into the ID token, or send UserInfo \
                  as plain JSON",
@@ -177,12 +171,11 @@ impl<'p> OidcClient<'p> {
         Ok(body)
     }
 
-    pub(super) async fn fetch_keys(&mut self) -> Result<Vec<Value>, Finding> {
+    pub(super) async fn fetch_keys(&mut self) -> Result<Vec<Value>, RealmError> {
         let url = self.endpoint("jwks_uri")?;
         let (head, body) = self.get(url.as_str(), None).await?.into_parts();
         if !head.status.is_success() {
-            return Err(Finding::failed(
-                "keys",
+            return Err(RealmErrorKind::Keys.error(
                 format!("the provider did not send its keys ({})", head.status),
                 LOG_REMEDY,
             ));
@@ -196,22 +189,21 @@ impl<'p> OidcClient<'p> {
         &mut self,
         flow: &Flow,
         code: &str,
-    ) -> Result<Response<Value>, Finding> {
+    ) -> Result<Response<Value>, RealmError> {
         for request in self.token_requests(flow, code)? {
             let response = self.send(request).await?;
             if !is_client_refused(&response) {
                 return Ok(response);
             }
         }
-        Err(Finding::failed(
-            "client",
+        Err(RealmErrorKind::Client.error(
             "the provider refused the client ID or its secret",
             self.provider.secret_remedy("client_id"),
         ))
     }
 
     /// Returns one token request for each way to authenticate the client, in the order to try them.
-    fn token_requests(&self, flow: &Flow, code: &str) -> Result<Vec<WebRequest>, Finding> {
+    fn token_requests(&self, flow: &Flow, code: &str) -> Result<Vec<WebRequest>, RealmError> {
         let url = self.endpoint("token_endpoint")?;
         let provider = self.provider;
         let encode = |text: &str| url_encoded(text, false);
@@ -250,15 +242,14 @@ impl<'p> OidcClient<'p> {
     }
 
     /// Returns a URL from the discovery document. Only HTTPS is accepted.
-    fn endpoint(&self, name: &str) -> Result<Url, Finding> {
+    fn endpoint(&self, name: &str) -> Result<Url, RealmError> {
         if let Some(text) = self.metadata[name].as_str()
             && let Ok(url) = Url::parse(text)
             && url.scheme() == "https"
         {
             return Ok(url);
         }
-        Err(Finding::failed(
-            "issuer",
+        Err(RealmErrorKind::Issuer.error(
             format!("the discovery document has no https:// URL as its {name}"),
             "if the provider is behind a proxy, configure its public address",
         ))
@@ -268,7 +259,7 @@ impl<'p> OidcClient<'p> {
         &mut self,
         url: &str,
         token: Option<&str>,
-    ) -> Result<Response<Value>, Finding> {
+    ) -> Result<Response<Value>, RealmError> {
         let mut headers = Vec::new();
         if let Some(token) = token {
             headers.push(("authorization".to_owned(), ["Bearer", token].join(" ")));
@@ -283,7 +274,7 @@ impl<'p> OidcClient<'p> {
 
     /// Sends a request, and parses the response's body. A JWT becomes a JSON string. Any other body
     /// that is not JSON becomes null.
-    async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, Finding> {
+    async fn send(&mut self, mut request: WebRequest) -> Result<Response<Value>, RealmError> {
         request.headers.push(("accept".into(), "application/json,*/*;q=0.1".into()));
         let provider = self.provider;
         let address = excerpt(request.url.split('?').next().unwrap_or_default());
@@ -293,9 +284,9 @@ impl<'p> OidcClient<'p> {
         self.session.disconnect();
         let sending = async {
             self.session
-                .send(&request)
+                .exchange(&request)
                 .await
-                .map_err(|why| provider.connection_failure(&address, &why))
+                .map_err(|error| provider.egress_failure(&address, &error))
         };
         let response = provider.within(REQUEST_TIMEOUT, &address, Box::pin(sending)).await?;
 
@@ -333,7 +324,7 @@ pub(super) fn response_time_s(response: &Response<Value>) -> Option<u64> {
     Some(date.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
-pub(super) fn refusal(error: &str, description: &str) -> Finding {
+pub(super) fn refusal(error: &str, description: &str) -> RealmError {
     let why = excerpt(format!("{error} {description}").trim());
-    Finding::failed("provider", format!("the provider refused the sign-in: {why}"), LOG_REMEDY)
+    RealmErrorKind::Provider.error(format!("the provider refused the sign-in: {why}"), LOG_REMEDY)
 }

@@ -1,13 +1,13 @@
 //! Validates an ID token (OpenID Connect Core 1.0, section 3.1.3.7).
 
 use data_encoding::BASE64URL_NOPAD;
-use peerage_api::doctor::Finding;
 use ring::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde_json::Value;
 
 use super::claims::strings;
+use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::excerpt;
 
 /// The difference between this node's clock and the provider's that is tolerated, in seconds.
@@ -116,12 +116,11 @@ pub(super) struct Expectation<'e> {
 
 impl Expectation<'_> {
     /// Returns the claims of a valid token.
-    pub(super) fn validate(&self, token: &str) -> Result<Value, Finding> {
+    pub(super) fn validate(&self, token: &str) -> Result<Value, RealmError> {
         let claims = self.verify_signature(token)?;
         if claims["iss"] != self.issuer {
             let other = excerpt(claims["iss"].as_str().unwrap_or_default());
-            return Err(Finding::failed(
-                "issuer",
+            return Err(RealmErrorKind::Issuer.error(
                 format!("the ID token is from another issuer: {other}"),
                 "have the provider use one issuer in its discovery document and its tokens",
             ));
@@ -130,61 +129,45 @@ impl Expectation<'_> {
         let is_in_audience = strings(&claims["aud"]).contains(&self.client_id);
         let is_for_other_party = !claims["azp"].is_null() && claims["azp"] != self.client_id;
         if !is_in_audience || is_for_other_party {
-            return Err(Finding::failed(
-                "audience",
-                "the audience of the ID token is another client",
-                "check client_id",
-            ));
+            return Err(RealmErrorKind::Audience
+                .error("the audience of the ID token is another client", "check client_id"));
         }
 
         if claims["nonce"] != self.nonce {
-            return Err(Finding::failed(
-                "nonce",
-                "the nonce of the ID token belongs to another sign-in",
-                "sign in again",
-            ));
+            return Err(RealmErrorKind::Nonce
+                .error("the nonce of the ID token belongs to another sign-in", "sign in again"));
         }
 
         let now_s = self.now_s as f64;
         let leeway_s = CLOCK_LEEWAY_S as f64;
         if claims["exp"].as_f64().is_none_or(|expiry| expiry + leeway_s <= now_s) {
-            return Err(Finding::failed(
-                "clock",
-                "the ID token has expired by this node's clock",
-                CLOCK_REMEDY,
-            ));
+            return Err(RealmErrorKind::Clock
+                .error("the ID token has expired by this node's clock", CLOCK_REMEDY));
         }
         let starts_later = ["iat", "nbf"]
             .iter()
             .filter_map(|name| claims[name].as_f64())
             .any(|start| start - leeway_s > now_s);
         if starts_later {
-            return Err(Finding::failed(
-                "clock",
-                "the ID token is not valid yet by this node's clock",
-                CLOCK_REMEDY,
-            ));
+            return Err(RealmErrorKind::Clock
+                .error("the ID token is not valid yet by this node's clock", CLOCK_REMEDY));
         }
         Ok(claims)
     }
 
     /// Returns the claims of a JWT that one of the keys has signed. The claims are not checked.
-    pub(super) fn verify_signature(&self, token: &str) -> Result<Value, Finding> {
+    pub(super) fn verify_signature(&self, token: &str) -> Result<Value, RealmError> {
         let Some(UnverifiedToken { header, claims, signed, signature }) =
             UnverifiedToken::parse(token)
         else {
-            return Err(Finding::failed(
-                "algorithm",
-                "the provider sent no signed ID token",
-                ALGORITHM_REMEDY,
-            ));
+            return Err(RealmErrorKind::Algorithm
+                .error("the provider sent no signed ID token", ALGORITHM_REMEDY));
         };
 
         let supported = ALGORITHMS.iter().find(|(name, _)| header["alg"] == *name);
         let Some((name, algorithm)) = supported else {
             let name = excerpt(header["alg"].as_str().unwrap_or_default());
-            return Err(Finding::failed(
-                "algorithm",
+            return Err(RealmErrorKind::Algorithm.error(
                 format!("the ID token has the unsupported algorithm {name}"),
                 ALGORITHM_REMEDY,
             ));
@@ -199,8 +182,7 @@ impl Expectation<'_> {
                 return Ok(claims);
             }
         }
-        Err(Finding::failed(
-            "signature",
+        Err(RealmErrorKind::Signature.error(
             "the signature of the ID token matches none of the provider's keys",
             "have the provider publish its signing key; an RSA key needs at least 2048 bits",
         ))

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{RealmDetails, SyncRealm, TestRealm};
 use peerage_model::access::{Caller, Privilege, Realm, Resource};
-use peerage_services::realms::{redirect_url, web_origin};
+use peerage_services::realms::{RealmErrorKind, redirect_url, web_origin};
 use tokio::time::timeout;
 
 use super::details::{bad_request, find_realm, provider_error};
@@ -57,16 +57,15 @@ impl Serve<SyncRealm> for Agent {
         }
 
         let result = Box::pin(self.sign_in.realms().sync(&realm, request.force)).await;
-        if let Err(mut finding) = result {
-            if finding.check == "filter"
-                && let Some(remedy) = &finding.remedy
-            {
-                finding.remedy = Some(format!(
+        if let Err(mut error) = result {
+            if error.kind == RealmErrorKind::Filter {
+                let remedy = &error.remedy;
+                error.remedy = format!(
                     "{remedy}; if that answer is right, run `peerage realm sync {} --force`",
                     realm.name
-                ));
+                );
             }
-            return Err(provider_error(finding));
+            return Err(provider_error(error));
         }
         Ok(self.realm_to_api(caller, &realm))
     }
@@ -134,20 +133,14 @@ impl Agent {
         let origin = web_url.as_deref().and_then(web_origin);
         let redirect = origin.map(|origin| redirect_url(&origin, &realm.name));
 
-        let mut findings =
-            Box::pin(self.sign_in.realms().check(realm, login, redirect.as_deref())).await;
         // Users may open this node only under another name, so the provider need not know this one.
-        for finding in &mut findings {
-            if uses_node_url && finding.check == "redirect" {
-                finding.level = finding.level.min(Level::Warning);
-            }
-        }
+        let refused_redirect = if uses_node_url { Level::Warning } else { Level::Failed };
+        let realms = self.sign_in.realms();
+        let mut findings =
+            Box::pin(realms.check(realm, login, redirect.as_deref(), refused_redirect)).await;
 
-        for mut problem in self.known_problems(realm) {
-            // A failed sync is in the past, and its cause may just have been fixed.
-            if problem.check == "sync" {
-                problem.level = Level::Warning;
-            }
+        // A failed sync is in the past, and its cause may just have been fixed.
+        for problem in self.known_problems(realm, Level::Warning) {
             let is_duplicate =
                 findings.iter().any(|finding| problem.message.ends_with(&finding.message));
             if !is_duplicate {

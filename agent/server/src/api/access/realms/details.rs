@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_api::doctor::Finding;
+use peerage_api::doctor::{Finding, Level};
 use peerage_api::realms::{GroupRule, ListRealms, RealmDetails};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, Caller, Realm, RealmStatus};
-use peerage_services::realms::{redirect_url, web_origin};
+use peerage_services::realms::{RealmError, redirect_url, web_origin};
 
 use crate::api::access::write::not_found_error;
 use crate::api::members::list_members;
@@ -48,7 +48,7 @@ impl Agent {
             trusted_cas: access.realms().trust().0.keys().cloned().collect(),
             users: access.realms().users(&realm.name).count() as u32,
             last_success: last_success_ms(&access, realm).map(rfc3339),
-            problems: self.known_problems(realm),
+            problems: self.known_problems(realm, Level::Failed),
         }
     }
 
@@ -77,7 +77,7 @@ impl Agent {
     }
 
     /// Returns what the replica shows to be wrong, without asking the provider.
-    pub(super) fn known_problems(&self, realm: &Realm) -> Vec<Finding> {
+    pub(super) fn known_problems(&self, realm: &Realm, failed_sync: Level) -> Vec<Finding> {
         let policy = self.sign_in.rights().policy();
         let name = &realm.name;
         let mut problems = Vec::new();
@@ -104,11 +104,12 @@ impl Agent {
         {
             let node = policy.roster.name_of(&failure.node);
             let why = failure.problem.unwrap_or_default();
-            problems.push(Finding::failed(
+            let finding = Finding::failed(
                 "sync",
                 format!("the last sync failed on {node}: {why}"),
                 format!("run `peerage realm sync {name}`, which shows what to do"),
-            ));
+            );
+            problems.push(Finding { level: failed_sync, ..finding });
         } else if is_late {
             problems.push(Finding::warning(
                 "sync",
@@ -188,6 +189,6 @@ pub(super) fn bad_request(message: impl ToString) -> ApiError {
 }
 
 /// Converts the failure of a request to a provider.
-pub(super) fn provider_error(finding: Finding) -> ApiError {
-    ApiError::new(ErrorCode::Refused, finding.message).hint(finding.remedy.unwrap_or_default())
+pub(super) fn provider_error(error: RealmError) -> ApiError {
+    ApiError::new(ErrorCode::Refused, error.message).hint(error.remedy)
 }
