@@ -151,6 +151,16 @@ async fn lists_show_status_and_neither_secrets_nor_pem() {
     assert_eq!(agent.request_status("GET /api/v1/section-status/nonsense").await, 404);
 }
 
+/// The message about an expiry of zero names no field.
+#[tokio::test]
+async fn error_stands_at_its_field_whatever_its_words() {
+    let agent = Agent::start_with_cluster().await;
+    let who = agent.sign_in_as_root().await;
+    let form = "to=user:ada&role=Auditor&path=/&until=0s";
+    let page = agent.post_form("/permissions/grant", &who, form).await.body;
+    assert!(page.contains("id=\"about-grant-until\""), "{page}");
+}
+
 #[tokio::test]
 async fn rejected_user_form_is_refilled_except_for_the_password() {
     let agent = Agent::start_with_cluster().await;

@@ -37,7 +37,7 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
     }
     let name = form.name.trim().to_owned();
     let added = async {
-        view.call(AddUser {
+        view.submit(AddUser {
             name: name.clone(),
             password: Some(form.password.clone()),
             ..AddUser::default()
@@ -47,7 +47,7 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
         let role = "Administrator".to_owned();
         let path = "/".to_owned();
         let granted = view
-            .call(AddGrant {
+            .submit(AddGrant {
                 to,
                 role,
                 path,
@@ -66,8 +66,8 @@ pub(super) async fn add_administrator(view: View, Form(form): Form<Administrator
     match added.await {
         Ok(_) => Redirect::to(Page::Cluster.path()).into_response(),
         Err(error) => {
-            let keywords = [("password", "password"), ("name", "name"), ("user", "name")];
-            render_form(&view, &form, Some(&FieldError::locate(&error, &keywords)))
+            let inputs = [("password", "password"), ("name", "name")];
+            render_form(&view, &form, Some(&FieldError::locate(&error, &inputs)))
         }
     }
 }

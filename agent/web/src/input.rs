@@ -1,9 +1,8 @@
 //! Text inputs for the forms that have no schema, with an API error at the field that it concerns.
 
 use maud::{Markup, html};
-use peerage_api::ApiError;
+use peerage_api::{ApiError, RequestError};
 
-use super::form::field_named_in;
 use super::page::with_inline_code;
 use super::view::View;
 
@@ -19,9 +18,16 @@ impl<'e> FieldError<'e> {
         Self { field: Some(field), error }
     }
 
-    /// Finds the field by the first of `keywords` in the message. They map words to fields.
-    pub(super) fn locate(error: &'e ApiError, keywords: &[(&str, &'e str)]) -> Self {
-        Self { field: field_named_in(error, keywords), error }
+    /// Finds the input for the field that an error names. `inputs` maps the request's fields to the
+    /// form's inputs. An error about any other field is shown above the form.
+    pub(super) fn locate(rejection: &'e RequestError, inputs: &[(&str, &'e str)]) -> Self {
+        let named = inputs.iter().find(|(field, _)| rejection.field.as_deref() == Some(*field));
+        Self { field: named.map(|(_, input)| *input), error: &rejection.error }
+    }
+
+    /// Wraps an error that is about no field.
+    pub(super) fn general(error: &'e ApiError) -> Self {
+        Self { field: None, error }
     }
 
     pub(super) fn is_about(error: Option<&Self>, field: &str) -> bool {

@@ -97,7 +97,7 @@ pub(super) async fn create_invitation(view: View, Form(invite_form): Form<Invite
             .await;
         }
     };
-    match view.call(request).await {
+    match view.submit(request).await {
         Ok(created) => {
             if let Some(once) = once {
                 let mut forms = submitted_forms();
@@ -109,10 +109,7 @@ pub(super) async fn create_invitation(view: View, Form(invite_form): Form<Invite
             render_invitations_page(&view, &invite_form, Some(&created), None).await
         }
         Err(error) => {
-            let error = FieldError::locate(
-                &error,
-                &[("name", "names"), ("pattern", "names"), ("uses", "uses")],
-            );
+            let error = FieldError::locate(&error, &[("node_name", "names")]);
             render_invitations_page(&view, &invite_form, None, Some(&error)).await
         }
     }
@@ -134,7 +131,7 @@ pub(super) async fn revoke_invitation(
                 &view,
                 &InviteForm::default(),
                 None,
-                Some(&FieldError::locate(&error, &[])),
+                Some(&FieldError::general(&error)),
             )
             .await
         }

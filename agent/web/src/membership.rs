@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{AcceptMember, Member, MemberState, RemoveMember, RenameMember};
 use peerage_api::node::{Departure, Leave, RenameDataCenter};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError};
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
@@ -145,13 +145,14 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
         nodes => nodes.len().to_string(),
     };
     if !value("typed").is_some_and(|typed| typed.trim().eq_ignore_ascii_case(&expected)) {
-        let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
+        let error =
+            ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
         return render_removal_page(&view, &nodes, Some(&error));
     }
     let force = value("force").is_some();
     for (done, node) in nodes.iter().enumerate() {
         if let Err(error) =
-            view.call(RemoveMember { node: node.clone(), force, confirm: false }).await
+            view.submit(RemoveMember { node: node.clone(), force, confirm: false }).await
         {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
@@ -162,16 +163,16 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
 }
 
 /// Renders an error. Form validation errors are localized, API errors are in English.
-fn render_error(view: &View, error: &ApiError) -> Markup {
+fn render_error(view: &View, error: &RequestError) -> Markup {
     let labels = &view.messages().nodes;
     match error.code {
-        ErrorCode::BadRequest if error.message == labels.mistyped => {
+        ErrorCode::BadRequest if error.field.as_deref() == Some("typed") => {
             render_validation_error(labels.mistyped)
         }
         // Replace the API's hint, which names the CLI's `--force` flag, with a pointer to this
         // page's checkbox.
         ErrorCode::NeedsForce => html! {
-            (view.render_error(&ApiError { hint: None, ..error.clone() }))
+            (view.render_error(&ApiError { hint: None, ..error.error.clone() }))
             p { (labels.tick_below) }
         },
         _ => view.render_error(error),
@@ -183,7 +184,7 @@ fn selected_nodes(fields: &RemovalFields) -> Vec<String> {
     named.map(|(_, node)| node.clone()).collect()
 }
 
-fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) -> Response {
+fn render_removal_page(view: &View, nodes: &[String], error: Option<&RequestError>) -> Response {
     let labels = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
         nodes.iter().map(|node| view.find_member(node)).collect();
@@ -245,7 +246,10 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&ApiError>) 
         }
     };
     let current = members.first().filter(|_| members.len() == 1).map(|member| member.id.as_str());
-    with_error_status(error, view.page_with_sidebar(&title, "nodes", current, &content))
+    with_error_status(
+        error.map(|rejection| &rejection.error),
+        view.page_with_sidebar(&title, "nodes", current, &content),
+    )
 }
 
 #[derive(Default, Deserialize)]
@@ -261,10 +265,11 @@ pub(super) async fn show_leave_form(view: View) -> Response {
 
 pub(super) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
     if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
-        let error = ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped);
+        let error =
+            ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
         return render_leave_page(&view, Some(&error));
     }
-    match view.call(Leave { force: submitted.force.is_some() }).await {
+    match view.submit(Leave { force: submitted.force.is_some() }).await {
         Ok(departure) => render_leave_result(&view, &departure),
         Err(error) => render_leave_page(&view, Some(&error)),
     }
@@ -298,7 +303,7 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
     response
 }
 
-fn render_leave_page(view: &View, error: Option<&ApiError>) -> Response {
+fn render_leave_page(view: &View, error: Option<&RequestError>) -> Response {
     let labels = &view.messages().nodes;
     let member = match view.find_member(&view.agent.id()) {
         Ok(member) => member,
@@ -325,5 +330,8 @@ fn render_leave_page(view: &View, error: Option<&ApiError>) -> Response {
             }
         }
     };
-    with_error_status(error, view.page_with_sidebar(&title, "nodes", Some(&member.id), &content))
+    with_error_status(
+        error.map(|rejection| &rejection.error),
+        view.page_with_sidebar(&title, "nodes", Some(&member.id), &content),
+    )
 }

@@ -150,8 +150,8 @@ impl View {
     }
 
     /// Checks whether a write would be accepted, without making it.
-    pub(super) async fn validate_write(&self, request: SetFields) -> ApiResult<()> {
-        self.agent.validate_write(&*self.authorized_caller(false)?, request).await
+    pub(super) async fn validate_write(&self, request: SetFields) -> RequestResult<()> {
+        self.agent.validate_with_details(&*self.authorized_caller(false)?, request).await
     }
 
     pub(super) fn authorized_caller(&self, read_only: bool) -> ApiResult<Arc<Caller>> {

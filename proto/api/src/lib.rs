@@ -92,7 +92,7 @@ pub use peerage_types::size::ByteSize;
 pub use peerage_types::time::HumanDuration;
 pub use peerage_types::{redact, text, values};
 pub use recording::{Recording, TaskSpec};
-pub use request_error::{ErrorCause, RequestError, RequestResult};
+pub use request_error::{AtField, ErrorCause, RequestError, RequestResult};
 pub use since::Since;
 pub use span::Span;
 pub use wait::{Wait, WaitOutcome};

@@ -4,8 +4,10 @@
 
 use std::ops::Deref;
 
+use peerage_model::settings::FieldProblem;
 use peerage_types::released;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::{ApiError, ErrorCode};
 
@@ -43,6 +45,20 @@ pub enum ErrorCause {
 }
 
 impl RequestError {
+    /// Creates an error that may be about a field.
+    pub fn new(error: ApiError, field: Option<String>) -> Self {
+        Self { error, field, cause: None }
+    }
+
+    /// Adds the optional properties to the schema of [`ApiError`], which keeps its released name.
+    pub(crate) fn extend_schema(schema: &mut Value) {
+        // Raw strings, because the API's documentation is not translated.
+        let field = r"The field to correct, in the request or in the document that it writes.";
+        let cause = r"Distinguishes errors that share a code, such as `unmanaged_vm`.";
+        schema["properties"]["field"] = json!({"type": "string", "description": field});
+        schema["properties"]["cause"] = json!({"type": "string", "description": cause});
+    }
+
     /// Decodes the error response of another node, which may be too old to send a cause.
     ///
     /// # Errors
@@ -81,6 +97,24 @@ impl ApiError {
     }
 }
 
+/// Names the field that the error of a result is about.
+pub trait AtField<T> {
+    /// Attributes the error, if there is one, to `field`.
+    fn at_field(self, field: &str) -> RequestResult<T>;
+}
+
+impl<T> AtField<T> for Result<T, ApiError> {
+    fn at_field(self, field: &str) -> RequestResult<T> {
+        self.map_err(|error| error.at(field))
+    }
+}
+
+impl From<FieldProblem> for RequestError {
+    fn from(problem: FieldProblem) -> Self {
+        Self::new(ApiError::new(ErrorCode::BadRequest, problem.message), problem.field)
+    }
+}
+
 impl Deref for RequestError {
     type Target = ApiError;
 
@@ -103,8 +137,6 @@ impl From<RequestError> for ApiError {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -101,6 +101,19 @@ pub enum ProviderDataError {
     },
 }
 
+impl ProviderDataError {
+    /// Returns the variable to correct, or the first of the alternatives.
+    #[doc(hidden)]
+    pub fn variable(&self) -> &str {
+        match self {
+            Self::Missing { variables, .. } => {
+                variables.split([',', ' ']).next().unwrap_or_default()
+            }
+            Self::Unknown { name, .. } | Self::Malformed { name, .. } => name,
+        }
+    }
+}
+
 /// The catalog entry of one provider.
 struct Entry {
     /// The Proxmox VE name, then other accepted names.

@@ -27,6 +27,7 @@ mod violation;
 
 use serde_json::Value;
 
+pub use crate::field_problem::FieldProblem;
 pub use check::{Fields, TYPE, new_violations, section_violations};
 pub use condition::Condition;
 pub use custom_schema::{

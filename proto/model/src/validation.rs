@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::certs::{Issuer, Shape, Spec, check_ca_is_open};
+use crate::field_problem::FieldProblem;
 use crate::helper::{Storage, Volume};
 use crate::notify::{ALL_EVENT_KINDS, Matcher, Webhook};
 use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_document};
@@ -21,11 +22,18 @@ use crate::settings::{self, Condition, Fields, Section, TYPE, deserialize_docume
 /// Returns a message for each reason why nodes could not use the document. A message never quotes a
 /// secret. Violations of the schema are not included.
 pub fn usability_problems(path: &str, fields: &Fields) -> Vec<String> {
+    find_problems(path, fields).into_iter().map(|problem| problem.message).collect()
+}
+
+/// Like [`usability_problems`], with the field of each.
+pub fn find_problems(path: &str, fields: &Fields) -> Vec<FieldProblem> {
     let Some(section) = Section::of(path).filter(|_| !fields.is_empty()) else { return Vec::new() };
     let mut problems = settings::unusable_values(section, fields);
     let type_name = fields.get(TYPE).and_then(|name| name.as_str()).unwrap_or_default();
     let verdict = match (section.name, type_name) {
-        ("acme/accounts", _) => text(fields, "directory").map_or(Ok(()), check_ca_is_open),
+        ("acme/accounts", _) => text(fields, "directory")
+            .map_or(Ok(()), check_ca_is_open)
+            .map_err(|why| FieldProblem::at("directory", why)),
         ("certs", _) => parse(path, fields).map_or(Ok(()), |spec| check_certificate(&spec)),
         ("network", "subnet") => check_subnet(fields),
         ("notify", "matcher") => check_matcher(path, fields),
@@ -55,38 +63,53 @@ fn items<'f>(fields: &Fields<'f>, name: &str) -> impl Iterator<Item = &'f Value>
     fields.get(name).copied().and_then(Value::as_array).into_iter().flatten()
 }
 
-fn check_certificate(spec: &Spec) -> Result<(), String> {
+fn check_certificate(spec: &Spec) -> Result<(), FieldProblem> {
     match spec.shape {
-        Shape::Shared if spec.issuer != Issuer::Manual => spec.names_of(None, None).map(drop),
+        Shape::Shared if spec.issuer != Issuer::Manual => {
+            spec.names_of(None, None).map(drop).map_err(|why| FieldProblem::at("names", why))
+        }
         Shape::Node if spec.issuer != Issuer::Manual && spec.names.is_empty() => {
-            Err("names is missing: give the certificate at least one, such as {node}.example.org"
-                .to_owned())
+            Err(FieldProblem::at(
+                "names",
+                "names is missing: give the certificate at least one, such as {node}.example.org",
+            ))
         }
         _ => Ok(()),
     }
 }
 
-fn check_storage(path: &str, fields: &Fields) -> Result<(), String> {
+fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
     if text(fields, "share").is_some_and(|share| share.starts_with(['/', '\\'])) {
-        return Err("share must be the name of the share alone, without \\\\SERVER\\".to_owned());
+        return Err(FieldProblem::at(
+            "share",
+            "share must be the name of the share alone, without \\\\SERVER\\",
+        ));
     }
-    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check())?;
+    parse::<Volume>(path, fields)
+        .map_or(Ok(()), |volume| volume.check())
+        .map_err(FieldProblem::general)?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
-    storage.layout("storage", Path::new("/credentials")).map(drop)
+    storage.layout("storage", Path::new("/credentials")).map(drop).map_err(FieldProblem::general)
 }
 
-fn check_template(fields: &Fields) -> Result<(), String> {
+fn check_template(fields: &Fields) -> Result<(), FieldProblem> {
     let has_secrets = items(fields, "secrets").next().is_some();
     match text(fields, "mode").filter(|mode| has_secrets && !mode.ends_with('0')) {
-        Some(mode) => Err(format!(
-            "mode {mode} lets all users access a file with secrets: use 0600, or 0640 with a group"
+        Some(mode) => Err(FieldProblem::at(
+            "mode",
+            format!(
+                "mode {mode} lets all users access a file with secrets: use 0600, or 0640 with a group"
+            ),
         )),
         None => Ok(()),
     }
 }
 
-fn check_matcher(path: &str, fields: &Fields) -> Result<(), String> {
-    parse::<Matcher>(path, fields).map(Matcher::checked).transpose()?;
+fn check_matcher(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
+    parse::<Matcher>(path, fields)
+        .map(Matcher::checked)
+        .transpose()
+        .map_err(|why| FieldProblem::at("match-field", why))?;
     let kinds = || ALL_EVENT_KINDS.iter().copied().chain(NoticeTopic::kinds());
     for condition in items(fields, "match-field").filter_map(Value::as_str) {
         let unknown = match condition.strip_prefix("exact:kind=") {
@@ -100,33 +123,42 @@ fn check_matcher(path: &str, fields: &Fields) -> Result<(), String> {
         };
         if let Some(unknown) = unknown {
             let closest = kinds().min_by_key(|kind| strsim::damerau_levenshtein(kind, unknown));
-            return Err(format!(
-                "match-field: no event has the kind {unknown:.40?}; did you mean {}?",
-                closest.unwrap_or_default()
+            return Err(FieldProblem::at(
+                "match-field",
+                format!(
+                    "match-field: no event has the kind {unknown:.40?}; did you mean {}?",
+                    closest.unwrap_or_default()
+                ),
             ));
         }
     }
     Ok(())
 }
 
-fn check_webhook(path: &str, fields: &Fields) -> Result<(), String> {
+fn check_webhook(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
     let are_secrets_known = !fields.get("secret").is_some_and(|secrets| is_sealed(secrets));
     parse::<Webhook>(path, fields)
         .map_or(Ok(()), |webhook| webhook.check_placeholders(are_secrets_known))
 }
 
-fn check_options(fields: &Fields) -> Result<(), String> {
+fn check_options(fields: &Fields) -> Result<(), FieldProblem> {
     for (name, threshold) in
         fields.iter().filter(|(name, value)| name.starts_with("alert-") && value.is_object())
     {
         let default = ["alert-disk", "alert-inodes"].contains(name).then_some(90);
         match threshold["above"].as_i64().or(default) {
             None if threshold["disable"] != true => {
-                return Err(format!("{name} needs an alert threshold in percent"));
+                return Err(FieldProblem::at(
+                    name,
+                    format!("{name} needs an alert threshold in percent"),
+                ));
             }
             Some(above) if threshold["clear"].as_i64() > Some(above) => {
-                return Err(format!(
-                    "the alert for {name} must clear at or below its threshold of {above}%"
+                return Err(FieldProblem::at(
+                    name,
+                    format!(
+                        "the alert for {name} must clear at or below its threshold of {above}%"
+                    ),
                 ));
             }
             _ => {}
@@ -137,11 +169,11 @@ fn check_options(fields: &Fields) -> Result<(), String> {
     };
     match bound("lower", 100) < bound("upper", 1_000_000) {
         true => Ok(()),
-        false => Err("next-id.lower must be less than next-id.upper".to_owned()),
+        false => Err(FieldProblem::at("next-id", "next-id.lower must be less than next-id.upper")),
     }
 }
 
-fn check_subnet(fields: &Fields) -> Result<(), String> {
+fn check_subnet(fields: &Fields) -> Result<(), FieldProblem> {
     let ip = |value: &Value| value.as_str()?.parse::<IpAddr>().ok();
     let Some(cidr) = text(fields, "cidr") else { return Ok(()) };
     // An IPv6 gateway is often link-local.
@@ -157,13 +189,18 @@ fn check_subnet(fields: &Fields) -> Result<(), String> {
         items(fields, "dhcp-range").filter_map(|range| ip(&range["start"]).zip(ip(&range["end"])))
     {
         if start > end {
-            return Err(format!("dhcp-range starts at {start}, after its end {end}"));
+            return Err(FieldProblem::at(
+                "dhcp-range",
+                format!("dhcp-range starts at {start}, after its end {end}"),
+            ));
         }
         addresses.extend([("dhcp-range", start), ("dhcp-range", end)]);
     }
     match addresses.into_iter().find(|(_, address)| network_contains(cidr, *address) == Some(false))
     {
-        Some((field, address)) => Err(format!("{field} has {address}, which is outside {cidr}")),
+        Some((field, address)) => {
+            Err(FieldProblem::at(field, format!("{field} has {address}, which is outside {cidr}")))
+        }
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use peerage_api::settings::WriteOutcome;
-use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
+use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult, Span, Wait, WaitOutcome};
 use peerage_cluster::roster::{Member, Roster};
 use peerage_crdt::{EditOutcome, Replica};
 use peerage_model::access::Policy;
@@ -44,25 +44,30 @@ pub(super) async fn commit_and_wait(
     timeout: Option<Span>,
     decide: impl FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 ) -> ApiResult<CommitOutcome> {
-    commit_boxed_and_wait(node, visibility, wait, timeout, Box::new(decide)).await
+    let decide: Decision =
+        Box::new(move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
+            decide(replica, views, visibility).map_err(RequestError::from)
+        });
+    commit_with_details(node, visibility, wait, timeout, decide).await.map_err(ApiError::from)
 }
 
-type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send>;
+type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> RequestResult<Edits> + Send>;
 
-/// Implements [`commit_and_wait`]. This is not generic, so it is compiled only once.
-async fn commit_boxed_and_wait(
+/// Like [`commit_and_wait`], but keeps the field of an error. This is not generic, so it is
+/// compiled only once.
+pub(super) async fn commit_with_details(
     node: &Node,
     visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     decide: Decision,
-) -> ApiResult<CommitOutcome> {
+) -> RequestResult<CommitOutcome> {
     let membership = require_membership(node)?;
     let member_count = u32::try_from(membership.roster().count()).unwrap_or(u32::MAX);
     if wait.needed(member_count) > member_count.max(1) {
         let message =
             format!("the cluster has {member_count} nodes, so a write cannot wait for {wait}");
-        return Err(ApiError::new(ErrorCode::BadRequest, message));
+        return Err(ApiError::new(ErrorCode::BadRequest, message).into());
     }
     let actor = visibility.caller.actor();
     let deadline = timeout.map_or(WAIT_DEFAULT, Span::duration).min(WAIT_MAX);
@@ -78,7 +83,9 @@ async fn commit_boxed_and_wait(
     let ((), AcknowledgedWrite { mut written, receipts }) =
         transacted.map_err(|error| match error {
             TransactionError::Decided(error) => error,
-            TransactionError::Failed(failure) => visibility.redacted_write_error(failure),
+            TransactionError::Failed(failure) => {
+                RequestError::from(visibility.redacted_write_error(failure))
+            }
         })?;
     let has_changes = written.iter().any(|written| written.change.is_some());
     written.retain(|written| !written.path.is_reserved());

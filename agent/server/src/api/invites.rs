@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use peerage_api::invites::{
     CreateInvite, CreatedInvite, Inspect, Inspection, Invite, ListInvites, RevokeInvite,
 };
-use peerage_api::{ApiError, ErrorCode, Named, Span, invites as api};
+use peerage_api::{ApiError, ErrorCode, Named, RequestResult, Span, invites as api};
 use peerage_cluster::invitation::{Invitation, JoinInformation, SEEDS_MAX, Secret, Seed, Terms};
 use peerage_cluster::roster::{InviteRecord, Roster, invite_path};
 use peerage_crdt::Replica;
@@ -21,7 +21,7 @@ use peerage_types::links::{best_of, move_to_front};
 use peerage_types::time::HumanDuration;
 
 use super::failure::{require_membership, transaction_error_to_api, write_error_to_api};
-use super::{Agent, ApiResult, List, Serve, members};
+use super::{Agent, ApiResult, Handle, List, Serve, members};
 
 /// Default lifetime of an invitation, in seconds.
 const TTL_DEFAULT_S: u64 = 24 * 3600;
@@ -36,8 +36,8 @@ const OPEN: &str = "open";
 /// Maximum length of the node name pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
 
-impl Serve<CreateInvite> for Agent {
-    async fn serve(&self, caller: &Caller, request: CreateInvite) -> ApiResult<CreatedInvite> {
+impl Handle<CreateInvite> for Agent {
+    async fn handle(&self, caller: &Caller, request: CreateInvite) -> RequestResult<CreatedInvite> {
         create_invite(&self.node, &self.links.own(), caller, request).await
     }
 }
@@ -47,25 +47,28 @@ async fn create_invite(
     links: &OwnLinks,
     caller: &Caller,
     request: CreateInvite,
-) -> ApiResult<CreatedInvite> {
+) -> RequestResult<CreatedInvite> {
     let membership = require_membership(node)?;
     let CreateInvite { ttl, uses, node_name, strict, no_secret } = request;
     let bad = |message: &str| ApiError::new(ErrorCode::BadRequest, message);
     if node_name.as_ref().is_some_and(|p| p.is_empty() || p.len() > PATTERN_BYTES_MAX) {
-        return Err(bad("the node name pattern must have 1 to 128 characters, such as pve-*"));
+        return Err(bad("the node name pattern must have 1 to 128 characters, such as pve-*")
+            .at("node_name"));
     }
     let ttl = ttl.unwrap_or(Span::seconds(TTL_DEFAULT_S)).duration();
     if ttl.is_zero() {
-        return Err(bad("an invitation must be valid for more than zero seconds"));
+        return Err(bad("an invitation must be valid for more than zero seconds").at("ttl"));
     }
     let roster = membership.roster();
     if let Some(why) = members::local_unaccepted_reason(&membership.me, &roster) {
         let message = format!("this node may not admit other nodes yet: {why}");
-        return Err(ApiError::new(ErrorCode::Refused, message).hint(format!(
-            "create the Join Information on another member, or accept this node there with \
-             `peerage node accept {}`",
-            node.name()
-        )));
+        return Err(ApiError::new(ErrorCode::Refused, message)
+            .hint(format!(
+                "create the Join Information on another member, or accept this node there with \
+                 `peerage node accept {}`",
+                node.name()
+            ))
+            .into());
     }
     let now_ms = node.now().wall_ms;
     let secret = Secret::new(rand::random());

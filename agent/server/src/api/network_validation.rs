@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
 use peerage_crdt::{Path, Replica};
 use peerage_model::network::{Documents, SECTION, find_conflicts};
 use serde_json::Value;
 
-use super::{ApiResult, VisibilityFilter};
+use super::VisibilityFilter;
 
 /// Checks the fields that documents have `after` a write; empty fields mean a removal. Existing
 /// conflicts are tolerated, so that stored documents can still be changed.
@@ -15,7 +15,7 @@ pub(super) fn check_network(
     replica: &Replica,
     after: &BTreeMap<Path, BTreeMap<String, Value>>,
     visibility: &VisibilityFilter,
-) -> ApiResult<()> {
+) -> RequestResult<()> {
     let id = |path: &Path| path.as_str().strip_prefix(SECTION).map(str::to_owned);
     let written = Documents::from_iter(
         after.iter().filter_map(|(path, fields)| Some((id(path)?, fields.clone()))),
@@ -39,9 +39,16 @@ pub(super) fn check_network(
     };
     let paths = [Some(&conflict.document), conflict.other.as_ref()];
     let paths = Vec::from_iter(paths.into_iter().flatten().map(|id| format!("{SECTION}{id}")));
-    let message = match paths.iter().all(|path| visibility.can_read(path)) {
-        true => format!("{}: {conflict}", paths[0]),
-        false => "this conflicts with a network setting that you may not read".to_owned(),
+    let is_visible = paths.iter().all(|path| visibility.can_read(path));
+    let message = if is_visible {
+        format!("{}: {conflict}", paths[0])
+    } else {
+        "this conflicts with a network setting that you may not read".to_owned()
     };
-    Err(ApiError::new(ErrorCode::BadRequest, message).hint("`peerage guide network` has the rules"))
+    let error =
+        ApiError::new(ErrorCode::BadRequest, message).hint("`peerage guide network` has the rules");
+    if is_visible && written.contains_key(&conflict.document) {
+        return Err(RequestError::new(error, conflict.field));
+    }
+    Err(error.into())
 }

@@ -10,7 +10,7 @@ use peerage_api::settings::{
     ListConflicts, ListDocuments, LosingEdit, RemoveDocument, Revert, SetFields, SettleConflict,
     StampedDocument, WriteOutcome, WrittenChange,
 };
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, ErrorCode, RequestResult, Span};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::change::INLINE_BYTES_MAX;
 use peerage_crdt::{
@@ -26,12 +26,12 @@ use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 use serde_json::Value;
 
-use super::commit::{commit_and_wait, single_write_outcome};
+use super::commit::{commit_and_wait, commit_with_details, single_write_outcome};
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::network_records::with_network_records;
 use super::template_syntax::check_templates;
 use super::write_options::{RevertScope, WriteOptions};
-use super::{Agent, ApiResult, Lazy, List, Serve, VisibilityFilter, secrets, validation};
+use super::{Agent, ApiResult, Handle, Lazy, List, Serve, VisibilityFilter, secrets, validation};
 
 /// Estimated size of one field's metadata (author and time), in bytes.
 const META_BYTES: usize = 160;
@@ -225,8 +225,8 @@ fn document_as_of(
     Ok(Lazy::from_value(document))
 }
 
-impl Serve<SetFields> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetFields) -> ApiResult<WriteOutcome> {
+impl Handle<SetFields> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetFields) -> RequestResult<WriteOutcome> {
         set_fields(&self.node, &self.visibility_filter(caller), request).await
     }
 }
@@ -235,7 +235,7 @@ async fn set_fields(
     node: &Node,
     visibility: &VisibilityFilter,
     request: SetFields,
-) -> ApiResult<WriteOutcome> {
+) -> RequestResult<WriteOutcome> {
     let wait = request.wait;
     let timeout = request.timeout;
     let secret = request.secret;
@@ -243,10 +243,11 @@ async fn set_fields(
     let underlay = HostUnderlay(require_membership(node)?);
     let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
         let options = WriteOptions { all_secret: secret, ..WriteOptions::new(visibility) };
-        let edits = validation::prepare_edits(replica, vec![edit], options)?;
+        let edits = validation::prepare_with_details(replica, vec![edit], options)?;
         Ok(with_network_records(edits, replica, views, &underlay))
     };
-    single_write_outcome(commit_and_wait(node, visibility, wait, timeout, decide).await?)
+    let outcome = commit_with_details(node, visibility, wait, timeout, Box::new(decide)).await?;
+    Ok(single_write_outcome(outcome)?)
 }
 
 impl Agent {
@@ -255,6 +256,19 @@ impl Agent {
     /// # Errors
     /// The write would be rejected.
     pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
+        self.validate_with_details(caller, request).await.map_err(ApiError::from)
+    }
+
+    /// Like [`validate_write`](Self::validate_write), with an error that names its field.
+    ///
+    /// # Errors
+    /// The write would be rejected.
+    #[doc(hidden)]
+    pub async fn validate_with_details(
+        &self,
+        caller: &Caller,
+        request: SetFields,
+    ) -> RequestResult<()> {
         super::rights::authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
         let visibility = self.visibility_filter(caller);
         let secret = request.secret;
@@ -265,19 +279,20 @@ impl Agent {
                 dry_run: true,
                 ..WriteOptions::new(&visibility)
             };
-            validation::prepare_edits(replica, vec![edit], options).map(drop)
+            validation::prepare_with_details(replica, vec![edit], options).map(drop)
         };
         require_membership(&self.node)?.replica.read(validate).await.map_err(write_error_to_api)?
     }
 }
 
-async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica::Edit)> {
+async fn parse_edit(node: &Node, request: SetFields) -> RequestResult<(Path, replica::Edit)> {
     let SetFields { path, set, unset, if_match, try_for, .. } = request;
     if set.is_empty() && unset.is_empty() {
         return Err(ApiError::new(
             ErrorCode::BadRequest,
             "specify at least one field to set or unset",
-        ));
+        )
+        .into());
     }
     let until_ms = try_for
         .map(parse_trial_duration)
@@ -289,7 +304,7 @@ async fn parse_edit(node: &Node, request: SetFields) -> ApiResult<(Path, replica
         let field = Field::named(&name).map_err(|e| bad_name_error(&e))?;
         if edit.set.contains_key(&field) {
             let message = format!("{field} cannot be both set and unset");
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(ApiError::new(ErrorCode::BadRequest, message).into());
         }
         edit.unset.insert(field);
     }

@@ -2,20 +2,19 @@
 //!
 //! This cannot be part of the transaction, because untrusted templates are compiled in a subprocess.
 
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_node::node::Node;
 use peerage_services::apply::find_syntax_error;
 use serde_json::Value;
 
-use super::ApiResult;
 use super::failure::{require_membership, write_error_to_api};
 
 /// Compiles the new text of each template in `edits`. A text that is stored already is tolerated.
 pub(super) async fn check_templates<'e>(
     node: &Node,
     edits: impl IntoIterator<Item = (&'e Path, &'e Edit)>,
-) -> ApiResult<()> {
+) -> RequestResult<()> {
     let text_of = |(path, edit): (&Path, &Edit)| {
         let text = edit.set.get("text").filter(|_| path.begins_with("templates/"))?;
         Some((path.clone(), text.as_str()?.to_owned()))
@@ -34,6 +33,7 @@ pub(super) async fn check_templates<'e>(
     match find_syntax_error(&texts).await {
         None => Ok(()),
         Some(error) => Err(ApiError::new(ErrorCode::BadRequest, error)
-            .hint("`peerage guide using-settings` describes the template language")),
+            .hint("`peerage guide using-settings` describes the template language")
+            .at("text")),
     }
 }

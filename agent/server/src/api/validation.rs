@@ -5,11 +5,11 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
-use peerage_model::settings::{self, Section, Violation, ViolationKind};
-use peerage_model::validation::usability_problems;
+use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationKind};
+use peerage_model::validation::{find_problems, usability_problems};
 use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
 use serde_json::Value;
@@ -36,6 +36,15 @@ pub(super) fn prepare_edits(
     edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
+    prepare_with_details(replica, edits, options).map_err(ApiError::from)
+}
+
+/// Like [`prepare_edits`], with an error that names its field.
+pub(super) fn prepare_with_details(
+    replica: &Replica,
+    edits: Edits,
+    options: WriteOptions,
+) -> RequestResult<Edits> {
     let visibility = options.visibility;
     let edits: Edits = edits
         .into_iter()
@@ -72,7 +81,7 @@ pub(super) fn prepare_edits(
             let is_hidden =
                 options.revert == RevertScope::Whole && !visibility.can_read(path.as_str());
             return Err(if is_hidden {
-                hidden_document_error()
+                hidden_document_error().into()
             } else {
                 validation_error(path, &violations)
             });
@@ -84,14 +93,14 @@ pub(super) fn prepare_edits(
             && !before.is_empty()
             && let Some(left) = referrers.get(path.as_str())
         {
-            return Err(still_referenced_error(path, left, visibility));
+            return Err(still_referenced_error(path, left, visibility).into());
         }
     }
     if options.revert != RevertScope::Whole {
         check_network(replica, &after, visibility)?;
         check_custom_schemas(replica, &edits, options.all_secret)?;
     }
-    secrets::encrypt_secrets(replica, edits, options)
+    Ok(secrets::encrypt_secrets(replica, edits, options)?)
 }
 
 /// Returns all documents that refer to `path`, directly or transitively.
@@ -194,7 +203,7 @@ pub(super) fn dangling_references(
 
 /// Validates edits against user-defined schemas, including schemas that the same write sets.
 /// Violations that a document already had are tolerated.
-fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> ApiResult<()> {
+fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> RequestResult<()> {
     let is_own = |path: &Path| !path.is_reserved() && settings::may_hold_schema(path.as_str());
     let own = || edits.iter().filter(|(path, _)| is_own(path));
     let Ok(field) = Field::named(settings::SCHEMA) else { return Ok(()) };
@@ -209,7 +218,9 @@ fn check_custom_schemas(replica: &Replica, edits: &Edits, is_secret: bool) -> Ap
                     "{path}: a schema cannot be secret, because the nodes \
                      validate documents with it"
                 );
-                return Err(ApiError::new(ErrorCode::BadRequest, message).hint("omit `--secret`"));
+                return Err(ApiError::new(ErrorCode::BadRequest, message)
+                    .hint("omit `--secret`")
+                    .into());
             }
             let violations = settings::schema_violations(schema);
             if !violations.is_empty() {
@@ -267,7 +278,7 @@ fn check_usable(
     path: &Path,
     before: &settings::Fields,
     now: &settings::Fields,
-) -> ApiResult<()> {
+) -> RequestResult<()> {
     let problems_of = |fields: &settings::Fields| {
         // The placeholders of a webhook need the names of its secrets, but not their values.
         let opened = fields
@@ -279,7 +290,7 @@ fn check_usable(
             .map(|map| Value::from_iter(map.keys().map(|name| (name, "-"))));
         let mut fields = fields.clone();
         fields.extend(names.as_ref().map(|names| ("secret", names)));
-        usability_problems(path.as_str(), &fields)
+        find_problems(path.as_str(), &fields)
     };
     let known = BTreeSet::from_iter(problems_of(before));
     let mut problems = problems_of(now);
@@ -380,7 +391,12 @@ pub(super) fn fields_after_edit(
     stays.chain(set).collect()
 }
 
-pub(super) fn validation_error(path: &Path, violations: &[impl ToString]) -> ApiError {
+/// Lists the violations in one error, which names the field of the first.
+pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
+    path: &Path,
+    violations: &[V],
+) -> RequestError {
+    let first: Option<FieldProblem> = violations.first().cloned().map(Into::into);
     let listed =
         violations.iter().take(LISTED_MAX).map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let more = match violations.len().saturating_sub(LISTED_MAX) {
@@ -391,7 +407,8 @@ pub(super) fn validation_error(path: &Path, violations: &[impl ToString]) -> Api
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
         None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
     };
-    ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint)
+    let error = ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint);
+    RequestError::new(error, first.and_then(|problem| problem.field))
 }
 
 fn still_referenced_error(

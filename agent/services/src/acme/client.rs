@@ -10,9 +10,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{AccountKey, AcmeError};
-use crate::egress::Session;
+use super::{AccountKey, AcmeError, OpenError};
 use crate::egress::http::retry_after;
+use crate::egress::{ConnectionError, Session};
 
 /// Timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,9 +70,24 @@ pub(super) struct AcmeResponse(pub(super) Response<Bytes>);
 impl Client {
     /// Creates a client by fetching the directory at `url`.
     pub async fn open(session: Session, url: &str, key: AccountKey) -> Result<Self, AcmeError> {
+        match Self::connect(session, url, key).await {
+            Ok(client) => Ok(client),
+            Err(OpenError::UnknownIssuer(error) | OpenError::Other(error)) => Err(error),
+        }
+    }
+
+    /// Like [`open`](Self::open), but distinguishes a server that is not trusted.
+    #[doc(hidden)]
+    pub async fn connect(session: Session, url: &str, key: AccountKey) -> Result<Self, OpenError> {
         let directory = Directory::default();
         let mut client = Self { directory, key, account: None, session, nonce: None };
-        client.directory = client.send_request("GET", url, None).await?.parse_json()?;
+        let response = client.exchange("GET", url, None).await;
+        let is_untrusted = matches!(response, Err(ConnectionError::UnknownIssuer(_)));
+        client.directory = match client.check_response(response) {
+            Ok(reply) => reply.parse_json().map_err(OpenError::Other)?,
+            Err(error) if is_untrusted => return Err(OpenError::UnknownIssuer(error)),
+            Err(error) => return Err(OpenError::Other(error)),
+        };
         Ok(client)
     }
 
@@ -109,6 +124,16 @@ impl Client {
         url: &str,
         body: Option<Value>,
     ) -> Result<AcmeResponse, AcmeError> {
+        let response = self.exchange(method, url, body).await;
+        self.check_response(response)
+    }
+
+    async fn exchange(
+        &mut self,
+        method: &str,
+        url: &str,
+        body: Option<Value>,
+    ) -> Result<Response<Bytes>, ConnectionError> {
         let media_type = |_| ("content-type".to_owned(), "application/jose+json".to_owned());
         let request = WebRequest {
             method: method.to_owned(),
@@ -118,10 +143,19 @@ impl Client {
             is_compressed: false,
             is_verified: true,
         };
-        let answer = timeout(RESPONSE_TIMEOUT, self.session.send(&request)).await;
-        let answer =
-            answer.unwrap_or_else(|_| Err(format!("it did not respond for {RESPONSE_TIMEOUT:?}")));
-        let reply = AcmeResponse(answer.map_err(AcmeError::Unanswered)?);
+        match timeout(RESPONSE_TIMEOUT, self.session.exchange(&request)).await {
+            Ok(response) => response,
+            Err(_) => Err(format!("it did not respond for {RESPONSE_TIMEOUT:?}").into()),
+        }
+    }
+
+    /// Keeps the nonce of a response, and turns a refusal into an error.
+    fn check_response(
+        &mut self,
+        response: Result<Response<Bytes>, ConnectionError>,
+    ) -> Result<AcmeResponse, AcmeError> {
+        let reply =
+            AcmeResponse(response.map_err(|error| AcmeError::Unanswered(error.to_string()))?);
         self.nonce = reply.header("replay-nonce").map(str::to_owned).or(self.nonce.take());
         let status = reply.0.status();
         let retry_after = reply.retry_after();

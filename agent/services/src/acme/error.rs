@@ -92,3 +92,14 @@ impl fmt::Display for Problem {
         self.subproblems.iter().take(4).try_for_each(|problem| write!(f, "; {problem}"))
     }
 }
+
+/// Why a CA's directory cannot be read. The released [`AcmeError`] cannot gain a variant.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// No trusted CA has issued the server's certificate.
+    #[error(transparent)]
+    UnknownIssuer(AcmeError),
+    /// Any other failure.
+    #[error(transparent)]
+    Other(AcmeError),
+}

@@ -1,6 +1,7 @@
 //! Checks a realm's URLs and filters with the parsers that later use them.
 
-use peerage_model::access::{RealmError, RealmOptions};
+use peerage_model::access::RealmOptions;
+use peerage_model::settings::FieldProblem;
 use url::Url;
 
 use super::ldap::Server;
@@ -9,7 +10,7 @@ use super::ldap::Server;
 ///
 /// # Errors
 /// The first problem. Its message begins with the option.
-pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), RealmError> {
+pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), FieldProblem> {
     for (name, value) in options.to_map() {
         let text = value.as_str().unwrap_or_default();
         let problem = match name.as_str() {
@@ -39,7 +40,7 @@ pub fn check_realm_syntax(options: &RealmOptions) -> Result<(), RealmError> {
             }
             _ => continue,
         };
-        return Err(RealmError(problem));
+        return Err(FieldProblem::at(&name, problem));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use peerage_api::certs::{
     RolloverAccount, UpdateAccount,
 };
 use peerage_api::text::url_encoded;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError};
 use peerage_model::certs::open_directories;
 use serde::Deserialize;
 
@@ -75,7 +75,7 @@ pub(super) async fn add_account(view: View, Form(submitted): Form<AcmeAccountFor
         eab_hmac_key: given(&submitted.eab_hmac_key),
         ca: given(&submitted.ca),
     };
-    match view.call(request).await {
+    match view.submit(request).await {
         Ok(_) => Redirect::to(ACCOUNTS).into_response(),
         Err(error) if error.code == ErrorCode::NeedsForce => {
             render_account_form(&view, &submitted, Some(&error.message), None)
@@ -249,22 +249,19 @@ fn render_account_form(
     view: &View,
     submitted: &AcmeAccountForm,
     terms: Option<&str>,
-    rejection: Option<&ApiError>,
+    rejection: Option<&RequestError>,
 ) -> Response {
     let labels = &view.messages().certs;
     let directory = if submitted.directory == CUSTOM { "custom" } else { "directory" };
-    let keywords = [
-        ("contact", "contact"),
-        ("binding", "eab_kid"),
-        ("CA", directory),
+    let inputs = [
         ("name", "name"),
-        ("account", "name"),
+        ("contact", "contact"),
+        ("directory", directory),
+        ("eab_kid", "eab_kid"),
+        ("eab-kid", "eab_kid"),
+        ("ca", "ca"),
     ];
-    let located = rejection.map(|error| match error.message.starts_with("https://") {
-        true if error.message.contains("trust") => FieldError::at("ca", error),
-        true => FieldError::at(directory, error),
-        false => FieldError::locate(error, &keywords),
-    });
+    let located = rejection.map(|error| FieldError::locate(error, &inputs));
     let error = located.as_ref();
     let is_open = !submitted.eab_kid.is_empty()
         || !submitted.ca.is_empty()
@@ -313,7 +310,10 @@ fn render_account_form(
             div.foot { button.btn.primary { (labels.add_account) } a.btn href=(ACCOUNTS) { (view.messages().shell.cancel) } }
         }
     };
-    with_error_status(rejection, render_form_page(view, labels.add_account, None, &form))
+    with_error_status(
+        rejection.map(|rejection| &rejection.error),
+        render_form_page(view, labels.add_account, None, &form),
+    )
 }
 
 fn directory_title(name: &str) -> &str {

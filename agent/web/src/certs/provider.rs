@@ -6,7 +6,7 @@ use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::certs::{AcmePlugin, ListPlugins, SetPlugin};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult};
 use peerage_model::certs::{DnsProvider, ProviderVariable};
 use peerage_model::settings::{TYPE, is_provider_variable};
 use serde_json::json;
@@ -76,30 +76,36 @@ fn unknown_provider(view: &View) -> Response {
 }
 
 impl ProviderForm {
-    async fn save(&self, view: &View) -> Result<(), ApiError> {
-        let checked = self.provider.check_data(&self.data);
-        checked.map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
+    async fn save(&self, view: &View) -> RequestResult<()> {
+        if let Err(error) = self.provider.check_data(&self.data) {
+            let rejection = ApiError::new(ErrorCode::BadRequest, error.to_string());
+            return Err(rejection.at(error.variable()));
+        }
         let mut fields = BTreeMap::from([("data".to_owned(), json!(self.data))]);
         if self.is_new {
             if find_plugin(view, &self.name).await.is_some() {
                 let message = format!("the name {} is taken", self.name);
-                return Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name"));
+                return Err(ApiError::new(ErrorCode::Refused, message)
+                    .hint("choose another name")
+                    .at("name"));
             }
             fields.insert(TYPE.to_owned(), self.provider.name().into());
         }
-        view.call(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() }).await.map(drop)
+        view.submit(SetPlugin { name: self.name.clone(), fields, unset: Vec::new() })
+            .await
+            .map(drop)
     }
 
-    fn render(&self, view: &View, rejection: Option<&ApiError>) -> Response {
+    fn render(&self, view: &View, rejection: Option<&RequestError>) -> Response {
         let labels = &view.messages().certs;
-        let keywords = Vec::from_iter(
+        let field_inputs = Vec::from_iter(
             self.provider
                 .variables()
                 .iter()
                 .map(|variable| (variable.name, variable.name))
                 .chain([("name", "name")]),
         );
-        let located = rejection.map(|error| FieldError::locate(error, &keywords));
+        let located = rejection.map(|error| FieldError::locate(error, &field_inputs));
         let error = located.as_ref();
         // The first variable is the usual credential, even where there is an alternative to it.
         let (usual, rare): (Vec<_>, Vec<_>) = self
@@ -130,7 +136,7 @@ impl ProviderForm {
             }
         };
         with_error_status(
-            rejection,
+            rejection.map(|rejection| &rejection.error),
             render_form_page(
                 view,
                 if self.is_new { labels.add_plugin } else { &self.name },

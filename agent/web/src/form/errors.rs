@@ -1,9 +1,9 @@
 //! Validates a draft, and attributes each error to a field.
 
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode};
-use peerage_model::settings::{self, Kind, Violation, ViolationKind, Widget};
-use peerage_model::validation::usability_problems;
+use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
+use peerage_model::validation::find_problems;
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};
@@ -77,15 +77,15 @@ impl FormErrors {
         }
         // The server checks documents with stored secrets, because only it can read their names.
         if errors.is_empty() && draft.is_new {
-            for problem in usability_problems(&draft.path(), &after) {
-                errors.add_api_error(draft, ApiError::new(ErrorCode::BadRequest, problem));
+            for problem in find_problems(&draft.path(), &after) {
+                errors.add_api_error(draft, problem.into());
             }
         }
         errors
     }
 
     /// Returns the errors for a write that the API rejected.
-    pub(crate) fn rejected(draft: &Draft, error: ApiError) -> Self {
+    pub(crate) fn rejected(draft: &Draft, error: RequestError) -> Self {
         let mut errors = Self::default();
         errors.add_api_error(draft, error);
         errors
@@ -111,24 +111,23 @@ impl FormErrors {
         self.fields.push(FieldError { name: name.to_owned(), text: ErrorText::Localized(text) });
     }
 
-    fn add_api_error(&mut self, draft: &Draft, error: ApiError) {
-        let message =
-            error.message.strip_prefix(&format!("{}: ", draft.path())).unwrap_or(&error.message);
-        let names = Vec::from_iter(draft.rules().into_iter().map(|rule| (rule.name, rule.name)));
-        let about_id = [("name", ID), ("ID", ID)]
-            .into_iter()
-            .filter(|_| draft.is_new && draft.section.id.is_some());
-        let field = field_named_in(
-            &ApiError::new(error.code, message),
-            &Vec::from_iter(names.into_iter().chain(about_id)),
-        );
-        match field {
-            Some(name) => self.fields.push(FieldError {
-                name: name.to_owned(),
-                text: ErrorText::Message(message.to_owned()),
-            }),
-            None => self.general = Some(error),
-        }
+    fn add_api_error(&mut self, draft: &Draft, rejection: RequestError) {
+        let has_id_input = draft.is_new && draft.section.id.is_some();
+        let name = match rejection.field.as_deref() {
+            Some(field) if draft.rules().into_iter().any(|rule| rule.name == field) => field,
+            Some("name") if has_id_input => ID,
+            _ => {
+                self.general = Some(rejection.error);
+                return;
+            }
+        };
+        // The form already shows the path.
+        let prefix = format!("{}: ", draft.path());
+        let message = rejection.message.strip_prefix(&prefix).unwrap_or(&rejection.message);
+        self.fields.push(FieldError {
+            name: name.to_owned(),
+            text: ErrorText::Message(message.to_owned()),
+        });
     }
 
     fn add_violation(&mut self, view: &View, draft: &Draft, violation: &Violation) {
@@ -139,10 +138,7 @@ impl FormErrors {
             (Some(rule), _) => (name.as_str(), rule.kind),
             (None, Some(form)) if name.is_empty() => (ID, Kind::Text(form)),
             (None, _) => {
-                return self.add_api_error(
-                    draft,
-                    ApiError::new(ErrorCode::BadRequest, violation.to_string()),
-                );
+                return self.add_api_error(draft, FieldProblem::from(violation.clone()).into());
             }
         };
         let mut item = kind;
@@ -171,20 +167,4 @@ impl FormErrors {
             }),
         }
     }
-}
-
-/// Returns the field that an API error is about. `keywords` maps words to fields, and the first such
-/// word in the message decides. API errors carry only text.
-pub(crate) fn field_named_in<'f>(
-    error: &ApiError,
-    keywords: &[(&str, &'f str)],
-) -> Option<&'f str> {
-    let is_about_input =
-        matches!(error.code, ErrorCode::BadRequest | ErrorCode::Refused | ErrorCode::NotFound);
-    let unquoted = error.message.split(['"', '`']).step_by(2).filter(|_| is_about_input);
-    let mut words =
-        unquoted.flat_map(|part| part.split(|c: char| !c.is_alphanumeric() && !"-_/".contains(c)));
-    words
-        .find_map(|word| keywords.iter().find(|(keyword, _)| *keyword == word))
-        .map(|(_, field)| *field)
 }

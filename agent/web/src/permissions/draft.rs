@@ -4,8 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use maud::{Markup, html};
-use peerage_api::{ApiError, ErrorCode, Span};
-use peerage_server::api::ApiResult;
+use peerage_api::{ApiError, ErrorCode, RequestError, RequestResult, Span};
 use serde::Deserialize;
 
 use super::return_to::PermissionsPage;
@@ -47,8 +46,8 @@ impl SubmittedFields {
     }
 
     /// Parses a field as a duration. Returns `None` if it is empty.
-    pub(super) fn parse_duration_field(&self, name: &str) -> ApiResult<Option<Span>> {
-        let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}"));
+    pub(super) fn parse_duration_field(&self, name: &str) -> RequestResult<Option<Span>> {
+        let wrong = |error| ApiError::new(ErrorCode::BadRequest, format!("{error}")).at(name);
         self.non_empty_value(name).map(|text| text.parse().map_err(wrong)).transpose()
     }
 
@@ -69,59 +68,34 @@ pub(super) struct RejectedForm {
     pub(super) form_name: String,
     pub(super) submitted: SubmittedFields,
     pub(super) error: ApiError,
+    /// The field of the request that the error is about.
+    field: Option<String>,
     /// Whether a form on the page has already rendered the error.
     is_shown: AtomicBool,
 }
 
 impl RejectedForm {
-    pub(super) fn new(form_name: String, submitted: SubmittedFields, error: ApiError) -> Self {
-        Self { form_name, submitted, error, is_shown: AtomicBool::new(false) }
+    pub(super) fn new(
+        form_name: String,
+        submitted: SubmittedFields,
+        rejection: RequestError,
+    ) -> Self {
+        let RequestError { error, field, .. } = rejection;
+        Self { form_name, submitted, error, field, is_shown: AtomicBool::new(false) }
     }
 
-    /// Returns the error with the field that it is about.
+    /// Returns the error with the input that it is about.
     fn field_error(&self) -> FieldError<'_> {
-        let keywords: &[_] = match &*self.form_name {
-            "user" | "password" => &[
-                ("current", "current"),
-                ("passwords", "repeated"),
-                ("password", "password"),
-                ("name", "name"),
-                ("user", "name"),
-            ],
-            "grant" => &[
-                ("path", "path"),
-                ("node", "path"),
-                ("role", "role"),
-                ("duration", "until"),
-                ("user", "to"),
-                ("group", "to"),
-            ],
-            "token" => &[
-                ("password", "current"),
-                ("scope", "scope"),
-                ("duration", "until"),
-                ("name", "name"),
-                ("user", "user"),
-                ("token", "name"),
-            ],
-            "set-user" => &[
-                ("mail", "mail"),
-                ("duration", "expires"),
-                ("comment", "comment"),
-                ("name", "name"),
-                ("user", "name"),
-            ],
-            "group" | "set-group" | "role" | "set-role" => {
-                &[("comment", "comment"), ("name", "name"), ("group", "name"), ("role", "name")]
-            }
-            _ => &[],
+        let input = match self.field.as_deref() {
+            Some("scopes") => "scope",
+            Some(field) => field,
+            None => return FieldError::general(&self.error),
         };
-        // Only a field that the form has can show the error.
-        let keywords = keywords
-            .iter()
-            .copied()
-            .filter(|(_, field)| self.submitted.all_values(field).next().is_some());
-        FieldError::locate(&self.error, &Vec::from_iter(keywords))
+        // Only an input that the form has can show the error.
+        if self.submitted.all_values(input).next().is_none() {
+            return FieldError::general(&self.error);
+        }
+        FieldError::at(input, &self.error)
     }
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn handle_permissions_form(
                 &action,
                 submitted.field_value("id"),
                 &return_page,
-                Some(&error),
+                Some(&error.error),
             )
             .await
         }

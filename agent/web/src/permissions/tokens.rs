@@ -3,9 +3,9 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::RequestResult;
 use peerage_api::access::{CreateToken, Token};
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::ApiResult;
 
 use super::choices::USERS;
 use super::confirm::AccessConfirmation;
@@ -132,7 +132,10 @@ fn needs_password(view: &View, user: Option<&str>) -> bool {
 }
 
 /// Creates a token and returns its secret.
-pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> ApiResult<String> {
+pub(super) async fn create_token(
+    view: &View,
+    submitted: &SubmittedFields,
+) -> RequestResult<String> {
     let user = submitted.non_empty_value("user").unwrap_or_default();
     let request = CreateToken {
         name: submitted.non_empty_value("name").unwrap_or_default(),
@@ -142,7 +145,7 @@ pub(super) async fn create_token(view: &View, submitted: &SubmittedFields) -> Ap
         current: Some(submitted.field_value("current").to_owned())
             .filter(|current| !current.is_empty()),
     };
-    Ok(view.call(request).await?.token)
+    Ok(view.submit(request).await?.token)
 }
 
 /// Renders the page that shows a new token. It cannot be displayed again.

@@ -56,8 +56,8 @@ pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
 pub use privilege_set::PrivilegeSet;
 pub use realm::{
     BoundSecret, MappingRule, ProviderGroups, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm,
-    RealmError, RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState,
-    Realms, SyncRecord, realm_name,
+    RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState, Realms,
+    SyncRecord, realm_name,
 };
 pub use realm_users::{Identity, ProvisionError, REALM_USERS_MAX, RealmUsers};
 pub use record::{AuditStamp, Subject};

@@ -5,6 +5,7 @@ use std::fmt;
 
 use super::documents::{Document, Documents, Kind, Parsed, SECTION, parse};
 use super::plan::LinkName;
+use crate::field_problem::FieldProblem;
 
 /// A reason why a document cannot take effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +16,8 @@ pub struct Conflict {
     pub other: Option<String>,
     /// What is wrong. If there is another document, that is the subject of this text.
     pub reason: String,
+    /// The field of `document` to correct, if it is a single one.
+    pub field: Option<String>,
 }
 
 impl fmt::Display for Conflict {
@@ -36,12 +39,15 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
     let mut claims: BTreeMap<String, Vec<(&str, &Document)>> = BTreeMap::new();
     let mut subnets = Vec::new();
     for (id, document) in all {
-        let checked =
-            document.as_ref().map_err(String::clone).and_then(|document| check(id, document, all));
-        found.extend(checked.err().map(|reason| Conflict {
+        let checked = document
+            .as_ref()
+            .map_err(FieldProblem::general)
+            .and_then(|document| check(id, document, all));
+        found.extend(checked.err().map(|problem| Conflict {
             document: (*id).to_owned(),
             other: None,
-            reason,
+            reason: problem.message,
+            field: problem.field,
         }));
         let Ok(document) = document else { continue };
         for claim in exclusive_claims(id, document, all) {
@@ -51,19 +57,21 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
             subnets.push((subnet.cidr.0, *id, document));
         }
     }
-    let mut report = |one: (&str, &Document), other: (&str, &Document), reason: &str| {
+    let mut report = |one: (&str, &Document), other: (&str, &Document), problem: &FieldProblem| {
         if share_a_node(one.1, other.1, all) {
             found.extend([(one.0, other.0), (other.0, one.0)].map(|(document, other)| Conflict {
                 document: document.to_owned(),
                 other: Some(other.to_owned()),
-                reason: reason.to_owned(),
+                reason: problem.message.clone(),
+                field: problem.field.clone(),
             }));
         }
     };
     for (claim, claimants) in &claims {
         for (at, one) in claimants.iter().enumerate() {
             for other in claimants[at + 1..].iter().filter(|other| other.0 != one.0) {
-                report(*one, *other, &format!("also uses {claim}: choose another, or other nodes"));
+                let reason = format!("also uses {claim}: choose another, or other nodes");
+                report(*one, *other, &FieldProblem::general(reason));
             }
         }
     }
@@ -72,54 +80,69 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
     for (at, (cidr, id, document)) in subnets.iter().enumerate() {
         for other in subnets[at + 1..].iter().take_while(|other| cidr.contains(&other.0)) {
             let reason = "has an overlapping subnet: choose another cidr, or other nodes";
-            report((id, document), (other.1, other.2), reason);
+            report((id, document), (other.1, other.2), &FieldProblem::at("cidr", reason));
         }
     }
     found
 }
 
-fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), String> {
+fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldProblem> {
     let name = document.device_name(id).map(|name| LinkName::try_from(name.to_owned()));
     let name = name.transpose().map_err(|why| match document.interface() {
-        Some(_) => format!("{why}; `iface` sets the name"),
-        None => format!("{why}; a vnet's bridge has the name of the vnet"),
+        Some(_) => FieldProblem::at("iface", format!("{why}; `iface` sets the name")),
+        None => {
+            FieldProblem::at("name", format!("{why}; a vnet's bridge has the name of the vnet"))
+        }
     })?;
     if name.is_some_and(|name| document.ports().contains(&name)) {
-        return Err("a device cannot be its own port".to_owned());
+        return Err(FieldProblem::general("a device cannot be its own port"));
     }
     if let Some(interface) = document.interface() {
         if interface.cidr.or(interface.cidr6).is_some() && document.single_node().is_none() {
-            return Err("it has an IP address, so `nodes` must list exactly one node".to_owned());
+            return Err(FieldProblem::at(
+                "nodes",
+                "it has an IP address, so `nodes` must list exactly one node",
+            ));
         }
-        for (gateway, cidr) in
-            [(interface.gateway, interface.cidr), (interface.gateway6, interface.cidr6)]
-        {
+        for (field, gateway, cidr) in [
+            ("gateway", interface.gateway, interface.cidr),
+            ("gateway6", interface.gateway6, interface.cidr6),
+        ] {
             let Some(gateway) = gateway else { continue };
             let is_link_local =
                 matches!(gateway, std::net::IpAddr::V6(ip) if ip.is_unicast_link_local());
             if !is_link_local && !cidr.is_some_and(|cidr| cidr.0.contains(&gateway)) {
-                return Err(format!("the gateway {gateway} is outside the network of its address"));
+                return Err(FieldProblem::at(
+                    field,
+                    format!("the gateway {gateway} is outside the network of its address"),
+                ));
             }
         }
     }
     match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
         (Kind::Bond { primary: Some(primary), slaves, .. }, _) if !slaves.contains(primary) => {
-            Err(format!("bond-primary {primary} is not one of its slaves"))
+            Err(FieldProblem::at(
+                "bond-primary",
+                format!("bond-primary {primary} is not one of its slaves"),
+            ))
         }
         (Kind::Bond { primary: Some(_), bond_mode, .. }, _)
             if !["active-backup", "balance-tlb", "balance-alb"].contains(&&*bond_mode.0) =>
         {
-            Err(format!(
-                "the mode {bond_mode} has no primary: unset bond-primary, or use active-backup"
+            Err(FieldProblem::at(
+                "bond-primary",
+                format!(
+                    "the mode {bond_mode} has no primary: unset bond-primary, or use active-backup"
+                ),
             ))
         }
         (Kind::Vnet(vnet), Some(Kind::Vlan { .. } | Kind::Vxlan { .. })) if vnet.tag.is_none() => {
-            Err("tag is missing: a vnet in a vlan or vxlan zone needs one".to_owned())
+            Err(FieldProblem::at("tag", "tag is missing: a vnet in a vlan or vxlan zone needs one"))
         }
         (Kind::Vnet(vnet), Some(Kind::Vlan { .. } | Kind::Qinq { .. }))
             if vnet.tag > Some(4094) =>
         {
-            Err("tag must be a VLAN from 1 to 4094 in a vlan or qinq zone".to_owned())
+            Err(FieldProblem::at("tag", "tag must be a VLAN from 1 to 4094 in a vlan or qinq zone"))
         }
         _ => Ok(()),
     }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::escape::Syntax;
 use super::{Notification, Severity};
+use crate::field_problem::FieldProblem;
 
 /// Maximum combined size of a webhook's URL, headers and body after template expansion, in bytes.
 const EXPANDED_BYTES_MAX: usize = 256 * 1024;
@@ -158,7 +159,10 @@ impl Webhook {
 
     /// Checks that each placeholder can be expanded. Those of secrets are checked only if
     /// `are_secrets_known`.
-    pub(crate) fn check_placeholders(mut self, are_secrets_known: bool) -> Result<(), String> {
+    pub(crate) fn check_placeholders(
+        mut self,
+        are_secrets_known: bool,
+    ) -> Result<(), FieldProblem> {
         let templates =
             [("url", &self.url)].into_iter().chain(self.body.iter().map(|body| ("body", body)));
         let templates = templates.chain(self.header.values().map(|value| ("header", value)));
@@ -173,7 +177,7 @@ impl Webhook {
         let mut budget = EXPANDED_BYTES_MAX;
         for (field, text) in templates {
             self.expand_template(&text, Syntax::Plain, &values, &mut budget)
-                .map_err(|why| format!("{field}: {why}"))?;
+                .map_err(|why| FieldProblem::at(field, format!("{field}: {why}")))?;
         }
         Ok(())
     }

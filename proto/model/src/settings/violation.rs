@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::field_problem::FieldProblem;
+
 /// A violation of a document's schema.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
@@ -128,6 +130,15 @@ pub(super) fn format_value(value: &serde_json::Value) -> String {
     match text.char_indices().nth(CHARS_MAX) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text,
+    }
+}
+
+impl From<Violation> for FieldProblem {
+    fn from(violation: Violation) -> Self {
+        match violation.place.split(['.', '[']).next() {
+            None | Some("") => Self::general(violation.to_string()),
+            Some(field) => Self::at(field, violation.to_string()),
+        }
     }
 }
 

@@ -113,7 +113,8 @@ fn map_realm(
         report.skip(item, "peerage has no realms of this type");
         return None;
     };
-    let realm = realm_name(&section.id).inspect_err(|error| report.skip(item, &error.0)).ok()?;
+    let realm =
+        realm_name(&section.id).inspect_err(|error| report.skip(item, &error.message)).ok()?;
     let mut options =
         if kind.is_directory() { map_directory(section, kind) } else { map_openid(section) };
     (options.enabled, options.comment) = (
@@ -121,7 +122,7 @@ fn map_realm(
         value(section, "comment")
             .map(|comment| decode_percent(&comment).replace(char::is_control, " ")),
     );
-    options.validate(kind).inspect_err(|error| report.skip(item, &error.0)).ok()?;
+    options.validate(kind).inspect_err(|error| report.skip(item, &error.message)).ok()?;
     let mut secret = value(section, "client-key");
     for folder in ["realm", "ldap"] {
         if options.bind_dn.is_some() && secret.is_none() {

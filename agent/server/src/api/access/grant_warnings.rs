@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use peerage_api::Detailed;
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
 use peerage_api::guests::{Guest, ListGuests};
+use peerage_api::{Detailed, RequestResult};
 use peerage_crdt::Replica;
 use peerage_model::access::{Caller, KnownObjects, unmatched_path_warning};
 use peerage_model::guests::Engine;
 
-use crate::api::{Agent, ApiResult, List, Serve, VisibilityFilter};
+use crate::api::{Agent, ApiResult, Handle, List, Serve, VisibilityFilter};
 
 /// The objects that a caller may see.
 struct VisibleObjects {
@@ -30,13 +30,13 @@ impl Serve<Detailed<ListGrants>> for Agent {
     }
 }
 
-impl Serve<Detailed<AddGrant>> for Agent {
-    async fn serve(
+impl Handle<Detailed<AddGrant>> for Agent {
+    async fn handle(
         &self,
         caller: &Caller,
         Detailed(request): Detailed<AddGrant>,
-    ) -> ApiResult<CheckedGrant> {
-        let grant = self.serve(caller, request).await?;
+    ) -> RequestResult<CheckedGrant> {
+        let grant = self.handle(caller, request).await?;
         Ok(self.objects_for(caller, std::slice::from_ref(&grant)).await.check(grant))
     }
 }

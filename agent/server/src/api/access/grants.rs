@@ -1,7 +1,7 @@
 //! Handlers that add, list and remove grants.
 
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
@@ -14,7 +14,7 @@ use super::write::{
 };
 use crate::api::failure::resolve_error_to_api;
 use crate::api::settings::parse_trial_duration;
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 /// Prefix of the IDs of default grants.
 const DEFAULT_ID_PREFIX: &str = "default:";
@@ -97,30 +97,34 @@ fn parse_grantee(text: &str, access: &Access, roster: &Roster) -> ApiResult<Gran
     }
 }
 
-impl Serve<AddGrant> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddGrant) -> ApiResult<api::Grant> {
-        check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)?;
+impl Handle<AddGrant> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddGrant) -> RequestResult<api::Grant> {
+        check_length("the reason", request.reason.as_deref(), REASON_CHARS_MAX)
+            .at_field("reason")?;
         if request.until.is_some_and(|span| span.duration().is_zero()) {
             let message = "this permission would expire immediately";
             return Err(ApiError::new(ErrorCode::BadRequest, message)
-                .hint("choose a later expiry, or none for a permanent permission"));
+                .hint("choose a later expiry, or none for a permanent permission")
+                .at("until"));
         }
         let id = GrantId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGrant { to, role, path, propagate, until, reason, forbid } = request;
             let access = tx.access;
             let roster = &tx.policy.roster;
-            let place = access
-                .parse_resource_path(&path, roster)
-                .map_err(|error| ApiError::new(ErrorCode::BadRequest, error.to_string()))?;
-            let role = access.role_named(&role).ok_or_else(|| not_found_error("role", &role))?;
+            let place = access.parse_resource_path(&path, roster).map_err(|error| {
+                ApiError::new(ErrorCode::BadRequest, error.to_string()).at("path")
+            })?;
+            let role = access
+                .role_named(&role)
+                .ok_or_else(|| not_found_error("role", &role).at("role"))?;
             let grant = Grant {
                 id: Some(id),
                 propagate,
                 forbid,
                 until_ms: until.and_then(|span| expiry_ms(span, tx.audit_stamp.at_ms)),
                 reason: reason.filter(|reason| !reason.is_empty()),
-                ..Grant::new(parse_grantee(&to, access, roster)?, role, place)
+                ..Grant::new(parse_grantee(&to, access, roster).at_field("to")?, role, place)
             };
             let is_same = |other: &&Grant| {
                 let parts =
@@ -131,7 +135,9 @@ impl Serve<AddGrant> for Agent {
             };
             if let Some(id) = access.grants().find(is_same).and_then(|same| same.id) {
                 let message = format!("the permission {} already grants this", id.short());
-                return Err(ApiError::new(ErrorCode::Refused, message).hint("no change is needed"));
+                return Err(ApiError::new(ErrorCode::Refused, message)
+                    .hint("no change is needed")
+                    .into());
             }
             let definition = match role.resolve() {
                 Role::BuiltIn(role) => role.record_edit(tx.audit_stamp),
@@ -146,7 +152,7 @@ impl Serve<AddGrant> for Agent {
         let grant = policy.access.grant_named(&id.to_string());
         grant
             .map(|grant| grant_to_api(grant, &policy))
-            .ok_or_else(|| not_found_error("grant", &id.short()))
+            .ok_or_else(|| not_found_error("grant", &id.short()).into())
     }
 }
 
@@ -167,9 +173,9 @@ impl Serve<RemoveGrant> for Agent {
             if let Some(rank) = request.id.strip_prefix(DEFAULT_ID_PREFIX) {
                 if until_ms.is_some() {
                     let message = "a default permission cannot be suspended temporarily";
-                    return Err(ApiError::new(ErrorCode::BadRequest, message).hint(
-                        "remove it permanently, or add the permission that replaces it first",
-                    ));
+                    return Err(ApiError::new(ErrorCode::BadRequest, message)
+                        .hint("remove it permanently, or add the permission that replaces it first")
+                        .into());
                 }
                 let mut defaults = tx.access.defaults_of(policy.me);
                 let is_it = |grant: &&Grant| matches!(grant.to, Grantee::Local(one, _) if one.as_str() == rank);

@@ -4,7 +4,7 @@ use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_model::access::{
     Access, AccountUpdate, BuiltInRole, COMMENT_CHARS_MAX, Caller, CustomRole, Group, NESTING_MAX,
     Policy, Privilege, PrivilegeSet, Role, Subject,
@@ -17,7 +17,7 @@ use super::write::{
     AccessTxContext, check_length, check_no_deny_rules, commit_access_edits, not_found_error,
     removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 impl Serve<ListGroups> for Agent {
     async fn serve(&self, _: &Caller, _: ListGroups) -> ApiResult<List<api::Group>> {
@@ -50,27 +50,29 @@ fn updated_group_to_api((id, policy): (GroupId, Policy)) -> ApiResult<api::Group
         .ok_or_else(|| not_found_error("group", &id.short()))
 }
 
-impl Serve<AddGroup> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddGroup) -> ApiResult<api::Group> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+impl Handle<AddGroup> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddGroup) -> RequestResult<api::Group> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
         let id = GroupId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddGroup { name, comment, groups: into } = request;
             let taken = tx.access.groups().map(|group| group.name.shown.as_str());
-            let name = Some(validate_new_name(&name, "group", taken)?);
+            let name = Some(validate_new_name(&name, "group", taken).at_field("name")?);
             let enters = resolve_groups(tx.access, &into)?;
             let update = AccountUpdate { name, comment, enters, ..AccountUpdate::default() };
             let edits = vec![(Subject::Group(id).path(), update.create_edit(tx.audit_stamp))];
             check_nesting(tx, id, &edits)?;
             Ok((id, edits))
         };
-        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 
-impl Serve<SetGroup> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetGroup) -> ApiResult<api::Group> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+impl Handle<SetGroup> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetGroup) -> RequestResult<api::Group> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
         let decide = |tx: &AccessTxContext<'_>, request| {
             let SetGroup { group, name, comment, join, quit } = request;
             let group =
@@ -78,7 +80,10 @@ impl Serve<SetGroup> for Agent {
             let id = group.id;
             let others = tx.access.groups().filter(|other| other.id != id);
             let others = others.map(|other| other.name.shown.as_str());
-            let name = name.map(|name| validate_new_name(&name, "group", others)).transpose()?;
+            let name = name
+                .map(|name| validate_new_name(&name, "group", others))
+                .transpose()
+                .at_field("name")?;
             let enters = resolve_groups(tx.access, &join)?;
             let quits = resolve_groups_to_leave(tx.access, &group.groups, &quit)?;
             let enters_any = !enters.is_empty();
@@ -90,7 +95,7 @@ impl Serve<SetGroup> for Agent {
             }
             Ok((id, edits))
         };
-        updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_group_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 
@@ -182,19 +187,21 @@ fn role_names<'a>(
     built_in.map(|role| -> &'a str { role.name() }).chain(own)
 }
 
-impl Serve<AddRole> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddRole) -> ApiResult<api::Role> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+impl Handle<AddRole> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddRole) -> RequestResult<api::Role> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
         let id = RoleId(rand::random());
         let privileges = parse_privileges(&request.rights)?;
         let decide = move |tx: &AccessTxContext<'_>, AddRole { name, comment, .. }| {
-            let name = validate_new_name(&name, "role", role_names(tx.access, None))?;
+            let name =
+                validate_new_name(&name, "role", role_names(tx.access, None)).at_field("name")?;
             let edit =
                 CustomRole::update_edit(None, Some(&name), comment.as_deref(), Some(privileges));
             let edit = tx.audit_stamp.stamp_creation(edit);
             Ok((id, vec![(Subject::Role(id).path(), edit)]))
         };
-        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 
@@ -217,14 +224,18 @@ fn find_custom_role<'a>(access: &'a Access, name: &str) -> ApiResult<&'a CustomR
     }
 }
 
-impl Serve<SetRole> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetRole) -> ApiResult<api::Role> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
+impl Handle<SetRole> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetRole) -> RequestResult<api::Role> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
         let privileges = request.rights.as_deref().map(parse_privileges).transpose()?;
         let decide = move |tx: &AccessTxContext<'_>, SetRole { role, name, comment, .. }| {
             let role = find_custom_role(tx.access, &role)?;
             let taken = role_names(tx.access, Some(role.id));
-            let name = name.map(|name| validate_new_name(&name, "role", taken)).transpose()?;
+            let name = name
+                .map(|name| validate_new_name(&name, "role", taken))
+                .transpose()
+                .at_field("name")?;
             if privileges.is_some_and(|privileges| {
                 role.maybe.members().any(|privilege| !privileges.contains(privilege))
             }) {
@@ -238,7 +249,7 @@ impl Serve<SetRole> for Agent {
             );
             Ok((role.id, vec![(Subject::Role(role.id).path(), edit)]))
         };
-        updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_role_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 

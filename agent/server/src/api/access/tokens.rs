@@ -1,7 +1,7 @@
 //! Handlers that create, list and revoke API tokens.
 
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult, Span};
 use peerage_cluster::roster::Roster;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Access, ApiToken, Caller, Policy, SCOPES_MAX, Scope, Subject, Token};
@@ -10,7 +10,7 @@ use peerage_types::id::TokenId;
 use super::write::{
     AccessTxContext, commit_access_edits, expiry_ms, find_user, not_found_error, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 /// Default lifetime of a token, in seconds.
 const DEFAULT_TTL_S: u64 = 90 * 24 * 3600;
@@ -62,11 +62,15 @@ fn parse_scope(text: &str, access: &Access, roster: &Roster) -> ApiResult<Scope>
     Ok(Scope::Role(role, place))
 }
 
-impl Serve<CreateToken> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: CreateToken) -> ApiResult<CreatedToken> {
+impl Handle<CreateToken> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        mut request: CreateToken,
+    ) -> RequestResult<CreatedToken> {
         if request.scopes.len() > SCOPES_MAX {
             let message = format!("a token can have at most {SCOPES_MAX} scopes");
-            return Err(ApiError::new(ErrorCode::BadRequest, message));
+            return Err(ApiError::new(ErrorCode::BadRequest, message).at("scopes"));
         }
         self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let token = ApiToken::new(TokenId(rand::random()), rand::random());
@@ -78,13 +82,14 @@ impl Serve<CreateToken> for Agent {
             let roster = &tx.policy.roster;
             let user = find_user(access, &user)?.id;
             let taken = access.tokens().map(|token| token.name.shown.as_str());
-            let name = validate_new_name(&name, "token", taken)?;
+            let name = validate_new_name(&name, "token", taken).at_field("name")?;
             let scopes: Vec<Scope> = match scopes.is_empty() {
                 true => vec![Scope::Read],
                 false => scopes
                     .iter()
                     .map(|text| parse_scope(text, access, roster))
-                    .collect::<ApiResult<_>>()?,
+                    .collect::<ApiResult<_>>()
+                    .at_field("scopes")?,
             };
             let expires_ms = expiry_ms(
                 ttl.unwrap_or_else(|| Span::seconds(DEFAULT_TTL_S)),

@@ -6,7 +6,7 @@ use peerage_api::access::{
     self as api, AddUser, CanUser, ChangePassword, Gone, ListUsers, PasswordChanged, RemoveUser,
     SetPassword, SetUser, SignOut, SignedOut, Verdict,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_crdt::{Edit, Path};
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{
@@ -21,7 +21,7 @@ use super::write::{
     AccessTxContext, bad_name_error, check_length, commit_access_edits, expiry_ms, find_user,
     not_found_error, removal_edits, resolve_groups, resolve_groups_to_leave, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 impl Serve<ListUsers> for Agent {
     async fn serve(&self, _: &Caller, _: ListUsers) -> ApiResult<List<api::User>> {
@@ -74,21 +74,24 @@ fn taken_user_names(access: &Access, excluded: Option<UserId>) -> impl Iterator<
 
 impl Agent {
     /// Checks the strength of a new password and hashes it.
-    async fn hash_new_password(&self, password: String, user: &str) -> ApiResult<String> {
+    async fn hash_new_password(&self, password: String, user: &str) -> RequestResult<String> {
         let policy = self.sign_in.rights().policy();
         let names = [user, &policy.roster.datacenter_name, &policy.roster.name_of(&policy.me)];
-        check_password(&password, &names)
-            .map_err(|weak| ApiError::new(ErrorCode::BadRequest, weak.to_string()))?;
+        check_password(&password, &names).map_err(|weak| {
+            ApiError::new(ErrorCode::BadRequest, weak.to_string()).at("password")
+        })?;
         let hashed = self.sign_in.hash(password).await;
-        hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()))
+        hashed.map_err(|crowded| ApiError::new(ErrorCode::Busy, crowded.to_string()).into())
     }
 }
 
-impl Serve<AddUser> for Agent {
-    async fn serve(&self, caller: &Caller, mut request: AddUser) -> ApiResult<api::User> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
-        access_name(request.name.trim()).map_err(|error| bad_name_error(&error))?;
+impl Handle<AddUser> for Agent {
+    async fn handle(&self, caller: &Caller, mut request: AddUser) -> RequestResult<api::User> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
+        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("mail")?;
+        access_name(request.name.trim()).map_err(|error| bad_name_error(&error).at("name"))?;
         let password = match request.password.take() {
             Some(password) => Some(self.hash_new_password(password, &request.name).await?),
             None => None,
@@ -96,7 +99,8 @@ impl Serve<AddUser> for Agent {
         let id = UserId(rand::random());
         let decide = move |tx: &AccessTxContext<'_>, request| {
             let AddUser { name, comment, mail, expires, groups: into, .. } = request;
-            let name = validate_new_name(&name, "user", taken_user_names(tx.access, None))?;
+            let name = validate_new_name(&name, "user", taken_user_names(tx.access, None))
+                .at_field("name")?;
             let update = AccountUpdate {
                 name: Some(name),
                 comment,
@@ -109,20 +113,25 @@ impl Serve<AddUser> for Agent {
             };
             Ok((id, vec![(Subject::User(id).path(), update.create_edit(tx.audit_stamp))]))
         };
-        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 
-impl Serve<SetUser> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetUser) -> ApiResult<api::User> {
-        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)?;
-        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)?;
+impl Handle<SetUser> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetUser) -> RequestResult<api::User> {
+        check_length("the comment", request.comment.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("comment")?;
+        check_length("the mail address", request.mail.as_deref(), COMMENT_CHARS_MAX)
+            .at_field("mail")?;
         let decide = |tx: &AccessTxContext<'_>, request| {
             let SetUser { user, name, comment, mail, expires, enabled, join, quit } = request;
             let account = find_user(tx.access, &user)?;
             let id = account.id;
             let taken = taken_user_names(tx.access, Some(id));
-            let name = name.map(|name| validate_new_name(&name, "user", taken)).transpose()?;
+            let name = name
+                .map(|name| validate_new_name(&name, "user", taken))
+                .transpose()
+                .at_field("name")?;
             // Re-enabling or renewing an account must not revive its old sessions. Sessions are
             // therefore ended on enabling as well as on disabling, which also covers accounts that
             // expired or that version 0.1 disabled.
@@ -142,7 +151,7 @@ impl Serve<SetUser> for Agent {
             check_groups_are_local(tx.access, account, &update)?;
             Ok((id, vec![user_edit(tx, id, &update)]))
         };
-        updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)
+        Ok(updated_user_to_api(commit_access_edits(self, caller, request, decide).await?)?)
     }
 }
 
@@ -187,12 +196,12 @@ impl Serve<SetPassword> for Agent {
     }
 }
 
-impl Serve<ChangePassword> for Agent {
-    async fn serve(
+impl Handle<ChangePassword> for Agent {
+    async fn handle(
         &self,
         caller: &Caller,
         mut request: ChangePassword,
-    ) -> ApiResult<PasswordChanged> {
+    ) -> RequestResult<PasswordChanged> {
         let name = self.reauthenticate(caller, &mut request.user, request.current.take()).await?;
         let hash = self.hash_new_password(mem::take(&mut request.password), &name).await?;
         let revokes = request.revoke_tokens;
@@ -204,7 +213,8 @@ impl Serve<ChangePassword> for Agent {
                     link.realm
                 );
                 return Err(ApiError::new(ErrorCode::Refused, message)
-                    .hint("change the password at the provider"));
+                    .hint("change the password at the provider")
+                    .at("password"));
             }
             let mut edits = vec![user_edit(
                 tx,
@@ -243,9 +253,9 @@ impl Agent {
         caller: &Caller,
         user: &mut String,
         current: Option<String>,
-    ) -> ApiResult<String> {
+    ) -> RequestResult<String> {
         let access = self.sign_in.rights().policy().access;
-        let account = find_user(&access, user)?;
+        let account = find_user(&access, user).at_field("user")?;
         *user = account.id.to_string();
         let name = account.name.shown.clone();
         let is_in_directory =
@@ -253,11 +263,11 @@ impl Agent {
         if !is_own_session(caller, account) || account.password.is_none() && !is_in_directory {
             return Ok(name);
         }
-        let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message);
+        let refused = |message: &str| ApiError::new(ErrorCode::Forbidden, message).at("current");
         let current = current.ok_or_else(|| refused("the current password is required"))?;
         self.sign_in.confirm_password(account, current).await.map_err(|why| match why {
             SignInError::Wrong => refused("the current password is wrong"),
-            why => ApiError::new(ErrorCode::Busy, why.to_string()),
+            why => ApiError::new(ErrorCode::Busy, why.to_string()).into(),
         })?;
         Ok(name)
     }

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use peerage_api::{ApiError, ErrorCode, Operation, Span};
+use peerage_api::{ApiError, ErrorCode, Operation, RequestError, RequestResult, Span};
 use peerage_crdt::Replica;
 use peerage_model::access::{
     Access, Account, AuditStamp, BadName, Caller, Groups, Policy, Rank, Subject, access_name,
     same_name,
 };
-use peerage_node::replica::Edits;
+use peerage_node::replica::{Edits, TransactionError};
 use peerage_types::id::GroupId;
 use peerage_types::time::Hlc;
 
-use crate::api::failure::{require_membership, transaction_error_to_api};
+use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, authorize_operation};
 
 /// The state that an access-control transaction reads.
@@ -32,8 +32,8 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
     request: O,
-    decide: impl FnOnce(&AccessTxContext<'_>, O) -> ApiResult<(T, Edits)> + Send + 'static,
-) -> ApiResult<(T, Policy)> {
+    decide: impl FnOnce(&AccessTxContext<'_>, O) -> RequestResult<(T, Edits)> + Send + 'static,
+) -> RequestResult<(T, Policy)> {
     let requester = caller.clone();
     let checked = move |tx: &AccessTxContext<'_>| {
         authorize_operation(tx.policy, &requester, &request)?;
@@ -46,8 +46,8 @@ pub(super) async fn commit_access_edits<O: Operation, T: Send + 'static>(
 pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
     agent: &Agent,
     caller: &Caller,
-    decide: impl FnOnce(&AccessTxContext<'_>) -> ApiResult<(T, Edits)> + Send + 'static,
-) -> ApiResult<(T, Policy)> {
+    decide: impl FnOnce(&AccessTxContext<'_>) -> RequestResult<(T, Edits)> + Send + 'static,
+) -> RequestResult<(T, Policy)> {
     let membership = require_membership(&agent.node)?;
     let actor = caller.actor();
     let policy = agent.sign_in.rights().policy();
@@ -70,7 +70,10 @@ pub(super) async fn commit_access_edits_unchecked<T: Send + 'static>(
         }
         Ok((answer, edits))
     });
-    let (answer, _) = transacted.await.map_err(transaction_error_to_api)?;
+    let (answer, _) = transacted.await.map_err(|error| match error {
+        TransactionError::Decided(error) => error,
+        TransactionError::Failed(failure) => RequestError::from(write_error_to_api(failure)),
+    })?;
     Ok((answer, agent.sign_in.rights().policy()))
 }
 

@@ -4,13 +4,13 @@ use peerage_api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
 use peerage_model::certs::{
     ACCOUNTS, Account, DIRECTORIES, KeyType, check_ca_is_open, open_directories,
 };
-use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding};
+use peerage_services::acme::{AccountKey, Client, ExternalAccountBinding, OpenError};
 use peerage_services::certs::{OrderError, x509};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use super::documents::{
 };
 use crate::api::agent::run_to_completion;
 use crate::api::failure::{require_membership, write_error_to_api};
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 /// Error hint for when the account key has been stored but the CA has not responded.
 const RETRY_HINT: &str = "the nodes keep retrying: `peerage acme account list` shows the status";
@@ -46,37 +46,51 @@ impl Serve<GetAccount> for Agent {
     }
 }
 
-impl Serve<AddAccount> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddAccount) -> ApiResult<AcmeAccount> {
+impl Handle<AddAccount> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddAccount) -> RequestResult<AcmeAccount> {
         let context = self.cert_context()?;
         let name = request.name.clone();
-        document_path(ACCOUNTS, &name)?;
+        document_path(ACCOUNTS, &name).at_field("name")?;
         let before = self.acme_account(&name).ok();
         let directory = resolve_directory_url(&request, before.as_ref())?;
         let before = before.unwrap_or_default();
         match (&request.eab_kid, &request.eab_hmac_key) {
-            (Some(id), Some(key)) => {
-                drop(ExternalAccountBinding::new(id, key).map_err(bad_request)?)
-            }
+            (Some(id), Some(key)) => drop(
+                ExternalAccountBinding::new(id, key).map_err(bad_request).at_field("eab_kid")?,
+            ),
             (None, None) => {}
-            _ => return Err(bad_request("an external account binding needs a key ID and a key")),
+            _ => {
+                return Err(bad_request("an external account binding needs a key ID and a key")
+                    .at("eab_kid"));
+            }
         }
         let key = x509::generate(KeyType::P256).map_err(failed_error)?;
         let session = context.outside.session(request.ca.as_deref().or(before.ca.as_deref()));
         let client =
-            Client::open(session, &directory, AccountKey::read(&key).map_err(failed_error)?).await;
-        let meta =
-            client.map_err(|error| failed_error(format!("{directory}: {error}")))?.directory.meta;
+            Client::connect(session, &directory, AccountKey::read(&key).map_err(failed_error)?)
+                .await;
+        let meta = match client {
+            Ok(client) => client.directory.meta,
+            Err(OpenError::UnknownIssuer(error)) => {
+                return Err(failed_error(format!("{directory}: {error}")).at("ca"));
+            }
+            Err(OpenError::Other(error)) => {
+                return Err(failed_error(format!("{directory}: {error}")).at("directory"));
+            }
+        };
         if let (Some(terms), false, None) = (&meta.terms_of_service, request.agree, &before.terms) {
             let message = format!("the CA requires you to agree to its terms: {terms}");
             return Err(ApiError::new(ErrorCode::NeedsForce, message)
-                .hint("read them, and pass --agree-tos"));
+                .hint("read them, and pass --agree-tos")
+                .into());
         }
         if meta.external_account_required && request.eab_kid.is_none() && before.eab_kid.is_none() {
-            return Err(refused_error("this CA requires an external account binding (EAB)").hint(
-                "get a key ID and a key from the CA, and pass them with --eab-kid and \
-                 --eab-hmac-key",
-            ));
+            return Err(refused_error("this CA requires an external account binding (EAB)")
+                .hint(
+                    "get a key ID and a key from the CA, and pass them with --eab-kid and \
+                     --eab-hmac-key",
+                )
+                .at("eab_kid"));
         }
         let is_new = before.url.is_none();
         // If the terms of service have no HTTP URL (the pebble test CA uses a `data:` URL), record
@@ -101,18 +115,18 @@ impl Serve<AddAccount> for Agent {
         };
         self.commit_cert_edits(caller, first_key_stays).await?;
         match context.reconcile_account(&name).await {
-            Ok(()) => self.account_to_api(caller, &name).await,
+            Ok(()) => Ok(self.account_to_api(caller, &name).await?),
             Err(OrderError::Ca(error)) if !error.is_transient() && before.directory.is_empty() => {
                 self.remove_document(caller, ACCOUNTS, name).await?;
-                Err(failed_error(error))
+                Err(failed_error(error).into())
             }
-            Err(error) => Err(failed_error(error).hint(RETRY_HINT)),
+            Err(error) => Err(failed_error(error).hint(RETRY_HINT).into()),
         }
     }
 }
 
 /// Returns the ACME directory URL for a request, resolving the names of well-known CAs.
-fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiResult<String> {
+fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> RequestResult<String> {
     let name_or_url =
         request.directory.as_deref().or(before.map(|account| account.directory.as_str()));
     let name_or_url = name_or_url.unwrap_or(DIRECTORIES[0].0);
@@ -124,15 +138,17 @@ fn resolve_directory_url(request: &AddAccount, before: Option<&Account>) -> ApiR
         let known = Vec::from_iter(open_directories()).join(", ");
         return Err(bad_request(format!(
             "unknown CA {url:.80}: use one of {known}, or an https:// URL"
-        )));
+        ))
+        .at("directory"));
     }
-    check_ca_is_open(url).map_err(bad_request)?;
+    check_ca_is_open(url).map_err(bad_request).at_field("directory")?;
     if before.is_some_and(|account| account.directory != url || account.deactivated) {
         return Err(refused_error(format!(
             "the account {} is deactivated, or belongs to another CA",
             request.name
         ))
-        .hint("choose another name, or remove that account first"));
+        .hint("choose another name, or remove that account first")
+        .at("name"));
     }
     Ok(url.to_owned())
 }

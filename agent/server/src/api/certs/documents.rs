@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
-use peerage_api::{ApiError, ErrorCode, Wait, is_sealed};
+use peerage_api::{ApiError, ErrorCode, RequestResult, Wait, is_sealed};
 use peerage_crdt::{Edit, Field, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::settings::{Section, TYPE};
@@ -16,7 +16,7 @@ use peerage_services::certs::CertContext;
 use crate::api::failure::{
     bad_name_error, require_membership, standalone_error, write_error_to_api,
 };
-use crate::api::validation::prepare_edits;
+use crate::api::validation::prepare_with_details;
 use crate::api::write_options::{RevertScope, WriteOptions};
 use crate::api::{Agent, ApiResult, VisibilityFilter, commit, settings};
 
@@ -50,21 +50,21 @@ impl Agent {
     pub(super) async fn commit_cert_edits(
         &self,
         caller: &Caller,
-        decide: impl FnOnce(&Replica, &Views) -> ApiResult<Edits> + Send + 'static,
-    ) -> ApiResult<()> {
+        decide: impl FnOnce(&Replica, &Views) -> RequestResult<Edits> + Send + 'static,
+    ) -> RequestResult<()> {
         let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             // Relax validation so that the `type` field of a certificate or plugin, which is
             // normally immutable, can be changed.
             let options =
                 WriteOptions { revert: RevertScope::OneField, ..WriteOptions::new(visibility) };
-            prepare_edits(replica, decide(replica, views)?, options)
+            prepare_with_details(replica, decide(replica, views)?, options)
         };
-        commit::commit_and_wait(
+        commit::commit_with_details(
             &self.node,
             &self.visibility_filter(caller),
             Wait::Local,
             None,
-            decide,
+            Box::new(decide),
         )
         .await
         .map(drop)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use peerage_api::settings::Fields;
+use peerage_api::{AtField as _, RequestResult};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Policy, Privilege, Resource};
 use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
@@ -34,8 +35,8 @@ impl Draft {
         name: &str,
         (mut set, unset): (Fields, &[String]),
         purpose: Purpose,
-    ) -> ApiResult<Self> {
-        let path = document_path(CERTS, name)?;
+    ) -> RequestResult<Self> {
+        let path = document_path(CERTS, name).at_field("name")?;
         let catalog = &fleet.catalog;
         let document = replica.document(&path);
         let stored = |field: &str| document.and_then(|document| document.value(field));
@@ -55,6 +56,7 @@ impl Draft {
                             "add one with `peerage acme {field} add`, or use `--ca internal`, \
                              which needs none"
                         ))
+                        .at(field)
                 })?;
                 set.insert(field.to_owned(), named);
             }

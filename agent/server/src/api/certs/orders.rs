@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_api::RequestResult;
 use peerage_api::certs::{
     Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
 };
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::documents::{bad_request, failed_error, not_found_error, refused_error};
 use super::draft::{Draft, Purpose};
 use crate::api::failure::{require_membership, resolve_error_to_api, write_error_to_api};
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 /// Maximum number of nodes in a plan.
 const PLAN_NODES_MAX: u32 = 10_000;
@@ -48,12 +49,12 @@ impl Serve<GetCert> for Agent {
     }
 }
 
-impl Serve<SetCert> for Agent {
-    async fn serve(
+impl Handle<SetCert> for Agent {
+    async fn handle(
         &self,
         caller: &Caller,
         SetCert { name, fields, unset }: SetCert,
-    ) -> ApiResult<Cert> {
+    ) -> RequestResult<Cert> {
         let fleet = self.cert_context()?.fleet();
         let own = name.clone();
         let policy = self.sign_in.rights().policy();
@@ -65,20 +66,21 @@ impl Serve<SetCert> for Agent {
             ])
         });
         stored.await?;
-        self.cert_to_api(&name).await
+        Ok(self.cert_to_api(&name).await?)
     }
 }
 
-impl Serve<PlanCert> for Agent {
-    async fn serve(
+impl Handle<PlanCert> for Agent {
+    async fn handle(
         &self,
         _: &Caller,
         PlanCert { name, fields, count }: PlanCert,
-    ) -> ApiResult<Plan> {
+    ) -> RequestResult<Plan> {
         if count.is_some_and(|count| count > PLAN_NODES_MAX) {
             return Err(bad_request(format!(
                 "a certificate plan can cover at most {PLAN_NODES_MAX} nodes"
-            )));
+            ))
+            .at("count"));
         }
         let fleet = self.cert_context()?.fleet();
         let membership = require_membership(&self.node)?;
@@ -91,7 +93,8 @@ impl Serve<PlanCert> for Agent {
         let (draft, fleet, name) = drafted.await.map_err(write_error_to_api)?;
         let spec = draft?.spec;
         let plan = spawn_blocking(move || fleet.plan(&name, &spec, count)).await;
-        plan.map_err(|error| failed_error(error.to_string()))?.map_err(refused_error)
+        let plan = plan.map_err(|error| failed_error(error.to_string()))?;
+        Ok(plan.map_err(refused_error)?)
     }
 }
 

@@ -6,6 +6,7 @@ use data_encoding::BASE64URL_NOPAD;
 use peerage_api::certs::{
     AcmePlugin, Dropped, ListPlugins, PluginTest, RemovePlugin, SetPlugin, TestPlugin,
 };
+use peerage_api::{AtField as _, RequestResult};
 use peerage_model::access::Caller;
 use peerage_model::certs::{Challenge, Issuer, PLUGINS, Plugin};
 use peerage_services::challenges::Claim;
@@ -15,7 +16,7 @@ use super::documents::{
     bad_request, build_edit, document_path, failed_error, not_found_error, refused_error,
 };
 use crate::api::agent::run_to_completion;
-use crate::api::{Agent, ApiResult, List, Serve};
+use crate::api::{Agent, ApiResult, Handle, List, Serve};
 
 /// How long a test waits for its challenge to be visible, in seconds. DNS needs time to propagate,
 /// HTTP does not.
@@ -33,17 +34,17 @@ impl Serve<ListPlugins> for Agent {
     }
 }
 
-impl Serve<SetPlugin> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetPlugin) -> ApiResult<AcmePlugin> {
+impl Handle<SetPlugin> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetPlugin) -> RequestResult<AcmePlugin> {
         let SetPlugin { name, fields, unset } = request;
-        let path = document_path(PLUGINS, &name)?;
+        let path = document_path(PLUGINS, &name).at_field("name")?;
         let stored = self.commit_cert_edits(caller, move |replica, _| {
             Ok(vec![(path.clone(), build_edit(replica, &path, fields, &unset)?)])
         });
         stored.await?;
         let shown =
             self.list_acme_plugins(caller).await?.into_iter().find(|plugin| plugin.name == name);
-        shown.ok_or_else(|| not_found_error(PLUGINS, &name))
+        shown.ok_or_else(|| not_found_error(PLUGINS, &name).into())
     }
 }
 

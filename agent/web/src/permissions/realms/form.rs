@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use peerage_api::realms::{
     AddRealm, GroupRule, RealmDetails, RealmOptions, RealmType, SetRealm, realm_name,
 };
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestError, RequestResult};
 use peerage_services::realms::{redirect_url, web_origin};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -24,17 +24,6 @@ use crate::permissions::tabs::Tab;
 use crate::view::View;
 
 const FLAGS: [&str; 2] = ["autocreate", "enabled"];
-
-/// The words of the API's errors that stand for a field of another name.
-const KEYWORDS: [(&str, &str); 7] = [
-    ("secret", "secret"),
-    ("password", "secret"),
-    ("rule", "rules"),
-    ("rules", "rules"),
-    ("group", "rules"),
-    ("name", "name"),
-    ("named", "name"),
-];
 
 /// The fields of the form. `realm` is empty for a new realm.
 #[derive(Deserialize)]
@@ -125,10 +114,10 @@ pub(super) async fn save_realm(view: View, origin: Origin, Form(fields): Form<Fi
     }
 }
 
-async fn save(view: &View, fields: &Fields) -> Result<RealmDetails, ApiError> {
+async fn save(view: &View, fields: &Fields) -> RequestResult<RealmDetails> {
     let options = fields.changed_options()?;
     let old_rules = original_field_name("rules");
-    let map = fields.rules_only_in("rules", &old_rules)?;
+    let map = fields.rules_only_in("rules", &old_rules).at_field("map")?;
     let unmap = fields.rules_only_in(&old_rules, "rules")?;
     let secret = match fields.get("secret") {
         "" => None,
@@ -137,10 +126,10 @@ async fn save(view: &View, fields: &Fields) -> Result<RealmDetails, ApiError> {
 
     if fields.get("realm").is_empty() {
         let realm = fields.get("name").to_owned();
-        view.call(AddRealm { realm, kind: fields.kind(), options, secret, map }).await
+        view.submit(AddRealm { realm, kind: fields.kind(), options, secret, map }).await
     } else {
         let realm = fields.get("realm").to_owned();
-        view.call(SetRealm { realm, options, secret, map, unmap, approve_trust: false }).await
+        view.submit(SetRealm { realm, options, secret, map, unmap, approve_trust: false }).await
     }
 }
 
@@ -148,7 +137,7 @@ fn render_form(
     view: &View,
     Origin(origin): Origin,
     fields: &Fields,
-    error: Option<&ApiError>,
+    error: Option<&RequestError>,
 ) -> Response {
     let labels = &view.messages().realms;
     let kind = fields.kind();
@@ -157,7 +146,7 @@ fn render_form(
     let labelled = error.and_then(|error| with_option_label(view, kind, error));
     let located = match &labelled {
         Some((name, error)) => Some(FieldError::at(name, error)),
-        None => error.map(|error| FieldError::locate(error, &error_keywords(fields))),
+        None => error.map(|error| FieldError::locate(error, &inputs_by_field(fields))),
     };
 
     let title =
@@ -193,36 +182,34 @@ fn render_form(
         header.head { h1 { (title) } }
         div.stack { (view.render_denied_notice(MANAGE).unwrap_or(form)) }
     };
-    render_realm_layout(view, &title, &content, error)
+    render_realm_layout(view, &title, &content, error.map(|rejection| &rejection.error))
 }
 
 fn is_hidden(name: &str) -> bool {
     name.starts_with(&original_field_name("")) || ["realm", "type"].contains(&name)
 }
 
-/// If an error begins with the name of an option, returns that option, and the error with the
-/// option's label in place of its name.
+/// If an error is about an option, returns that option, and the error with the option's label in
+/// place of its name.
 fn with_option_label(
     view: &View,
     kind: RealmType,
-    error: &ApiError,
+    error: &RequestError,
 ) -> Option<(&'static str, ApiError)> {
-    let (word, rest) = error.message.split_once(' ')?;
-    let (name, _) = kind.defaults().into_iter().find(|(name, _)| *name == word)?;
+    let field = error.field.as_deref()?;
+    let (name, _) = kind.defaults().into_iter().find(|(name, _)| *name == field)?;
     let (label, _) = option_texts(view, name);
-    Some((name, ApiError::new(error.code, [label, rest].join(" "))))
+    Some((name, ApiError::new(error.code, error.message.replacen(name, label, 1))))
 }
 
-/// Returns the words to look for in an error, each with the field that it stands for.
-fn error_keywords(fields: &Fields) -> Vec<(&'static str, &'static str)> {
-    let mut keywords: Vec<_> =
-        fields.kind().defaults().into_iter().map(|(name, _)| (name, name)).collect();
-    keywords.extend(KEYWORDS);
-    // Only the form for a new realm has a field for the name.
-    if !fields.get("realm").is_empty() {
-        keywords.retain(|(_, field)| *field != "name");
+/// Returns the request's fields other than options, each with its input.
+fn inputs_by_field(fields: &Fields) -> Vec<(&'static str, &'static str)> {
+    let mut inputs = vec![("secret", "secret"), ("map", "rules")];
+    // Only the form for a new realm has an input for the name.
+    if fields.get("realm").is_empty() {
+        inputs.push(("realm", "name"));
     }
-    keywords
+    inputs
 }
 
 fn render_inputs(view: &View, fields: &Fields, error: Option<&FieldError<'_>>) -> Markup {

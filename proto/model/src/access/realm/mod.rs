@@ -19,4 +19,4 @@ pub use link::{ProviderGroups, RealmLink, RealmUserState};
 pub use options::{RealmOptions, RealmType};
 pub use status::{RealmStatus, SyncRecord};
 pub use trust::RealmTrust;
-pub use validation::{RealmError, realm_name};
+pub use validation::realm_name;

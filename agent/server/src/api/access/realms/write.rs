@@ -1,7 +1,7 @@
 //! Adds, changes and removes realms.
 
 use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_cluster::secrets::Sealer;
 use peerage_model::access::{
     Access, BoundSecret, Caller, MappingRule, REALMS_MAX, RULES_MAX, Realm, RealmTrust, RealmUsers,
@@ -16,22 +16,23 @@ use crate::api::access::users::new_session_generation;
 use crate::api::access::write::{
     AccessTxContext, commit_access_edits, not_found_error, validate_new_name,
 };
-use crate::api::{Agent, ApiResult, Serve};
+use crate::api::{Agent, ApiResult, Handle, Serve};
 
 const SECRET_BYTES_MAX: usize = 4096;
 const PROVIDER_GROUP_BYTES_MAX: usize = 512;
 
-impl Serve<AddRealm> for Agent {
-    async fn serve(&self, caller: &Caller, request: AddRealm) -> ApiResult<RealmDetails> {
+impl Handle<AddRealm> for Agent {
+    async fn handle(&self, caller: &Caller, request: AddRealm) -> RequestResult<RealmDetails> {
         let decide = |tx: &AccessTxContext<'_>, AddRealm { realm, kind, options, secret, map }| {
             let existing = || tx.access.realms().all().map(|realm| realm.name.as_str());
-            let name = realm_name(&realm).map_err(bad_request)?;
-            let name = validate_new_name(&name, "realm", existing())?;
+            let name = realm_name(&realm)?;
+            let name = validate_new_name(&name, "realm", existing()).at_field("realm")?;
             if existing().count() >= REALMS_MAX {
                 return Err(ApiError::new(
                     ErrorCode::Refused,
                     format!("a cluster can have at most {REALMS_MAX} realms"),
-                ));
+                )
+                .into());
             }
 
             // The first realm approves the CAs that are under `trust/` now. From then on, the
@@ -54,8 +55,8 @@ impl Serve<AddRealm> for Agent {
     }
 }
 
-impl Serve<SetRealm> for Agent {
-    async fn serve(&self, caller: &Caller, request: SetRealm) -> ApiResult<RealmDetails> {
+impl Handle<SetRealm> for Agent {
+    async fn handle(&self, caller: &Caller, request: SetRealm) -> RequestResult<RealmDetails> {
         let decide = |tx: &AccessTxContext<'_>, request: SetRealm| {
             let before = find_realm(tx.access, &request.realm)?;
             let (realm, mut edits) =
@@ -108,12 +109,12 @@ fn apply_changes(
     tx: &AccessTxContext<'_>,
     mut realm: Realm,
     changes: SetRealm,
-) -> ApiResult<(Realm, Edits)> {
+) -> RequestResult<(Realm, Edits)> {
     let old_destinations = realm.options.destinations();
     realm.options = realm.options.with_changes(&changes.options).with_defaults(realm.kind);
-    realm.options.validate(realm.kind).map_err(bad_request)?;
-    check_realm_syntax(&realm.options).map_err(bad_request)?;
-    change_rules(&mut realm, tx.access, &changes)?;
+    realm.options.validate(realm.kind)?;
+    check_realm_syntax(&realm.options)?;
+    change_rules(&mut realm, tx.access, &changes).at_field("map")?;
 
     let destinations = realm.options.destinations();
     let has_new_destination =
@@ -122,9 +123,12 @@ fn apply_changes(
     let is_anonymous = realm.kind.is_directory() && realm.options.bind_dn.is_none();
     realm.secret = match changes.secret {
         Some(value) if value.is_empty() => None,
-        Some(_) if is_anonymous => return Err(bad_request("bind_dn is required with a password")),
+        Some(_) if is_anonymous => {
+            return Err(bad_request("bind_dn is required with a password").at("bind_dn"));
+        }
         Some(value) if value.len() > SECRET_BYTES_MAX => {
-            return Err(bad_request(format!("the secret is longer than {SECRET_BYTES_MAX} bytes")));
+            return Err(bad_request(format!("the secret is longer than {SECRET_BYTES_MAX} bytes"))
+                .at("secret"));
         }
         Some(value) => Some(sealer.seal(
             &realm.path(),
@@ -138,13 +142,15 @@ fn apply_changes(
                 ErrorCode::Refused,
                 "the stored secret is not sent to a new address: enter it again with this change",
             )
-            .hint("add `--secret-stdin`"));
+            .hint("add `--secret-stdin`")
+            .at("secret"));
         }
         None => realm.secret,
     };
     if realm.options.bind_dn.is_some() && realm.secret.is_none() && realm.is_in_use() {
         return Err(bad_request("the password of the search account is required")
-            .hint("add `--secret-stdin`"));
+            .hint("add `--secret-stdin`")
+            .at("secret"));
     }
 
     let mut edits = Edits::new();
