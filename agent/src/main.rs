@@ -1,5 +1,6 @@
 //! The single binary: the agent, and the CLI that talks to it.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -170,7 +171,7 @@ fn run_command(line: CommandLine) -> Exit {
                 };
                 let config =
                     Config::load(&Flags { config: args.config.clone(), ..flags }, &environment)
-                        .map_err(config_error);
+                        .map_err(doctor_config_error);
                 let host = cli::doctor::LocalHost {
                     settings: config
                         .as_ref()
@@ -317,6 +318,19 @@ fn config_error(error: ConfigError) -> ApiError {
     let code = if error.is_final() { ErrorCode::BadRequest } else { ErrorCode::Failed };
     ApiError::new(code, error.to_string())
         .hint("`peerage config show` shows the effective values and their sources")
+}
+
+/// Like [`config_error`], but marks a file that this user may not read, which the doctor skips.
+fn doctor_config_error(error: ConfigError) -> ApiError {
+    let is_denied = match &error {
+        ConfigError::Unreadable { source, .. } => source.kind() == ErrorKind::PermissionDenied,
+        _ => false,
+    };
+    let mut error = config_error(error);
+    if is_denied {
+        error.code = ErrorCode::Forbidden;
+    }
+    error
 }
 
 /// Converts an error to an API error, with its chain of causes on one line. An error that a restart

@@ -34,6 +34,16 @@ const PACKAGES: [(&str, &str); 12] = [
     ("zfs zpool", "zfsutils-linux"),
 ];
 
+/// Why a program has not succeeded. Each variant has the whole message.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProgramError {
+    /// Another program has the port or the address (`EADDRINUSE`).
+    #[error("{0}")]
+    AddressInUse(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
 pub(super) fn is_installed(program: &str) -> bool {
     PATH.split(':').any(|folder| Path::new(folder).join(program).exists())
 }
@@ -62,8 +72,19 @@ pub(super) fn run(line: &str) -> Result<String, String> {
 
 /// Runs a program with standard input and environment variables. Returns its standard output.
 pub fn run_with(argv: &[&str], input: &str, variables: &[(&str, &str)]) -> Result<String, String> {
-    let [program, args @ ..] = argv else { return Err("no program is configured".to_owned()) };
-    require_installed(program)?;
+    try_run(argv, input, variables).map_err(|error| error.to_string())
+}
+
+/// Like [`run_with`], with an error on which the caller can branch.
+pub(super) fn try_run(
+    argv: &[&str],
+    input: &str,
+    variables: &[(&str, &str)],
+) -> Result<String, ProgramError> {
+    let [program, args @ ..] = argv else {
+        return Err(ProgramError::Failed("no program is configured".to_owned()));
+    };
+    require_installed(program).map_err(ProgramError::Failed)?;
     let mut command = clean_command(program);
     command.args(args).envs(variables.iter().copied());
     into_stdout(program, capture(command, input))
@@ -76,6 +97,7 @@ pub(super) async fn run_within(argv: &[&str], timeout: Duration) -> Result<Strin
     let mut command = clean_command(program);
     command.args(args);
     into_stdout(program, Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await)
+        .map_err(|error| error.to_string())
 }
 
 /// Returns a command that inherits no environment, and prints in English.
@@ -85,18 +107,23 @@ pub fn clean_command(program: &str) -> Command {
     command
 }
 
-fn into_stdout(program: &str, output: Result<Output, RunError>) -> Result<String, String> {
+fn into_stdout(program: &str, output: Result<Output, RunError>) -> Result<String, ProgramError> {
     let output = output.map_err(|error| match error {
-        RunError::Spawn(error) => format!("{program} cannot be run: {error}"),
-        error => format!("{program}: {error}"),
+        RunError::Spawn(error) => ProgramError::Failed(format!("{program} cannot be run: {error}")),
+        error => ProgramError::Failed(format!("{program}: {error}")),
     })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let printed = String::from_utf8_lossy(&output.stderr);
     let printed = Vec::from_iter(printed.split_whitespace()).join(" ");
-    Err(match printed.is_empty() {
-        true => format!("{program} failed ({})", output.status),
-        false => format!("{program}: {printed:.MESSAGE_CHARS_MAX$}"),
-    })
+    if printed.is_empty() {
+        return Err(ProgramError::Failed(format!("{program} failed ({})", output.status)));
+    }
+    let message = format!("{program}: {printed:.MESSAGE_CHARS_MAX$}");
+    // Programs report an errno only as its text, which the C locale keeps in English.
+    if printed.contains("Address already in use") {
+        return Err(ProgramError::AddressInUse(message));
+    }
+    Err(ProgramError::Failed(message))
 }

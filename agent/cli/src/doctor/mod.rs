@@ -83,13 +83,9 @@ async fn diagnose(
         ));
     }
     if let Some(host) = &host {
-        local.extend(host.settings.as_ref().err().map(|error| {
-            match error.message.contains("Permission denied") {
-                true => not_checked("the configuration", error),
-                false => {
-                    failure("config", error, "correct the file; `peerage config show` checks it")
-                }
-            }
+        local.extend(host.settings.as_ref().err().map(|error| match error.code {
+            ErrorCode::Forbidden => not_checked("the configuration", error),
+            _ => failure("config", error, "correct the file; `peerage config show` checks it"),
         }));
         local.extend((host.check)(
             !status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable),

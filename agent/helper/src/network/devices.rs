@@ -121,8 +121,14 @@ pub(super) fn reconcile(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> 
         run_with(&["ip", "link", "set", "dev", name.as_str(), "alias", &alias], "", &[])?;
     }
     if link.autostart && !device.is_up() {
-        pass.set(document, name, "up")
-            .map_err(|why| tunnels::explain_conflict(link, &pass.host, why))?;
+        let arguments = "up";
+        if let Err(why) = pass.try_change(document, &format!("ip link set dev {name} {arguments}"))
+        {
+            let conflict = tunnels::explain_conflict(link, &pass.host, &why);
+            return Err(
+                conflict.unwrap_or_else(|| format!("cannot set `{arguments}` on {name}: {why}"))
+            );
+        }
     }
     match &link.kind {
         LinkKind::Vxlan { peers, .. } => tunnels::reconcile_peers(link, peers, pass)?,
@@ -150,14 +156,13 @@ fn create(link: &Link, pass: &mut Pass<'_>) -> Result<(), String> {
     let mac = link.mac_text().map(|mac| format!("address {mac} ")).unwrap_or_default();
     let arguments = type_arguments(link, &pass.host);
     pass.created.insert(name.clone());
-    pass.change(document, &format!("ip link add name {name} group {group} {mac}{arguments}"))
-        .map_err(|why| {
-            tunnels::explain_conflict(
-                link,
-                &pass.host,
-                format!("cannot create {name} ({arguments}): {why}"),
-            )
-        })?;
+    let command = format!("ip link add name {name} group {group} {mac}{arguments}");
+    if let Err(why) = pass.try_change(document, &command) {
+        let conflict = tunnels::explain_conflict(link, &pass.host, &why);
+        return Err(
+            conflict.unwrap_or_else(|| format!("cannot create {name} ({arguments}): {why}"))
+        );
+    }
     pass.refresh(name)
 }
 

@@ -9,7 +9,7 @@ use peerage_model::network::{Link, Plan, dnsmasq_options};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::pass::{NO_DOCUMENT, Pass};
-use crate::program::{require_installed, run_with};
+use crate::program::{ProgramError, require_installed, try_run};
 
 const CONFIG: &str = "conf";
 
@@ -62,15 +62,14 @@ fn start(link: &Link, document: &str, config: &Path, pass: &mut Pass<'_>) -> Res
     let description = format!("--description=peerage DHCP server for {}", link.name);
     let scope = ["systemd-run", "--scope", "--collect", "--quiet", &description];
     let scope = if env::var_os("INVOCATION_ID").is_some() { &scope[..] } else { &[] };
-    let started = run_with(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
+    let started = try_run(&[scope, &["dnsmasq", &config_argument(config)]].concat(), "", &[]);
     started.map(drop).map_err(explain_port_conflict)
 }
 
 /// Names the port in dnsmasq's errors, which do not (`dhcp.c`, `dhcp6.c` and `network.c`).
-fn explain_port_conflict(why: String) -> String {
-    if !why.contains("Address already in use") {
-        why
-    } else if why.contains("DHCP") {
+fn explain_port_conflict(error: ProgramError) -> String {
+    let ProgramError::AddressInUse(output) = &error else { return error.to_string() };
+    if output.contains("DHCP") {
         "another DHCP server on this host uses port 67 or 547 on all interfaces: restrict it to its \
          own interfaces"
             .to_owned()

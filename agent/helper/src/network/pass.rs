@@ -10,7 +10,7 @@ use peerage_model::network::{LinkName, NetworkReport, Plan};
 
 use super::observe::{self, Host};
 use super::state::{self, State};
-use crate::program::run;
+use crate::program::{ProgramError, try_run};
 
 /// The document under which removals are listed, since theirs may be gone.
 pub(super) const NO_DOCUMENT: &str = "";
@@ -73,7 +73,16 @@ impl<'d> Pass<'d> {
 
     /// Runs a command line that changes the host.
     pub(super) fn change(&mut self, document: &str, line: &str) -> Result<(), String> {
-        if self.needs(document, line) { run(line).map(drop) } else { Ok(()) }
+        self.try_change(document, line).map_err(|error| error.to_string())
+    }
+
+    /// Like [`change`](Self::change), with an error on which the caller can branch.
+    pub(super) fn try_change(&mut self, document: &str, line: &str) -> Result<(), ProgramError> {
+        if !self.needs(document, line) {
+            return Ok(());
+        }
+        let words: Vec<&str> = line.split_whitespace().collect();
+        try_run(&words, "", &[]).map(drop)
     }
 
     /// Changes a property of a device.

@@ -8,7 +8,7 @@ use peerage_model::network::{ETHERNET_MTU, Link, LinkKind, vxlan_overhead};
 
 use super::observe::{self, Host};
 use super::pass::Pass;
-use crate::program::run_with;
+use crate::program::{ProgramError, run_with};
 
 /// The forwarding entry for broadcasts and unknown destinations.
 const FLOOD_MAC: &str = "00:00:00:00:00:00";
@@ -77,20 +77,20 @@ pub(super) fn reconcile_peers(
     Ok(())
 }
 
-/// Replaces the kernel's error with the cause, if another program has the tunnel's port or tag.
-pub(super) fn explain_conflict(link: &Link, host: &Host, why: String) -> String {
-    let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return why };
+/// Returns the cause of the kernel's error, if another program has the tunnel's port or tag.
+pub(super) fn explain_conflict(link: &Link, host: &Host, error: &ProgramError) -> Option<String> {
+    let LinkKind::Vxlan { vni, port, .. } = &link.kind else { return None };
     let mut others = host
         .foreign()
         .filter(|device| device.kind() == "vxlan" && device.parameter("port") == *port);
     if let Some(other) = others.find(|device| device.parameter("id") == *vni) {
         let other = &other.ifname;
-        format!("this host's {other} already uses the VXLAN tag {vni}: choose another `tag`")
-    } else if why.contains("Address already in use") {
-        format!(
+        Some(format!("this host's {other} already uses the VXLAN tag {vni}: choose another `tag`"))
+    } else if matches!(error, ProgramError::AddressInUse(_)) {
+        Some(format!(
             "another program on this host uses UDP port {port}: set another `vxlan-port` in the zone"
-        )
+        ))
     } else {
-        why
+        None
     }
 }

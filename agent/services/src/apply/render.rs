@@ -99,6 +99,16 @@ pub(super) enum RenderOutcome {
     Wrong(String),
 }
 
+/// Why the subprocess has returned no outcome.
+#[derive(Debug, thiserror::Error)]
+enum SubprocessError {
+    /// A template exceeds a limit. In a batch, it is unknown which one.
+    #[error("{0}")]
+    Limit(&'static str),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// What the subprocess is asked to do.
 #[derive(Serialize, Deserialize)]
 enum SubprocessJob<R> {
@@ -114,12 +124,8 @@ pub async fn find_syntax_error(templates: &[(String, String)]) -> Option<String>
     for batch in templates.chunks(COMPILED_AT_ONCE) {
         let _permit = ONE_AT_A_TIME.acquire().await;
         match run_subprocess(&SubprocessJob::Compile(batch.to_vec())).await {
-            Ok(RenderOutcome::Wrong(why))
-                if batch.iter().any(|(name, _)| why.starts_with(name)) =>
-            {
-                return Some(why);
-            }
-            Ok(RenderOutcome::Wrong(why)) => {
+            Ok(RenderOutcome::Wrong(why)) => return Some(why),
+            Err(SubprocessError::Limit(why)) => {
                 let names = Vec::from_iter(batch.iter().map(|(name, _)| name.as_str()));
                 return Some(format!("{}: {why}", names.join(" or ")));
             }
@@ -134,26 +140,32 @@ pub async fn find_syntax_error(templates: &[(String, String)]) -> Option<String>
 
 /// Renders a template in a subprocess.
 pub(super) async fn render_in_subprocess(job: &RenderJob) -> io::Result<RenderOutcome> {
-    run_subprocess(&SubprocessJob::Render(job)).await
+    match run_subprocess(&SubprocessJob::Render(job)).await {
+        Ok(outcome) => Ok(outcome),
+        Err(SubprocessError::Limit(why)) => Ok(RenderOutcome::Wrong(why.to_owned())),
+        Err(SubprocessError::Io(error)) => Err(error),
+    }
 }
 
-async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> io::Result<RenderOutcome> {
+async fn run_subprocess(job: &SubprocessJob<&RenderJob>) -> Result<RenderOutcome, SubprocessError> {
     let mut command = Command::new("/proc/self/exe");
-    let request = serde_json::to_vec(job)?;
+    let request = serde_json::to_vec(job).map_err(io::Error::from)?;
     command.arg(RENDER).env_clear();
     let runner =
         Runner::new(command, RENDER_TIMEOUT).input(&request).redirect_stderr(Stdio::null());
-    let render_error = |why: &str| Ok(RenderOutcome::Wrong(why.to_owned()));
+    let render_error = |why: &'static str| Err(SubprocessError::Limit(why));
     match runner.capture(OUTCOME_BYTES_MAX).await {
         Ok(ended) if ended.is_input_cut && !ended.status.success() => {
             render_error("the template's input is too large to render into one file")
         }
-        Ok(ended) if ended.status.success() => Ok(serde_json::from_slice(&ended.stdout)?),
+        Ok(ended) if ended.status.success() => {
+            Ok(serde_json::from_slice(&ended.stdout).map_err(io::Error::from)?)
+        }
         Ok(_) | Err(RunError::OutputTooLarge(_)) => {
             render_error("the template needs too much memory or time, or is nested too deeply")
         }
         Err(RunError::TimedOut(_)) => render_error("the template takes too long to render"),
-        Err(error) => Err(io::Error::other(error)),
+        Err(error) => Err(io::Error::other(error).into()),
     }
 }
 

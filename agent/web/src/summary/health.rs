@@ -5,6 +5,7 @@ use peerage_api::access::ListUsers;
 use peerage_api::certs::ListCerts;
 use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::members::{Member, MemberState};
+use peerage_api::node::Notice;
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
 use peerage_types::notice::NoticeTopic;
@@ -96,8 +97,7 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
         let names = Vec::from_iter(members.iter().map(|member| member.name.as_str()));
         let text = html! {
             p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
-            // The link shows what this command would.
-            @if let Some(hint) = hint.filter(|hint| !hint.starts_with("`peerage settings status")) { p { (view.render_message(hint)) } }
+            @if let Some(hint) = hint { p { (view.render_message(hint)) } }
         };
         // A notice about a setting leads to that setting's status.
         let named = message
@@ -125,7 +125,7 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
                     .notices
                     .iter()
                     .filter(|notice| notice.kind.as_deref().is_none_or(is_listed));
-                Vec::from_iter(notices.map(|notice| (&*notice.message, notice.hint.as_deref())))
+                Vec::from_iter(notices.map(|notice| (&*notice.message, hint_to_show(notice))))
             }
             None => {
                 let notices = member.notices.iter().filter(|notice| is_listed(&notice.kind));
@@ -159,5 +159,14 @@ async fn render_first_steps(view: &View) -> Markup {
     html! {
         @if !has_password { (render_item("info", &html! { p { (cluster.no_administrator) } }, administrator::PATH, cluster.add_administrator)) }
         @if view.current_members().count() == 1 { (render_item("info", &html! { p { (labels.first_steps_how) } }, JOIN_INFORMATION, view.messages().shell.invite)) }
+    }
+}
+
+/// Returns a notice's hint, unless that is a command for the status of a setting, to which the item
+/// links instead.
+fn hint_to_show(notice: &Notice) -> Option<&str> {
+    match notice.kind.as_deref().and_then(NoticeTopic::named) {
+        Some(NoticeTopic::Consumers | NoticeTopic::Notify) => None,
+        _ => notice.hint.as_deref(),
     }
 }
