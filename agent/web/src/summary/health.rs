@@ -99,11 +99,7 @@ fn notice_items(view: &View, has_cert_alerts: bool) -> Vec<Markup> {
             p { b.say { (view.list_names(&names)) } " " span.say { (view.render_message(message)) } }
             @if let Some(hint) = hint { p { (view.render_message(hint)) } }
         };
-        // A notice about a setting leads to that setting's status.
-        let named = message
-            .split([' ', ',', ':'])
-            .filter(|word| word.contains('/'))
-            .find_map(|path| Some((Page::listing(path)?, path)));
+        let named = linked_setting(message);
         let (url, link) = match (named.filter(|(page, _)| view.can_open(*page)), &members[..]) {
             (Some((page, path)), _) => (
                 format!("{}?open={}", page.path(), url_encoded(path, false)),
@@ -166,7 +162,19 @@ async fn render_first_steps(view: &View) -> Markup {
 /// links instead.
 fn hint_to_show(notice: &Notice) -> Option<&str> {
     match notice.kind.as_deref().and_then(NoticeTopic::named) {
-        Some(NoticeTopic::Consumers | NoticeTopic::Notify) => None,
+        Some(NoticeTopic::Consumers | NoticeTopic::Notify)
+            if linked_setting(&notice.message).is_some() =>
+        {
+            None
+        }
         _ => notice.hint.as_deref(),
     }
+}
+
+/// Returns the first path of a setting in a message, with the page that shows its status.
+fn linked_setting(message: &str) -> Option<(Page, &str)> {
+    message
+        .split([' ', ',', ':'])
+        .filter(|word| word.contains('/'))
+        .find_map(|path| Some((Page::listing(path)?, path)))
 }
