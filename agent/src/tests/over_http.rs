@@ -124,7 +124,8 @@ async fn malformed_request_gets_an_error_with_a_hint() {
         let error = reply.json();
         assert_eq!(reply.status, status, "{line} {body}: {reply:?}");
         assert!(error["message"].as_str().unwrap().contains(words), "{line} {body}: {error}");
-        assert_eq!(error.as_object().unwrap().len(), 3, "{error}");
+        let optional = ["field", "cause"].into_iter().filter(|name| error[*name].is_string());
+        assert_eq!(error.as_object().unwrap().len(), 3 + optional.count(), "{error}");
         let has_hint = error["hint"].is_string();
         assert!(has_hint || words == "twice" || words == "UTF-8", "{line}: {error}");
     }

@@ -1,5 +1,6 @@
 //! Checks that the agent replaces files and runs processes only through `agent/base`, because a
-//! copy easily omits a sync, a timeout or an output limit.
+//! copy easily omits a sync, a timeout or an output limit. Likewise, only one module may
+//! decide by the text of a message.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -61,6 +62,46 @@ fn tasks_are_spawned_with_their_type_erased() {
         "agent/jobs/src/service.rs",
     ];
     assert_only_in(&allowed, &calls, "peerage_base::task");
+}
+
+/// Such a decision changes silently when a message is reworded. This finds the usual spellings.
+#[test]
+fn decisions_read_neither_messages_nor_versions() {
+    let calls = [
+        "message.contains(",
+        "message.starts_with(",
+        "message.ends_with(",
+        ".message==",
+        ".message!=",
+        "hint.contains(",
+        "hint.starts_with(",
+        "why.contains(",
+        "why.starts_with(",
+        "why.ends_with(",
+        ".check==",
+        "version.starts_with(",
+        "is_version_0_1(",
+    ];
+    let allowed = [
+        // These read the messages of other programs.
+        "agent/engines/src/libvirt.rs",
+        "agent/helper/src/mount_errors.rs",
+        "agent/services/src/apply/storage.rs",
+        "agent/services/src/dns_providers/porkbun.rs",
+        // These compare two messages, so as not to repeat one.
+        "agent/cli/src/rollout.rs",
+        "agent/server/src/api/access/realms/checks.rs",
+        // These adapt a text to a form: a label for a field's name, and no command lines.
+        "agent/web/src/form/widgets.rs",
+        "agent/web/src/input.rs",
+        // The assertions of a test suite.
+        "agent/store/src/suite.rs",
+    ];
+    assert_only_in(
+        &allowed,
+        &calls,
+        "a typed error, a topic, a feature or peerage_types::released",
+    );
 }
 
 /// Asserts that exactly the `allowed` files contain one of the `calls`.
