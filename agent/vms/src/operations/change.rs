@@ -91,15 +91,15 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         Ok(())
     })?;
 
+    if changes_cd && let Some(live) = live {
+        warn_if_not_applied(worker, change_medium(worker, &spec, live));
+    }
     // A guest learns of growth by the storage only now, since a rollback zeroes the new space.
     for disk in &spec.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
         if is_grown_by_storage && grows(&old, disk) && is_open(live, disk) {
             warn_if_not_applied(worker, resize_live(worker, id, disk));
         }
-    }
-    if changes_cd && let Some(live) = live {
-        warn_if_not_applied(worker, change_medium(worker, &spec, live));
     }
     Vm::load(worker, id)?.details(worker)
 }
