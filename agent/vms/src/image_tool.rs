@@ -8,7 +8,7 @@ use peerage_vm::spec::Disk;
 use peerage_vm::storage::DiskSource;
 use serde_json::Value;
 
-use crate::error::AtPath as _;
+use crate::durable;
 
 /// Works on images that are already open. A chain is given as its layers, from the top down.
 pub(crate) trait ImageTool: Send + Sync {
@@ -50,7 +50,7 @@ pub(crate) struct Layer {
 impl Layer {
     /// Makes what any process has written to it durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        self.file.sync_all().at(self.source.name())
+        durable::sync_file(&self.file, &self.source.name())
     }
 }
 

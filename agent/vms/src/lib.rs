@@ -10,6 +10,7 @@ mod backup_export;
 mod bridges;
 mod channel;
 mod disk_metadata;
+mod durable;
 mod error;
 mod freeze;
 mod hook;

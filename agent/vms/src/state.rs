@@ -18,6 +18,7 @@ use peerage_vm::{Result, fail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 
 /// The extensions of the files, whose names are UUIDs.
@@ -130,8 +131,7 @@ impl StateDir {
 
     /// Removes a file durably, if it exists.
     pub(crate) fn remove_file(&self, id: &VmId, extension: &str) -> Result<()> {
-        let path = self.path(id, extension);
-        let has_existed = optional(fs::remove_file(&path).at(&path))?.is_some();
+        let has_existed = durable::unlink(&self.path(id, extension))?;
         if has_existed {
             self.sync()?;
         }
@@ -153,7 +153,9 @@ impl StateDir {
     /// Creates or replaces a file atomically.
     pub(crate) fn write_file(&self, id: &VmId, extension: &str, bytes: &[u8]) -> Result<()> {
         let path = self.path(id, extension);
-        Replacement::new(&path).temp_path(self.path(id, TEMPORARY)).write(bytes).at(&path)
+        let replacement = Replacement::new(&path).temp_path(self.path(id, TEMPORARY));
+        durable::replace(replacement, bytes, &path)?;
+        self.sync()
     }
 
     /// Removes all files of a VM or an upload but its tombstone. The journals go last.
@@ -163,15 +165,15 @@ impl StateDir {
             prefixes.iter().any(|prefix| extension.starts_with(prefix))
         })?;
         for extension in [SEED, ORIGINAL_XML, TEMPORARY, RECORD_EXTENSION, UPLOAD, LOCK] {
-            let path = self.path(id, extension);
-            optional(fs::remove_file(&path).at(&path))?;
+            durable::unlink(&self.path(id, extension))?;
         }
         Ok(())
     }
 
-    /// Makes the removal of files durable.
+    /// Makes the replacement and the removal of files durable.
     pub(crate) fn sync(&self) -> Result<()> {
-        File::open(&self.0).and_then(|dir| dir.sync_all()).at(self.0.display())
+        let path = self.0.to_string_lossy();
+        durable::sync_dir(File::open(&self.0).at(&path)?, &path)
     }
 
     /// Returns the UUIDs that have a file with this extension.

@@ -16,10 +16,10 @@ use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 use crate::state::{SEED, STAGED_FIRMWARE};
 use crate::storage::files;
-use crate::storage::files::IfMissing;
 use crate::worker::Worker;
 
 /// Maximum size of a file, in bytes. OVMF's variables have 528 KiB.
@@ -171,10 +171,8 @@ fn write_in_place(file: &FileRef, bytes: &[u8]) -> Result<()> {
 /// Makes a file and its directories durable, if the file exists.
 fn sync_existing(file: &FileRef) -> Result<()> {
     let Some(opened) = open_existing(file)? else { return Ok(()) };
-    opened.sync_all().at(file.path())?;
-    files::sync_parents(file);
-    let root = files::open_dir(&file.dir, "", IfMissing::Fail)?;
-    rustix::fs::fsync(root).at(file.path())
+    durable::sync_file(&opened, &file.path())?;
+    files::sync_parents(file)
 }
 
 /// Writes the staged firmware state if it belongs to the committed `spec`, and discards it
@@ -217,7 +215,7 @@ pub(crate) fn find_existing(worker: &Worker, spec: &VmSpec) -> Option<String> {
 /// Removes the files. libvirt does so only for a domain that it has defined.
 pub(crate) fn remove(worker: &Worker, spec: &VmSpec) -> Result<()> {
     for (_, file) in locations(worker, spec) {
-        optional(fs::remove_file(file.path()).at(file.path()))?;
+        durable::unlink(&file.path())?;
     }
     let tpm = format!("{}/{}", worker.system.tpm_dir(), spec.id);
     optional(fs::remove_dir_all(&tpm).at(&tpm)).map(drop)

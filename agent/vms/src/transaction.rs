@@ -51,6 +51,7 @@ use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 use crate::hypervisor::parse_live_domain;
 use crate::state::{Record, SEED};
@@ -179,7 +180,7 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     let Some(spec) = spec else {
         // The VM is removed, or its creation is rolled back.
         if let Some(nvram) = &other.platform.nvram {
-            optional(fs::remove_file(&nvram.path).at(&nvram.path))?;
+            durable::unlink(&nvram.path)?;
         }
         return worker.state.remove(id);
     };

@@ -56,6 +56,9 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
     let name = match find_backup_of_run(&catalog, &worker.context.cluster, order) {
         Some(name) => {
             worker.channel.report("the storage already has the backup of this run");
+            // The earlier attempt may have failed to sync its commit, and pruning relies on that.
+            let found = name.clone();
+            storage.run(move |repository| repository.sync(&found))?;
             name
         }
         None => back_up(worker, &vm, order, &storage, &catalog)?,

@@ -15,11 +15,12 @@ use peerage_vm::format::{NEWEST_FORMAT, Stored as _};
 use peerage_vm::plan::DISKS_MAX;
 use peerage_vm::spec::{Disk, FileRef, StorageDir};
 use peerage_vm::{Result, fail};
-use rustix::fs::{OFlags, fsync, renameat};
+use rustix::fs::{OFlags, renameat};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::channel::Channel;
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 use crate::image_tool::ImageTool;
 use crate::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
@@ -246,7 +247,7 @@ impl Repository {
         let file = self.file(backup, name);
         let mut opened = files::open(&file, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
         opened.write_all(bytes).at(file.path())?;
-        opened.sync_all().at(file.path())?;
+        durable::sync_file(&opened, &file.path())?;
         Ok(BackupFile { bytes: bytes.len() as u64, blake3: blake3::hash(bytes).to_string() })
     }
 
@@ -267,7 +268,7 @@ impl Repository {
         }
         self.write(name, CHECKSUMS, checksums.as_bytes())?;
 
-        files::sync_parents(&self.file(name, MARK));
+        files::sync_parents(&self.file(name, MARK))?;
         self.note_progress()?;
         self.rename(name, MARK, MANIFEST)
     }
@@ -283,14 +284,21 @@ impl Repository {
     pub(super) fn discard(&self, name: &BackupName) -> Result<()> {
         if files::exists(&self.file(name, MARK))? && !files::exists(&self.file(name, MANIFEST))? {
             files::remove_json(&self.file(name, VERDICT))?;
-            // The mark goes last, so that an interrupted deletion can be repeated.
-            for file in data_files().chain([CHECKSUMS, MARK].map(str::to_owned)) {
-                files::remove(&self.file(name, &file))?;
+            for file in data_files() {
+                files::unlink(&self.file(name, &file))?;
                 self.has_progressed.store(true, Ordering::Relaxed);
             }
+            // The mark goes last, after a sync, so that an interrupted deletion can be repeated.
+            files::remove(&self.file(name, CHECKSUMS))?;
+            files::remove(&self.file(name, MARK))?;
         }
         files::remove_parent(&self.file(name, MARK));
         Ok(())
+    }
+
+    /// Makes a backup's commit, or the start of its deletion, durable.
+    pub(super) fn sync(&self, name: &BackupName) -> Result<()> {
+        files::sync_parent(&self.file(name, MANIFEST))
     }
 
     fn rename(&self, name: &BackupName, from: &str, to: &str) -> Result<()> {
@@ -298,8 +306,7 @@ impl Repository {
         let (backup_dir, _) = file.split();
         let dir = files::open_dir(&file.dir, backup_dir, IfMissing::Fail)?;
         renameat(&dir, from, &dir, to).at(file.path())?;
-        let _ = fsync(dir);
-        Ok(())
+        self.sync(name)
     }
 }
 

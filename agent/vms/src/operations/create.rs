@@ -9,6 +9,7 @@ use peerage_vm::plan::{Plan, plan_clone, plan_creation};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 use crate::host::{Host, free_memory};
 use crate::state::{LOCK_TIMEOUT, LockMode};
@@ -60,7 +61,7 @@ pub(crate) fn clone(
     let host = Host::new(worker)?;
     let plan = plan_clone(&host, &source.spec, name, options)?;
     let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
-    build(worker, &host, plan, |spec| copy_nvram(&source.spec, spec), final_state)
+    build(worker, &host, plan, |spec| copy_nvram(worker, &source.spec, spec), final_state)
 }
 
 /// Carries out the plan of a new VM. `last_step` runs just before the commit.
@@ -140,13 +141,15 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
 }
 
 /// Copies the UEFI variables, which hold the boot entries. A VM that has never run has none.
-fn copy_nvram(source: &VmSpec, clone: &VmSpec) -> Result<()> {
+fn copy_nvram(worker: &Worker, source: &VmSpec, clone: &VmSpec) -> Result<()> {
     let Some(from) = &source.platform.nvram else { return Ok(()) };
     let Some(to) = &clone.platform.nvram else { return Ok(()) };
     let is_copied = optional(fs::copy(&from.path, &to.path).at(&to.path))?.is_some();
     if is_copied {
         let copy = fs::File::open(&to.path).at(&to.path)?;
-        copy.sync_all().at(&to.path)?;
+        durable::sync_file(&copy, &to.path)?;
+        let dir = worker.system.nvram_dir();
+        durable::sync_dir(fs::File::open(dir).at(dir)?, dir)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
-use peerage_base::atomic_file::{Durability, Replacement};
+use peerage_base::atomic_file::Replacement;
 use peerage_helper::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
@@ -15,12 +15,13 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
-use rustix::fs::{AtFlags, OFlags, fchmod, fcntl_setfl, fsync, openat, unlinkat};
+use rustix::fs::{AtFlags, OFlags, fchmod, fcntl_setfl, openat, unlinkat};
 use rustix::io::Errno;
 use rustix::process::{FlockType, fcntl_getlk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::durable;
 use crate::error::{AtPath as _, optional};
 use crate::storage_driver::DiskAccess;
 
@@ -103,13 +104,18 @@ pub(crate) fn list(dir: &StorageDir, below: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Removes a file, if it exists.
+/// Removes a file durably, if it exists.
 pub(crate) fn remove(file: &FileRef) -> Result<()> {
+    unlink(file)?;
+    // Even a missing file needs the sync, which may have failed in an earlier attempt.
+    optional(sync_parent(file)).map(drop)
+}
+
+/// Removes a file, if it exists, without syncing its directory.
+pub(crate) fn unlink(file: &FileRef) -> Result<()> {
     let (below, name) = file.split();
-    if let Some(dir) = optional(open_dir(&file.dir, below, IfMissing::Fail))?
-        && unlink_if_exists(&dir, name).at(file.path())?
-    {
-        let _ = fsync(dir);
+    if let Some(dir) = optional(open_dir(&file.dir, below, IfMissing::Fail))? {
+        unlink_if_exists(&dir, name).at(file.path())?;
     }
     Ok(())
 }
@@ -125,14 +131,22 @@ pub(crate) fn remove_parent(file: &FileRef) {
     }
 }
 
-/// Syncs the directories between a new file and the root of its storage, to make their entries
-/// durable. Errors are ignored, because not every share can sync a directory.
-pub(crate) fn sync_parents(file: &FileRef) {
+/// Syncs the directory that contains a file.
+pub(crate) fn sync_parent(file: &FileRef) -> Result<()> {
+    let (below, _) = file.split();
+    sync_dir(&file.dir, below)
+}
+
+/// Syncs the directories from a new file up to the root of its storage. Each may have a new entry.
+pub(crate) fn sync_parents(file: &FileRef) -> Result<()> {
     for (end, _) in file.file.rmatch_indices('/') {
-        if let Ok(ancestor) = open_dir(&file.dir, &file.file[..end], IfMissing::Fail) {
-            let _ = fsync(ancestor);
-        }
+        sync_dir(&file.dir, &file.file[..end])?;
     }
+    sync_dir(&file.dir, "")
+}
+
+fn sync_dir(dir: &StorageDir, below: &str) -> Result<()> {
+    durable::sync_dir(open_dir(dir, below, IfMissing::Fail)?, &dir.file(below).path())
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
@@ -149,22 +163,19 @@ pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
 pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
     let (below, name) = file.split();
     let value = serde_json::json!(value);
-    if read_json(file).as_ref() == Ok(&value) {
-        return Ok(());
+    if read_json(file).as_ref() != Ok(&value) {
+        let dir = open_dir(&file.dir, below, IfMissing::Create)?;
+        let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
+        durable::replace(replacement, format!("{value:#}\n").as_bytes(), &file.path())?;
     }
-
-    let dir = open_dir(&file.dir, below, IfMissing::Create)?;
-    let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
-    replacement
-        .durability(Durability::BestEffort)
-        .write(format!("{value:#}\n").as_bytes())
-        .at(file.path())
+    // Even an unchanged record needs the sync, which may have failed in an earlier attempt.
+    sync_parent(file)
 }
 
 /// Removes a record, and what an interrupted write has left of it.
 pub(crate) fn remove_json(file: &FileRef) -> Result<()> {
     let temporary = file.dir.file(format!("{}.new", file.file));
-    remove(&temporary)?;
+    unlink(&temporary)?;
     remove(file)
 }
 

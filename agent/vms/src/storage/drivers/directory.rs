@@ -71,8 +71,7 @@ impl StorageDriver for DirectoryDriver<'_> {
         } else {
             context.images.create(&image, None)?;
         }
-        files::sync_parents(self.file);
-        Ok(())
+        files::sync_parents(self.file)
     }
 
     fn grow(&self, context: DriverContext<'_>, chain: &Chain) -> Result<()> {
@@ -180,8 +179,7 @@ impl MarkerStore for MarkerFiles {
     }
 
     fn sync(&self, name: &str) -> Result<()> {
-        files::sync_parents(&self.file(name));
-        Ok(())
+        files::sync_parents(&self.file(name))
     }
 
     fn exists(&self, name: &str) -> Result<bool> {
