@@ -155,6 +155,10 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     let Some(Record { spec, other: Some(other), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
+    // The record's writer may have failed to sync it. If a power failure then undid the commit, the
+    // rollback would delete the new volumes after the old ones are gone.
+    worker.state.sync()?;
+
     let state = worker.hypervisor.state(id)?;
     let garbage = garbage_disks(&other, spec.as_ref());
     if let Some(live) = parse_live_domain(state.as_ref())?

@@ -67,6 +67,8 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
 
 fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
     let vm = Vm::load(worker, id)?;
+    // The intent's writer may have failed to sync it, and no disk may change before it is durable.
+    worker.state.sync()?;
     match action {
         Action::Delete => delete(worker, &vm, name),
         Action::Rollback => roll_back(worker, &vm, name),
