@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 
-use peerage_guest::vm::VmErrorKind;
+use peerage_guest::vm::{VmError, VmErrorKind};
 use peerage_helper::program::run_with;
 use peerage_vm::{Result, fail};
 
@@ -41,6 +41,11 @@ pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
         Err(error) if error.kind == VmErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Marks an error that may have left a journal behind, so that the agent starts a recovery.
+pub(crate) fn interrupted(error: VmError) -> VmError {
+    VmErrorKind::Interrupted.error(error)
 }
 
 /// Runs a program, and returns its output.

@@ -52,7 +52,7 @@ use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 
 use crate::durable;
-use crate::error::{AtPath as _, optional};
+use crate::error::{AtPath as _, interrupted, optional};
 use crate::hypervisor::parse_live_domain;
 use crate::state::{Record, SEED};
 use crate::state_files;
@@ -78,7 +78,7 @@ impl<'w> Transaction<'w> {
     ) -> Result<Self> {
         worker.system.install_hook(&worker.state)?;
         let record = Record { qemu_user, spec: old.cloned(), other: Some(plan.spec.clone()) };
-        worker.state.write(&plan.spec.id, &record)?;
+        worker.state.write(&plan.spec.id, &record).map_err(interrupted)?;
         Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
     }
 

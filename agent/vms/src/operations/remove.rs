@@ -10,6 +10,7 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
 
+use crate::error::interrupted;
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
 use crate::storage::{dependents, spec_copies};
 use crate::transaction::settle;
@@ -62,7 +63,7 @@ pub(crate) fn remove(
     // The tombstone counts only once the record has no spec.
     worker.state.write_file(id, TOMBSTONE, &[])?;
     let record = Record { qemu_user: QemuUser::default(), spec: None, other: Some(former.clone()) };
-    worker.state.write(id, &record)?;
+    worker.state.write(id, &record).map_err(interrupted)?;
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::list::{SavedVm, read_records};
 use crate::disk_metadata::DiskEditor;
+use crate::error::interrupted;
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
 use crate::transaction::settle;
 use crate::vm::Vm;
@@ -40,7 +41,7 @@ impl Stored for Intent {
 /// Stores an intent for [`finish`]. The caller holds the VM's lock.
 pub(crate) fn record(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
     let intent = Intent { action, name: name.to_owned() };
-    worker.state.write_json(id, SNAPSHOT_INTENT, &intent)
+    worker.state.write_json(id, SNAPSHOT_INTENT, &intent).map_err(interrupted)
 }
 
 /// Returns whether the VM's disks may be from different points in time.
@@ -62,7 +63,7 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
              {path}: {why}"
         );
     }
-    worker.state.remove_file(id, SNAPSHOT_INTENT)
+    worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)
 }
 
 fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
