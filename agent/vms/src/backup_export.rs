@@ -228,7 +228,7 @@ fn read_export<T>(
 
 /// Ends the export of a worker that has died. It leaves the VM's lock alone, which a start needs.
 pub(crate) fn recover(worker: &Worker, id: &VmId, wait: Duration) -> Result<()> {
-    if !worker.state.has(id, EXPORT) {
+    if !worker.state.has(id, EXPORT)? {
         return Ok(());
     }
     let _lock = worker.state.lock(format_args!("{id}.{EXPORT}"), LockMode::Exclusive, wait)?;

@@ -99,7 +99,7 @@ fn find_obstacle(worker: &Worker, id: &VmId) -> Option<&'static str> {
 
 /// Thaws the guest of a worker that has died or given up.
 pub(crate) fn recover(worker: &Worker, id: &VmId) -> Result<()> {
-    if !worker.state.has(id, FREEZE) {
+    if !worker.state.has(id, FREEZE)? {
         return Ok(());
     }
     let _lock =

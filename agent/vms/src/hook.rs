@@ -53,7 +53,7 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     }
 
     // The disks and the firmware state may be from different points in time.
-    let is_mixed = is_rolling_back(&state, &id)? || state.has(&id, STAGED_FIRMWARE);
+    let is_mixed = is_rolling_back(&state, &id)? || state.has(&id, STAGED_FIRMWARE)?;
     let spec = match spec {
         Some(spec) if transaction_allows_start(&spec, other.as_ref(), &domain) && !is_mixed => spec,
         _ => fail!(

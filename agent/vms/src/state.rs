@@ -125,8 +125,9 @@ impl StateDir {
         self.write_file(id, extension, &json)
     }
 
-    pub(crate) fn has(&self, id: &VmId, extension: &str) -> bool {
-        self.age(id, extension).is_some()
+    pub(crate) fn has(&self, id: &VmId, extension: &str) -> Result<bool> {
+        let path = self.path(id, extension);
+        fs::exists(&path).at(&path)
     }
 
     /// Removes a file durably, if it exists.
@@ -178,13 +179,19 @@ impl StateDir {
 
     /// Returns the UUIDs that have a file with this extension.
     pub(crate) fn list(&self, extension: &str) -> Result<Vec<VmId>> {
-        Ok(self.names()?.filter_map(|name| parse_file_name(&name, extension)).collect())
+        Ok(self.names()?.iter().filter_map(|name| parse_file_name(name, extension)).collect())
     }
 
     /// Returns the names of all files. A directory that does not exist yet has none.
-    fn names(&self) -> Result<impl Iterator<Item = String>> {
+    fn names(&self) -> Result<Vec<String>> {
         let entries = optional(fs::read_dir(&self.0).at(self.0.display()))?.into_iter().flatten();
-        Ok(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()))
+        let mut names = Vec::new();
+        for entry in entries {
+            if let Ok(name) = entry.at(self.0.display())?.file_name().into_string() {
+                names.push(name);
+            }
+        }
+        Ok(names)
     }
 
     /// Returns the time since a file was written, if it exists.

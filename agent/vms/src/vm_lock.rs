@@ -13,7 +13,7 @@ use crate::{backup_export, snapshots};
 
 /// Locks a VM against starts and other operations, and first ends an interrupted operation.
 pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm, File)> {
-    if is_unfinished(worker, id, &Vm::load(worker, id)?) && !worker.context.is_dry_run {
+    if is_unfinished(worker, id, &Vm::load(worker, id)?)? && !worker.context.is_dry_run {
         let _lock = worker.state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
         settle(worker, id)?;
         snapshots::finish(worker, id)?;
@@ -23,7 +23,7 @@ pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm,
     let lock = worker.state.lock(id, mode, LOCK_TIMEOUT)?;
     let vm = Vm::load(worker, id)?;
     Vm::check_not_migrating(worker, id)?;
-    if is_unfinished(worker, id, &vm) && !worker.context.is_dry_run {
+    if is_unfinished(worker, id, &vm)? && !worker.context.is_dry_run {
         fail!(
             Busy,
             "an operation on the VM was interrupted: the agent finishes or undoes it, see \
@@ -37,6 +37,6 @@ pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm,
 }
 
 /// Returns whether a transaction or a change to the snapshots has begun and has not ended.
-fn is_unfinished(worker: &Worker, id: &VmId, vm: &Vm) -> bool {
-    vm.is_unsettled || worker.state.has(id, SNAPSHOT_INTENT)
+fn is_unfinished(worker: &Worker, id: &VmId, vm: &Vm) -> Result<bool> {
+    Ok(vm.is_unsettled || worker.state.has(id, SNAPSHOT_INTENT)?)
 }

@@ -63,7 +63,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     let qemu_user = Host::new(worker)?.capabilities.qemu_user;
     worker.system.install_hook(&worker.state)?;
     worker.channel.check_cancelled()?;
-    if !worker.state.has(id, ORIGINAL_XML) {
+    if !worker.state.has(id, ORIGINAL_XML)? {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
     }
 

@@ -30,14 +30,18 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         ids.extend(state.list(extension)?);
     }
     for id in ids {
-        // All three steps run even if one fails. Only the first error is reported.
-        let thawed = freeze::recover(worker, &id);
-        let export_ended = backup_export::recover(worker, &id, Duration::ZERO);
-        let recovered = recover_one(worker, &id);
-        match thawed.and(export_ended).and(recovered) {
-            Ok(()) => {}
-            Err(error) if error.kind == VmErrorKind::Busy => is_busy = true,
-            Err(error) => problems.push(error.message),
+        // All three steps run even if one fails.
+        let results = [
+            freeze::recover(worker, &id),
+            backup_export::recover(worker, &id, Duration::ZERO),
+            recover_one(worker, &id),
+        ];
+        for error in results.into_iter().filter_map(Result::err) {
+            if error.kind == VmErrorKind::Busy {
+                is_busy = true;
+            } else {
+                problems.push(error.message);
+            }
         }
     }
 
@@ -70,7 +74,7 @@ fn recover_one(worker: &Worker, id: &VmId) -> Result<()> {
     // A VM with nothing to recover is not locked, since the lock could keep it from starting at
     // boot.
     if worker.state.read(id)?.is_some_and(|record| record.other.is_none())
-        && !worker.state.has(id, SNAPSHOT_INTENT)
+        && !worker.state.has(id, SNAPSHOT_INTENT)?
     {
         return Ok(());
     }

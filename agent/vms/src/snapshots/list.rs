@@ -69,7 +69,7 @@ pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
     let id = &vm.spec.id;
     let mut snapshots = Vec::new();
     for (snapshot, _is_external) in read_records(worker, id)? {
-        let is_ours = worker.state.has(id, &SavedVm::extension(&snapshot));
+        let is_ours = worker.state.has(id, &SavedVm::extension(&snapshot))?;
         let problem = if is_ours { None } else { Some(FOREIGN.to_owned()) };
         snapshots.push(Snapshot { problem, ..snapshot });
     }
