@@ -205,12 +205,16 @@ impl<'a> Side<'a> {
         self.check_not_running()?;
 
         self.remove_marks();
-        if let Some(spec) = self.read_spec()? {
-            for disk in self.copied_disks(&spec) {
-                self.worker.channel.report(format_args!("the volume {} is kept", disk.path()));
-            }
-        }
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
+        let kept_disks = self.copied_disks(&spec);
+
+        // If the deletion fails, a later worker repeats it. Only the journal can then keep that
+        // worker from a volume that has no cleanup mark.
         self.journal.copied.clear();
+        self.journal.write(&self.worker.state)?;
+        for disk in kept_disks {
+            self.worker.channel.report(format_args!("the volume {} is kept", disk.path()));
+        }
         Ok(())
     }
 
