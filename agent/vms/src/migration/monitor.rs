@@ -33,10 +33,12 @@ pub(super) fn watch<T>(
     guest: GuestState,
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
+    // Without the monitor, the migration could be neither cancelled nor made to converge.
+    let hypervisor = Libvirt::new()?;
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (performing, ended) = sync_channel(0);
     thread::scope(|scope| {
-        let monitor = scope.spawn(move || run(channel, id, guest, &ended));
+        let monitor = scope.spawn(move || run(&hypervisor, channel, id, guest, &ended));
         let result = perform();
         drop(performing);
         let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -45,8 +47,13 @@ pub(super) fn watch<T>(
 }
 
 /// Samples libvirt's job until `ended` is closed. Returns why the job was aborted, if it was.
-fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) -> Option<VmError> {
-    let hypervisor = Libvirt::new().ok()?;
+fn run(
+    hypervisor: &dyn Hypervisor,
+    channel: &Channel,
+    id: &VmId,
+    guest: GuestState,
+    ended: &Receiver<()>,
+) -> Option<VmError> {
     let start = Instant::now();
     let mut convergence = Convergence::default();
     let mut abort_reason: Option<VmError> = None;
@@ -84,7 +91,7 @@ fn run(channel: &Channel, id: &VmId, guest: GuestState, ended: &Receiver<()>) ->
             abort_reason = Some(VmErrorKind::Failed.error(why));
         }
         if convergence.downtime() != old_downtime {
-            set_max_downtime(&hypervisor, channel, id, convergence.downtime());
+            set_max_downtime(hypervisor, channel, id, convergence.downtime());
         }
     }
     abort_reason
