@@ -17,6 +17,7 @@ use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
 
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
 use crate::error::{AtPath as _, optional};
@@ -240,8 +241,10 @@ pub(crate) fn recover(worker: &Worker, id: &VmId, wait: Duration) -> Result<()> 
 
 fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
     if let Err(why) = remove_export(worker, id, journal) {
+        warn!(vm = %id, error = %why, "cannot end the export");
         fail!(Interrupted, "the cleanup after a backup has failed, and will be retried: {why}");
     }
+    info!(vm = %id, "export ended");
     Ok(())
 }
 

@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 use std::{process, thread};
 
 use peerage_base::descriptor::send_with_fd;
-use peerage_guest::vm::{FRAME_BYTES_MAX, VmError, VmErrorKind, VmEvent};
+use peerage_guest::vm::{FRAME_BYTES_MAX, VmError, VmErrorKind, VmEvent, VmId};
 use peerage_vm::Result;
 use rustix::net::{SendFlags, send};
+use tracing::warn;
 
 /// How many frames are read ahead.
 const FRAMES_MAX: usize = 8;
@@ -81,6 +82,13 @@ impl Channel {
 
     pub(crate) fn warn(&self, warning: impl Display) {
         self.report(format_args!("warning: {warning}"));
+    }
+
+    /// Warns of an error that does not end the operation. It is also logged, because nobody reads
+    /// the output of a recovery.
+    pub(crate) fn warn_of_error(&self, vm: &VmId, error: &VmError) {
+        warn!(%vm, %error, "continuing after an error");
+        self.warn(error);
     }
 
     /// Sends the progress, unless that would block. A line this short is sent whole or not at all.

@@ -148,7 +148,7 @@ impl<'a> DiskEditor<'a> {
             if disk.capabilities().snapshots != SnapshotMethod::None {
                 self.worker.driver(&disk.chain.volume).exists()?;
             }
-            self.worker.channel.warn(why);
+            self.worker.channel.warn_of_error(self.id, &why);
             return Ok(());
         }
 

@@ -12,6 +12,7 @@ use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tracing::{info, warn};
 
 use crate::migration_journal::boot_id;
 use crate::state::{FREEZE, LOCK_TIMEOUT, LockMode};
@@ -65,6 +66,7 @@ pub(crate) fn while_frozen(
     }
 
     worker.state.write_json(id, FREEZE, &FreezeMark::new(worker, name))?;
+    info!(vm = %id, "freezing the guest");
     // No error may skip the thaw. Even a freeze that has timed out can still take effect.
     let freeze_result = ask_guest(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
     let work_result = work();
@@ -123,6 +125,7 @@ fn thaw(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
             || worker.hypervisor.run_state(id) == Ok(RunState::Off)
         {
             worker.state.remove_file(id, FREEZE)?;
+            info!(vm = %id, "guest thawed");
             return Ok(thaw_result.is_ok_and(|count| is_positive(&count)));
         }
         thread::sleep(THAW_INTERVAL);
@@ -140,5 +143,9 @@ fn is_positive(count: &Value) -> bool {
 }
 
 fn ask_guest(worker: &Worker, id: &VmId, command: &str, timeout_s: u32) -> Result<Value> {
-    worker.hypervisor.run_in_guest(id, command, timeout_s)
+    let reply = worker.hypervisor.run_in_guest(id, command, timeout_s);
+    if let Err(error) = &reply {
+        warn!(vm = %id, command, %error, "a command of the guest agent failed");
+    }
+    reply
 }

@@ -15,9 +15,11 @@ use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use rustix::process::Pid;
+use tracing::warn;
 
 use crate::error::AtPath as _;
 use crate::host_system::{HostSystem, LocalSystem};
+use crate::log;
 use crate::migration_journal::find_lock;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
@@ -31,6 +33,7 @@ use crate::storage_driver::{DiskAccess, StorageDrivers as _};
 /// # Errors
 /// Why the VM must not start.
 pub fn hook_main(arguments: &[String]) -> Result<()> {
+    log::begin(io::stderr);
     let [state_path, id, operation] = arguments else {
         fail!(Invalid, "only libvirt runs this command")
     };
@@ -72,7 +75,9 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     }
     if spec.platform.loader.is_none() && domain.platform.loader.is_some() {
         // If this fails, the next start tries again.
-        let _ = pin_firmware(&state, &id, &domain);
+        if let Err(error) = pin_firmware(&state, &id, &domain) {
+            warn!(vm = %id, %error, "cannot record the firmware");
+        }
     }
     Ok(())
 }

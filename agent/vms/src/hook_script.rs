@@ -7,6 +7,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_helper::vms::installed_binary;
 use peerage_vm::Result;
 use rustix::process::{Pid, Signal, kill_process};
+use tracing::warn;
 
 use crate::error::{AtPath as _, run};
 use crate::state::{LOCK_TIMEOUT, LockMode, StateDir};
@@ -45,13 +46,16 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
     // Without this, only the agent's unit pulls in the network unit, and a VM would find no bridge
     // at a boot with the agent disabled. A failure is ignored, because a host may have neither
     // systemd nor the unit.
-    let _ = run(&[
+    let enabled = run(&[
         "systemctl",
         "--no-reload",
         "add-wants",
         "multi-user.target",
         "peerage-network.service",
     ]);
+    if let Err(error) = enabled {
+        warn!(%error, "cannot enable the network unit");
+    }
     fs::write(&loaded_copy, script).at(&loaded_copy)
 }
 

@@ -20,6 +20,7 @@ mod host_system;
 mod hypervisor;
 mod image_tool;
 mod libvirt;
+mod log;
 mod migration;
 mod migration_journal;
 mod operations;

@@ -24,7 +24,7 @@ use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{backup, migration, snapshots};
+use crate::{backup, log, migration, snapshots};
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,6 +34,7 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// The helper has not started this process.
 pub fn worker_main() -> io::Result<()> {
+    log::begin(io::stderr);
     let input: WorkerInput = serde_json::from_reader(io::stdin().lock())?;
     // QEMU's user must be able to enter new directories.
     rustix::process::umask(0o022.into());

@@ -50,6 +50,7 @@ use peerage_vm::render::domain_xml;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use crate::durable;
 use crate::error::{AtPath as _, interrupted, optional};
@@ -79,6 +80,7 @@ impl<'w> Transaction<'w> {
         worker.system.install_hook(&worker.state)?;
         let record = Record { qemu_user, spec: old.cloned(), other: Some(plan.spec.clone()) };
         worker.state.write(&plan.spec.id, &record).map_err(interrupted)?;
+        info!(vm = %plan.spec.id, "transaction begun");
         Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
     }
 
@@ -91,6 +93,10 @@ impl<'w> Transaction<'w> {
         let worker = self.worker;
         let id = self.plan.spec.id.clone();
         let committed = self.commit(last_step);
+        match &committed {
+            Ok(()) => info!(vm = %id, "transaction committed"),
+            Err(error) => warn!(vm = %id, %error, "transaction failed"),
+        }
         // This rolls back if the commit was not reached, and forward otherwise.
         let settled = settle(worker, &id);
         match (committed, settled) {
@@ -109,6 +115,7 @@ impl<'w> Transaction<'w> {
 
     fn commit(&mut self, last_step: impl FnOnce(&mut VmSpec) -> Result<()>) -> Result<()> {
         self.prepare()?;
+        info!(vm = %self.plan.spec.id, "transaction prepared");
         last_step(&mut self.plan.spec)?;
         self.swap_specs()
     }
@@ -136,6 +143,7 @@ impl<'w> Transaction<'w> {
         for disk in &mut spec.disks {
             if let Some((_, fill)) = fills.iter().find(|(index, _)| *index == disk.index) {
                 worker.channel.check_cancelled()?;
+                info!(vm = %spec.id, volume = disk.path(), "creating a volume");
                 volumes::create(worker, disk, fill, self.record.qemu_user)?;
             }
         }
@@ -155,6 +163,23 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     let Some(Record { spec, other: Some(other), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
+    info!(vm = %id, "settling the transaction");
+    let settled = apply_record(worker, id, spec, other, qemu_user);
+    match &settled {
+        Ok(()) => info!(vm = %id, "transaction settled"),
+        Err(error) => warn!(vm = %id, %error, "cannot settle the transaction"),
+    }
+    settled
+}
+
+/// Makes the host match `spec`, deletes what only `other` has, and clears `other` in the record.
+fn apply_record(
+    worker: &Worker,
+    id: &VmId,
+    spec: Option<VmSpec>,
+    other: VmSpec,
+    qemu_user: QemuUser,
+) -> Result<()> {
     // The record's writer may have failed to sync it. If a power failure then undid the commit, the
     // rollback would delete the new volumes after the old ones are gone.
     worker.state.sync()?;
@@ -175,6 +200,7 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
         worker.hypervisor.undefine(id)?;
     }
     for disk in garbage {
+        info!(vm = %id, volume = disk.path(), "deleting a volume");
         worker.channel.report(format_args!("deleting the volume {}", disk.path()));
         worker.driver(&disk.chain.volume).remove()?;
     }
@@ -215,7 +241,7 @@ fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) {
         dependents::claim(&[spec], &worker.context.node),
     ];
     for why in results.into_iter().filter_map(Result::err) {
-        worker.channel.warn(why);
+        worker.channel.warn_of_error(&spec.id, &why);
     }
 }
 
@@ -228,6 +254,7 @@ fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
     // The domain is defined twice to distinguish such a refusal from a transient failure, such as a
     // lost connection. Only the same error twice in a row counts as permanent.
     let Err(first_error) = define(worker, spec) else { return Ok(()) };
+    warn!(vm = %spec.id, error = %first_error, "cannot define the domain; trying again");
     let Err(second_error) = define(worker, spec) else { return Ok(()) };
     let is_permanent = first_error == second_error;
 
@@ -235,7 +262,11 @@ fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
         Some(state) => uses_any(&Domain::parse(&state.xml)?, garbage),
         None => false,
     };
-    if is_permanent && !uses_garbage { Ok(()) } else { Err(second_error) }
+    if !is_permanent || uses_garbage {
+        return Err(second_error);
+    }
+    worker.channel.warn_of_error(&spec.id, &second_error);
+    Ok(())
 }
 
 /// Writes the cloud-init disk if it is missing, or describes other network cards. The instance ID

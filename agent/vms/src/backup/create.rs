@@ -19,6 +19,7 @@ use peerage_vm::backup::{
 use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use super::copy::{copy_disk, read_error};
 use super::nbd::NbdClient;
@@ -71,6 +72,9 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
             Some(job) => verify_and_prune(repository, job, &name),
             None => Ok(()),
         };
+        if let Err(error) = &maintained {
+            warn!(vm = %order.vm, %error, "cannot verify and prune the backups");
+        }
         Ok(BackupReport {
             backups: repository.catalog()?.to_api(&order.storage, &order.vm),
             created: Some(name),
@@ -117,6 +121,7 @@ fn back_up(
     catalog: &Catalog,
 ) -> Result<BackupName> {
     let (name, mut manifest) = draft_manifest(worker, vm, order, storage)?;
+    info!(vm = %order.vm, backup = %name, "backup begun");
     let spec = manifest.spec.clone();
     let editor = DiskEditor::new(worker, &order.vm)?;
     let mut metadata = Vec::new();
@@ -155,6 +160,7 @@ fn back_up(
             manifest.origin.consistency =
                 if vm.is_saved { Consistency::Crash } else { consistency };
             worker.hypervisor.disconnect();
+            info!(vm = %order.vm, backup = %name, "copying the exported disks");
             copy_files(worker, &export, storage, &name, &manifest)
         }
         Err(why) => Err(why),
@@ -166,16 +172,21 @@ fn back_up(
         Err(why) => Err(why),
     };
     if let Err(cause) = committed {
-        storage.clean_up(move |repository| repository.discard(&name));
+        warn!(vm = %order.vm, backup = %name, error = %cause, "backup failed");
+        // The next backup repeats a failed cleanup.
+        if let Err(error) = storage.clean_up(move |repository| repository.discard(&name)) {
+            warn!(vm = %order.vm, %error, "cannot discard the failed backup");
+        }
         return Err(match ended {
             Ok(()) => cause,
             Err(why) => why.kind.error(format_args!("{cause}; {why}")),
         });
     }
+    info!(vm = %order.vm, backup = %name, "backup committed");
     ended?;
 
     if let Err(why) = keep_only_bitmap(&editor, &spec, &metadata, &prefix, new_bitmap.as_deref()) {
-        worker.channel.warn(why);
+        worker.channel.warn_of_error(&order.vm, &why);
     }
     Ok(name)
 }
@@ -395,7 +406,9 @@ fn verify_and_prune(repository: &mut Repository, job: &JobOrder, new: &BackupNam
             }
         }
         // The job's next run prunes instead.
-        Err(why) if why.kind == VmErrorKind::Busy => repository.channel.warn(why),
+        Err(why) if why.kind == VmErrorKind::Busy => {
+            repository.channel.warn_of_error(&repository.vm, &why)
+        }
         Err(why) => return Err(why),
     }
 

@@ -18,6 +18,7 @@ use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, renameat};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tracing::{info, warn};
 
 use crate::channel::Channel;
 use crate::durable;
@@ -44,7 +45,7 @@ pub(super) struct Verdict {
 /// The backups of one VM on one storage.
 pub(super) struct Repository {
     dir: FileRef,
-    vm: VmId,
+    pub(super) vm: VmId,
     lock: Option<File>,
     pub(super) channel: Arc<Channel>,
     pub(super) images: Arc<dyn ImageTool>,
@@ -108,7 +109,10 @@ impl Repository {
     /// Takes the shared lock if possible. Reading must also work without the lock, since the
     /// storage may be read-only.
     pub(super) fn lock_for_reading(&mut self) {
-        self.lock = self.lock_shared(OFlags::RDONLY).ok();
+        match self.lock_shared(OFlags::RDONLY) {
+            Ok(lock) => self.lock = Some(lock),
+            Err(error) => warn!(vm = %self.vm, %error, "reading the backups without their lock"),
+        }
     }
 
     fn lock_shared(&self, flags: OFlags) -> Result<File> {
@@ -283,6 +287,7 @@ impl Repository {
     /// Deletes a backup if it is marked as incomplete.
     pub(super) fn discard(&self, name: &BackupName) -> Result<()> {
         if files::exists(&self.file(name, MARK))? && !files::exists(&self.file(name, MANIFEST))? {
+            info!(vm = %self.vm, backup = %name, "deleting the files of a backup");
             files::remove_json(&self.file(name, VERDICT))?;
             for file in data_files() {
                 files::unlink(&self.file(name, &file))?;

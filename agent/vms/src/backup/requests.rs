@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmId, VmOutcome};
 use peerage_vm::backup::Catalog;
 use peerage_vm::{Result, fail};
+use tracing::warn;
 
 use super::create::create;
 use super::repository::{Repository, root_dir, unreadable_manifest};
@@ -67,7 +68,10 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         match filtered_catalog(&repository, name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             Err(why) if ids.len() == 1 => return Err(why),
-            Err(_) => report.is_partial = true,
+            Err(error) => {
+                warn!(vm = %id, %error, "cannot list the backups");
+                report.is_partial = true;
+            }
         }
     }
     Ok(report)

@@ -14,6 +14,7 @@ use peerage_vm::plan::{Plan, RestoreSource, plan_restore};
 use peerage_vm::spec::{Base, Chain, Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
+use tracing::{info, warn};
 
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
@@ -57,6 +58,7 @@ pub(super) fn restore(
         RestoreSource { spec: &spec, chains: &chains, has_file: &|path| Path::new(path).is_file() };
     let plan = plan_restore(&host, &source, current, options)?;
     firmware.fit_to(&plan.spec)?;
+    info!(vm = %plan.spec.id, backup = %id.backup, ?mode, "restore planned");
 
     // Without a VM to replace, this is the creation of a new VM.
     let Some(current) = current else {
@@ -121,7 +123,9 @@ fn replace(
     let old_disks: Vec<&Disk> = current
         .disks
         .iter()
-        .filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(worker, disk))
+        .filter(|disk| {
+            plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(worker, current, disk)
+        })
         .collect();
 
     // The same goes for a lost storage. It may only be unmounted, so its volumes are left to the
@@ -132,6 +136,7 @@ fn replace(
         match worker.driver(&disk.chain.volume).activate() {
             Ok(()) => disks_to_delete.push(disk),
             Err(why) => {
+                warn!(vm = %current.id, volume = disk.path(), error = %why, "keeping an old volume");
                 plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
                 kept_volumes.push(disk.volume_id());
             }
@@ -155,8 +160,14 @@ fn replace(
 }
 
 /// Returns whether a disk's volume is known to be missing, on a storage that is available.
-fn is_lost(worker: &Worker, disk: &Disk) -> bool {
-    worker.driver(&disk.chain.volume).exists() == Ok(false)
+fn is_lost(worker: &Worker, spec: &VmSpec, disk: &Disk) -> bool {
+    match worker.driver(&disk.chain.volume).exists() {
+        Ok(exists) => !exists,
+        Err(error) => {
+            warn!(vm = %spec.id, %error, "cannot look for an old volume");
+            false
+        }
+    }
 }
 
 /// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.

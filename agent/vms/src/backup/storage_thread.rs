@@ -75,9 +75,8 @@ impl StorageThread {
     pub(super) fn clean_up(
         &self,
         task: impl FnOnce(&mut Repository) -> Result<()> + Send + 'static,
-    ) {
-        // The caller reports the original failure, and the next backup repeats the cleanup.
-        let _ = self.wait(CLEANUP_TIMEOUT, &|| Ok(()), task);
+    ) -> Result<()> {
+        self.wait(CLEANUP_TIMEOUT, &|| Ok(()), task)
     }
 
     /// Queues a task, and waits for its result. If `check` fails, or the task makes no progress for

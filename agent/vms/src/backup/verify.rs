@@ -9,6 +9,7 @@ use peerage_vm::spec::FileRef;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::fs::{Advice, OFlags, fadvise};
+use tracing::info;
 
 use super::repository::{Repository, VERDICT, Verdict};
 use crate::error::AtPath as _;
@@ -56,9 +57,10 @@ impl Repository {
                 Err(why) => Some(why.message),
             };
 
+            info!(vm = %self.vm, backup = %name, damage, "verification ended");
             let verdict = Verdict { time_ms: now_ms(), damage };
             if let Err(why) = files::write_json(&self.file(name, VERDICT), &verdict) {
-                self.channel.warn(why);
+                self.channel.warn_of_error(&self.vm, &why);
             }
             entry.verified_ms = Some(verdict.time_ms);
             entry.damage = verdict.damage;

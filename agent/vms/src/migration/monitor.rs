@@ -9,6 +9,7 @@ use peerage_engines::RunState;
 use peerage_guest::vm::{ByteSize, VmError, VmErrorKind, VmEvent, VmId};
 use peerage_vm::Result;
 use peerage_vm::migration::{Convergence, Sample};
+use tracing::warn;
 
 use crate::channel::Channel;
 use crate::hypervisor::Hypervisor;
@@ -65,7 +66,9 @@ fn run(
         }
         if abort_reason.is_some() {
             // A failed abort is repeated at each interval, until the job ends.
-            let _ = hypervisor.abort_job(id);
+            if let Err(error) = hypervisor.abort_job(id) {
+                warn!(vm = %id, %error, "cannot abort the migration job");
+            }
             continue;
         }
 
@@ -76,8 +79,14 @@ fn run(
             }
         }
 
-        let statistics = hypervisor.job_statistics(id);
-        let Ok(Some(statistics)) = statistics else { continue };
+        let statistics = match hypervisor.job_statistics(id) {
+            Ok(Some(statistics)) => statistics,
+            Ok(None) => continue,
+            Err(error) => {
+                warn!(vm = %id, %error, "cannot sample the migration job");
+                continue;
+            }
+        };
         let statistic = |name: &str| statistics.get(name).copied().unwrap_or_default();
         let sample = Sample {
             disk_backlog: statistic("disk_remaining"),
@@ -100,7 +109,9 @@ fn run(
 /// Lets QEMU pause the guest for up to `limit`, and reports the limit if libvirt accepts it.
 fn set_max_downtime(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId, limit: Duration) {
     let downtime = limit.as_millis() as u64;
-    if hypervisor.migration().set_max_downtime(id, downtime).is_ok() {
+    if let Err(error) = hypervisor.migration().set_max_downtime(id, downtime) {
+        warn!(vm = %id, %error, "cannot raise the downtime limit");
+    } else {
         channel.report(format_args!(
             "the guest is busy, so it may now be paused for up to {downtime} ms"
         ));

@@ -14,6 +14,7 @@ use peerage_guest::vm::{
 use peerage_vm::migration::{Action, Participant, advance};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use super::link::{Link, Message};
 use crate::migration_journal::{self as journal, Journal, boot_id};
@@ -95,6 +96,8 @@ impl<'a> Side<'a> {
     /// Stores the first phase, which locks the VM.
     pub(super) fn begin(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Self> {
         journal.write(&worker.state)?;
+        let state = &journal.state;
+        info!(vm = %state.vm, migration = %state.id, phase = ?state.phase, "handover begun");
         worker.channel.send(&VmEvent::Phase(journal.state.clone()));
         Ok(Self {
             worker,
@@ -141,11 +144,20 @@ impl<'a> Side<'a> {
 
     /// Removes the cleanup marks of the disks that this side keeps.
     fn remove_marks(&self) {
-        let Ok(Some(spec)) = self.read_spec() else { return };
+        let spec = match self.read_spec() {
+            Ok(Some(spec)) => spec,
+            Ok(None) => return,
+            Err(error) => {
+                warn!(vm = %self.vm(), %error, "cannot find the cleanup marks");
+                return;
+            }
+        };
         for disk in self.copied_disks(&spec) {
             // A leftover mark only blocks a new disk at its path, with an error that says what
             // to do.
-            let _ = self.mark(&spec, disk).remove();
+            if let Err(error) = self.mark(&spec, disk).remove() {
+                warn!(vm = %self.vm(), %error, "cannot remove a cleanup mark");
+            }
         }
     }
 
@@ -158,7 +170,7 @@ impl<'a> Side<'a> {
         CleanupMark::new(self.worker, &spec.id, disk, &self.journal.state.id)
     }
 
-    fn vm(&self) -> &VmId {
+    pub(super) fn vm(&self) -> &VmId {
         &self.journal.state.vm
     }
 
@@ -182,6 +194,7 @@ impl<'a> Side<'a> {
     /// Applies an operator's decision to keep or to discard this side's copy.
     fn resolve(&mut self, resolution: Resolution) -> Result<()> {
         self.is_forced = true;
+        info!(vm = %self.vm(), ?resolution, "an operator decides the handover");
         if let Some(phase) = self.phase() {
             match resolution {
                 Resolution::Discard => self.prepare_to_discard(phase)?,
@@ -227,10 +240,11 @@ impl<'a> Side<'a> {
             }
             // The decision skips the action of these phases, which would have removed the marks.
             MigrationPhase::Aborting | MigrationPhase::Activating => {
-                if let Some(spec) = self.read_spec()?
-                    && define(self.worker, &spec).is_ok()
-                {
-                    self.remove_marks();
+                if let Some(spec) = self.read_spec()? {
+                    match define(self.worker, &spec) {
+                        Ok(()) => self.remove_marks(),
+                        Err(error) => warn!(vm = %spec.id, %error, "cannot define the domain"),
+                    }
                 }
             }
             // The target may have taken over the records on a shared storage.
@@ -256,6 +270,23 @@ impl<'a> Side<'a> {
         Ok(())
     }
 
+    fn carry_out(&mut self, action: Action) -> Result<()> {
+        match action {
+            Action::Restore => {
+                self.restore()?;
+                self.remove_marks();
+            }
+            Action::Stop => self.stop()?,
+            Action::Resume => self.resume(),
+            Action::Activate => {
+                self.activate()?;
+                self.remove_marks();
+            }
+            Action::Delete => self.delete()?,
+        }
+        Ok(())
+    }
+
     /// Ends libvirt's migration job on the source, and waits until it is gone.
     fn end_job(&mut self) -> Result<()> {
         let hypervisor = &self.worker.hypervisor;
@@ -265,12 +296,18 @@ impl<'a> Side<'a> {
         hypervisor.disconnect();
 
         let deadline = Instant::now() + JOB_END_TIMEOUT;
+        let mut last_error = None;
         while self.run_state()? != RunState::Off && hypervisor.job_statistics(id) != Ok(None) {
             if Instant::now() >= deadline {
                 fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
             }
             // A failed abort is repeated until the deadline.
-            let _ = hypervisor.abort_job(id);
+            if let Err(error) = hypervisor.abort_job(id)
+                && last_error.as_ref() != Some(&error)
+            {
+                warn!(vm = %id, %error, "cannot abort the migration job");
+                last_error = Some(error);
+            }
             thread::sleep(JOB_INTERVAL);
         }
         Ok(())
@@ -287,7 +324,9 @@ impl<'a> Side<'a> {
                 hypervisor.migration().resume(id)?;
                 // The target's QEMU has announced the MAC addresses when it had loaded the memory.
                 // If this announcement fails, the switches relearn them when the guest next sends.
-                let _ = hypervisor.migration().announce(id);
+                if let Err(error) = hypervisor.migration().announce(id) {
+                    warn!(vm = %id, %error, "cannot announce the MAC addresses");
+                }
             }
             // The source has ended its QEMU when it released the VM.
             RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
@@ -321,6 +360,7 @@ impl<'a> Side<'a> {
                 ));
             }
             Err(why) => {
+                warn!(vm = %self.vm(), error = %why, "cannot start the VM");
                 channel.warn(format_args!("{name} has lost its memory, and did not start: {why}"));
             }
         }
@@ -332,7 +372,9 @@ impl<'a> Side<'a> {
         let hypervisor = &self.worker.hypervisor;
         if let Some(parameters) = self.performed.take() {
             // If Confirm fails to end QEMU, it is destroyed below.
-            let _ = hypervisor.migration().confirm_migration(&parameters);
+            if let Err(error) = hypervisor.migration().confirm_migration(&parameters) {
+                warn!(vm = %self.vm(), %error, "cannot confirm the migration");
+            }
         }
         if self.run_state()? != RunState::Off {
             self.check_not_running()?;
@@ -346,9 +388,9 @@ impl<'a> Side<'a> {
         if !self.journal.was_running {
             return;
         }
-        let resumed = self.worker.hypervisor.migration().resume(self.vm());
-        if resumed.is_ok() {
-            self.send_to_peer(&Message::Resumed(Instant::now()));
+        match self.worker.hypervisor.migration().resume(self.vm()) {
+            Ok(()) => self.send_to_peer(&Message::Resumed(Instant::now())),
+            Err(error) => warn!(vm = %self.vm(), %error, "cannot resume the VM"),
         }
     }
 
@@ -362,10 +404,10 @@ impl<'a> Side<'a> {
         let disks_updated = volumes::give_to_qemu(self.worker, &spec, qemu_user);
         let copies_updated = spec_copies::take_over(self.worker, &spec);
         if let Err(why) = disks_updated {
-            self.worker.channel.warn(why);
+            self.worker.channel.warn_of_error(self.vm(), &why);
         }
         if let Err(why) = copies_updated {
-            self.worker.channel.warn(why);
+            self.worker.channel.warn_of_error(self.vm(), &why);
         }
         Ok(Some(spec))
     }
@@ -392,7 +434,8 @@ impl<'a> Side<'a> {
         // libvirt ends an incoming QEMU that is between its phases when their connection closes.
         self.worker.hypervisor.disconnect();
         // That can race with `stop`, which therefore gets a second attempt.
-        if self.stop().is_err() {
+        if let Err(error) = self.stop() {
+            warn!(vm = %spec.id, %error, "cannot stop QEMU; trying again");
             self.stop()?;
         }
         let worker = self.worker;
@@ -402,7 +445,7 @@ impl<'a> Side<'a> {
 
         match self.delete_files(&spec) {
             Ok(()) => {}
-            Err(why) if self.is_forced => worker.channel.warn(why),
+            Err(why) if self.is_forced => worker.channel.warn_of_error(self.vm(), &why),
             Err(why) => return Err(why),
         }
 
@@ -438,6 +481,7 @@ impl<'a> Side<'a> {
                 disk.path(),
                 worker.context.node
             ));
+            info!(vm = %spec.id, volume = disk.path(), "deleting a volume");
             worker.driver(&disk.chain.volume).remove()?;
         }
 
@@ -477,12 +521,17 @@ impl Participant for Side<'_> {
             None => next.remove(state),
         };
         if let Err(why) = stored {
+            warn!(vm = %self.vm(), error = %why, "cannot store the phase of the handover");
             // The new phase may be on disk all the same, so only a worker that reads it may go on.
             channel.send(&VmEvent::Done(Err(VmErrorKind::Interrupted.error(why))));
             std::process::exit(0);
         }
         self.journal = next;
         self.is_stored = phase.is_some();
+        match phase {
+            Some(phase) => info!(vm = %self.vm(), ?phase, "handover advanced"),
+            None => info!(vm = %self.vm(), "handover ended"),
+        }
 
         // The other side may learn of the phase only now that it is durable.
         self.send_to_peer(&Message::Report(phase));
@@ -496,19 +545,10 @@ impl Participant for Side<'_> {
     }
 
     fn perform(&mut self, action: Action) -> Result<()> {
-        match action {
-            Action::Restore => {
-                self.restore()?;
-                self.remove_marks();
-            }
-            Action::Stop => self.stop()?,
-            Action::Resume => self.resume(),
-            Action::Activate => {
-                self.activate()?;
-                self.remove_marks();
-            }
-            Action::Delete => self.delete()?,
+        let result = self.carry_out(action);
+        if let Err(error) = &result {
+            warn!(vm = %self.vm(), ?action, %error, "an action of the handover failed");
         }
-        Ok(())
+        result
     }
 }

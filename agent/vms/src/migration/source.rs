@@ -16,6 +16,7 @@ use peerage_vm::migration::{Offer, advance, downtime_ms, sanitize_cookie};
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
+use tracing::warn;
 
 use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
@@ -108,15 +109,21 @@ pub(crate) fn send(
 /// Aborts the migration after a failed transfer. Returns the target's error if it sends one, and
 /// otherwise `cause`.
 fn abort(link: &Link, side: &mut Side<'_>, mut cause: VmError) -> VmError {
+    warn!(vm = %side.vm(), error = %cause, "transfer failed");
     // If this fails, each report of the target leads to another attempt.
-    let _ = advance(side, HandoverInput::Interrupted);
+    if let Err(error) = advance(side, HandoverInput::Interrupted) {
+        warn!(vm = %side.vm(), %error, "cannot abort the migration yet");
+    }
     // If this fails too, the journal stays, and a later worker continues from it.
-    let _ = side.follow_reports(link, |message| {
+    let followed = side.follow_reports(link, |message| {
         // The source may have seen only a broken data connection, or its own cancellation.
         if matches!(message, Message::Failed(_)) {
             cause = message.into_error();
         }
     });
+    if let Err(error) = followed {
+        warn!(vm = %side.vm(), %error, "leaving the abort to a later worker");
+    }
     cause
 }
 

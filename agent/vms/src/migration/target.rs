@@ -18,6 +18,7 @@ use peerage_vm::migration::{
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
+use tracing::warn;
 
 use super::link::{Link, Message};
 use super::side::Side;
@@ -114,6 +115,7 @@ pub(crate) fn receive(
     transfer.end_qemu();
     sockets.remove_dir();
     if let Err(cause) = result {
+        warn!(vm = %side.vm(), error = %cause, "transfer failed");
         if cause.kind != VmErrorKind::Cancelled {
             link.send(&Message::Failed(cause.clone()));
         }
@@ -304,6 +306,9 @@ impl Transfer<'_> {
         let has_exited = run_state == Ok(RunState::Off);
 
         let finished = hypervisor.migration().finish_migration(&parameters, None);
+        if let Err(error) = &finished {
+            warn!(vm = %parameters.id, %error, "the incoming migration ended with an error");
+        }
         if has_exited && let Err(why) = finished {
             self.worker.channel.report(format_args!("the target's QEMU has exited: {why}"));
         }

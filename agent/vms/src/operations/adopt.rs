@@ -13,6 +13,7 @@ use peerage_vm::mounts::Mount;
 use peerage_vm::plan::{DISKS_MAX, NICS_MAX, Plan};
 use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
@@ -70,8 +71,13 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     // Both specs have the same disks, so a recovery rolls forward and deletes none.
     let record = Record { qemu_user, spec: Some(spec.clone()), other: Some(spec.clone()) };
     worker.state.write(id, &record)?;
+    info!(vm = %id, "adoption committed");
+    let defined = define(worker, &spec);
+    if let Err(error) = &defined {
+        warn!(vm = %id, %error, "cannot define the adopted domain");
+    }
     // The adoption is undone only if libvirt certainly still has the former definition.
-    if let Err(error) = define(worker, &spec)
+    if let Err(error) = defined
         && let Ok(Some(current)) = worker.hypervisor.state(id)
         && current.xml == state.xml
     {

@@ -7,6 +7,7 @@ use peerage_vm::render::medium_xml;
 use peerage_vm::spec::{Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
+use tracing::warn;
 
 use super::remove::check_deletable;
 use crate::disk_metadata::DiskEditor;
@@ -92,13 +93,13 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     })?;
 
     if changes_cd && let Some(live) = live {
-        warn_if_not_applied(worker, change_medium(worker, &spec, live));
+        warn_if_not_applied(worker, id, change_medium(worker, &spec, live));
     }
     // A guest learns of growth by the storage only now, since a rollback zeroes the new space.
     for disk in &spec.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
         if is_grown_by_storage && grows(&old, disk) && is_open(live, disk) {
-            warn_if_not_applied(worker, resize_live(worker, id, disk));
+            warn_if_not_applied(worker, id, resize_live(worker, id, disk));
         }
     }
     Vm::load(worker, id)?.details(worker)
@@ -116,8 +117,9 @@ fn warn_of_removed_disks(plan: &mut Plan, removed: &[&Disk], changes: &VmChanges
 }
 
 /// Warns if the running VM did not take a change. That is no error, as the change is committed.
-fn warn_if_not_applied(worker: &Worker, result: Result<()>) {
+fn warn_if_not_applied(worker: &Worker, id: &VmId, result: Result<()>) {
     if let Err(why) = result {
+        warn!(vm = %id, error = %why, "cannot change the running VM");
         worker.channel.warn(format_args!(
             "the running VM did not take a change, which waits for its next start: {why}"
         ));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use peerage_guest::vm::{VmErrorKind, VmId, VmOutcome};
 use peerage_helper::vms::{MIGRATION_EXTENSION, RECORD_EXTENSION};
 use peerage_vm::Result;
+use tracing::warn;
 
 use super::upload;
 use crate::backup_export;
@@ -40,6 +41,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
             if error.kind == VmErrorKind::Busy {
                 is_busy = true;
             } else {
+                warn!(vm = %id, %error, "recovery failed");
                 problems.push(error.message);
             }
         }
@@ -49,7 +51,9 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     for id in state.list(TOMBSTONE)? {
         if state.age(&id, TOMBSTONE).is_some_and(|age| age > TOMBSTONE_LIFETIME) {
             // If this fails, the next recovery tries again.
-            let _ = fs::remove_file(state.path(&id, TOMBSTONE));
+            if let Err(error) = fs::remove_file(state.path(&id, TOMBSTONE)) {
+                warn!(vm = %id, %error, "cannot remove the expired tombstone");
+            }
         } else if is_removal_committed(worker, &id) {
             removed.push(id);
         }

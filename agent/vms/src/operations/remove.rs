@@ -9,6 +9,7 @@ use peerage_guest::vm::{VmDetails, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
+use tracing::info;
 
 use crate::error::interrupted;
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
@@ -64,6 +65,7 @@ pub(crate) fn remove(
     worker.state.write_file(id, TOMBSTONE, &[])?;
     let record = Record { qemu_user: QemuUser::default(), spec: None, other: Some(former.clone()) };
     worker.state.write(id, &record).map_err(interrupted)?;
+    info!(vm = %id, "removal committed");
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");
     }

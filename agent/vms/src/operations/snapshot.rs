@@ -10,6 +10,7 @@ use peerage_vm::plan::PlanHost as _;
 use peerage_vm::snapshot::{record_xml, request_xml, rolled_back_spec};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
+use tracing::{info, warn};
 
 use crate::disk_metadata::DiskEditor;
 use crate::freeze::while_frozen;
@@ -89,6 +90,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
     // Until `take` has removed this intent, a failure or a crash deletes the partial snapshot.
     intent::record(worker, id, Action::Delete, name)?;
     let Err(cause) = take(worker, vm, &spec, &editor, snapshot) else { return Ok(()) };
+    warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
     match intent::finish(worker, id) {
         Ok(()) => Err(cause),
         Err(why) => Err(VmErrorKind::Interrupted.error(format_args!(
@@ -122,6 +124,7 @@ fn take(
 ) -> Result<()> {
     let id = &vm.spec.id;
     let name = &snapshot.name;
+    info!(vm = %id, snapshot = name, "taking the snapshot");
     editor.snapshot_closed(&spec.disks, name)?;
     if snapshot.memory {
         worker.channel.report("saving the memory; the VM is paused meanwhile");
@@ -139,11 +142,15 @@ fn take(
         worker.hypervisor.record_snapshot(id, &xml)?;
     }
 
+    info!(vm = %id, snapshot = name, "snapshot recorded in the disks and in libvirt");
+
     let files = StateFiles::read_firmware(worker, spec)?;
     let saved = SavedVm { files, spec: spec.clone() };
     let record = read_record(worker, id, name)?;
     worker.state.write_json(id, &SavedVm::extension(&record), &saved)?;
-    worker.state.remove_file(id, SNAPSHOT_INTENT)
+    worker.state.remove_file(id, SNAPSHOT_INTENT)?;
+    info!(vm = %id, snapshot = name, "snapshot committed");
+    Ok(())
 }
 
 /// Rolls a VM back. Starts it afterwards if it was running, or if the snapshot has its memory.

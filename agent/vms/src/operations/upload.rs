@@ -14,6 +14,7 @@ use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use ring::digest::{Context, SHA256};
 use rustix::fs::{Advice, OFlags, fadvise, fchmod};
+use tracing::warn;
 
 use super::images::uninspected;
 use crate::channel::cancelled;
@@ -67,6 +68,9 @@ pub(crate) fn receive(
     worker.state.write_file(&id, UPLOAD, &serde_json::to_vec(&file).at(&id)?)?;
     let stored = upload.store(frames, &file, expected);
     let cleaned_up = clean_up(worker, &id);
+    if let Err(error) = &cleaned_up {
+        warn!(%image, %error, "cannot clean up after the upload");
+    }
     // Once the image is stored, a failed cleanup is left to a recovery.
     if let Err(cause) = &stored
         && let Err(why) = cleaned_up

@@ -8,6 +8,7 @@ use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::snapshot::rolled_back_spec;
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
 
 use super::list::{SavedVm, read_records};
 use crate::disk_metadata::DiskEditor;
@@ -56,6 +57,7 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
         return Ok(());
     };
     if let Err(why) = carry_out(worker, id, action, &name) {
+        warn!(vm = %id, snapshot = name, error = %why, "cannot finish the snapshot intent");
         let path = worker.state.path(id, SNAPSHOT_INTENT);
         fail!(
             Interrupted,
@@ -63,7 +65,9 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
              {path}: {why}"
         );
     }
-    worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)
+    worker.state.remove_file(id, SNAPSHOT_INTENT).map_err(interrupted)?;
+    info!(vm = %id, snapshot = name, "snapshot intent finished");
+    Ok(())
 }
 
 fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
@@ -80,6 +84,7 @@ fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<(
 /// [`SavedVm`].
 fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
+    info!(vm = %id, snapshot = name, "deleting the snapshot");
     // libvirt goes on saving the memory for a worker that has died.
     if vm.live.is_some() && worker.hypervisor.job_statistics(id)?.is_some() {
         fail!(Busy, "libvirt is still working on the VM");
@@ -110,13 +115,16 @@ fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
 /// Leaves the VM stopped, with the disks, the firmware state and the hardware of the snapshot.
 fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
+    info!(vm = %id, snapshot = name, "rolling back to the snapshot");
     let saved = SavedVm::read(worker, id, name)?;
     let spec = rolled_back_spec(&vm.spec, &saved.spec)?;
     if vm.live.is_some() {
         // libvirtd 11.3 dies if a console that was open during a revert gets input. So take the
         // console from its user, and close it by disconnecting. This is only a precaution, whose
         // failure must not block the rollback.
-        let _ = worker.hypervisor.take_console(id);
+        if let Err(error) = worker.hypervisor.take_console(id) {
+            warn!(vm = %id, %error, "cannot take the console");
+        }
         worker.hypervisor.disconnect();
         worker.hypervisor.destroy(id)?;
     }
@@ -126,6 +134,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
         editor.apply_snapshot(disk, name)?;
     }
     saved.files.replace_firmware(worker, &spec)?;
+    info!(vm = %id, snapshot = name, "disks and firmware rolled back");
 
     // Commit the snapshot's hardware as a transaction, for which `settle` defines the domain.
     if let Some(record) = worker.state.read(id)? {
@@ -138,7 +147,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     // Recording the snapshot again only moves the VM's place in the tree of snapshots. A failure
     // must not keep the VM from starting.
     if let Err(why) = worker.hypervisor.record_snapshot(id, &xml) {
-        worker.channel.warn(why);
+        worker.channel.warn_of_error(id, &why);
     }
     Ok(())
 }

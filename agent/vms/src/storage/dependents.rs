@@ -15,6 +15,7 @@ use peerage_vm::spec::{FileRef, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use super::chain::read_header;
 use super::files;
@@ -60,6 +61,8 @@ pub(crate) fn claim(specs: &[&VmSpec], node: &str) -> Result<()> {
         // without its CD.
         if has_bases(specs, dir) {
             written?;
+        } else if let Err(error) = written {
+            warn!(vm = %specs[0].id, %error, "cannot claim the CD");
         }
     }
     Ok(())
@@ -81,6 +84,8 @@ pub(crate) fn release(former: &VmSpec, spec: Option<&VmSpec>) -> Result<()> {
         // As in `claim`, a storage that only holds the CD may be read-only.
         if has_bases(&[former], dir) {
             removed?;
+        } else if let Err(error) = removed {
+            warn!(vm = %former.id, %error, "cannot release the CD");
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::{MigrationId, VmId};
 use peerage_vm::spec::{VmSpec, Volume};
+use tracing::warn;
 
 use crate::storage_driver::MarkerStore;
 use crate::worker::Worker;
@@ -29,8 +30,9 @@ impl Probes {
         for volume in spec.disks.iter().map(|disk| &disk.chain.volume).chain(&cd) {
             let Some(markers) = worker.driver(volume).markers() else { continue };
             remove_stale(markers.as_ref());
-            if markers.create(&name).is_ok() {
-                storages.push(markers);
+            match markers.create(&name) {
+                Ok(()) => storages.push(markers),
+                Err(error) => warn!(vm = %spec.id, %error, "cannot create a probe"),
             }
         }
         Self { storages, name }
@@ -41,7 +43,9 @@ impl Drop for Probes {
     fn drop(&mut self) {
         for markers in &self.storages {
             // A later migration removes a leftover probe once it is stale.
-            let _ = markers.remove(&self.name);
+            if let Err(error) = markers.remove(&self.name) {
+                warn!(%error, "cannot remove the probe");
+            }
         }
     }
 }
@@ -49,7 +53,13 @@ impl Drop for Probes {
 /// Returns whether this host sees the source's probe on the storage of a volume.
 pub(crate) fn exists(worker: &Worker, volume: &Volume, vm: &VmId, migration: &MigrationId) -> bool {
     let Some(markers) = worker.driver(volume).markers() else { return false };
-    markers.exists(&probe_name(vm, migration)) == Ok(true)
+    match markers.exists(&probe_name(vm, migration)) {
+        Ok(exists) => exists,
+        Err(error) => {
+            warn!(%vm, %error, "cannot look for the probe");
+            false
+        }
+    }
 }
 
 fn probe_name(vm: &VmId, migration: &MigrationId) -> String {
@@ -61,7 +71,9 @@ fn remove_stale(markers: &dyn MarkerStore) {
     for name in names.iter().filter(|name| name.ends_with(EXTENSION)) {
         if markers.age(name).is_some_and(|age| age > STALE_AFTER) {
             // The next migration tries again.
-            let _ = markers.remove(name);
+            if let Err(error) = markers.remove(name) {
+                warn!(%error, "cannot remove a stale probe");
+            }
         }
     }
 }

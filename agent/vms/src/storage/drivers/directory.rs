@@ -12,8 +12,9 @@ use peerage_vm::spec::{Chain, FileRef, StorageDir};
 use peerage_vm::storage::DiskSource;
 use rustix::fs::{IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 use serde_json::Value;
+use tracing::warn;
 
-use crate::error::AtPath as _;
+use crate::error::{AtPath as _, optional};
 use crate::image_tool::Layer;
 use crate::storage::chain::open_verified;
 use crate::storage::dependents::DIR;
@@ -150,7 +151,13 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value> {
-        files::read_json(&self.spec_file(vm)).ok()
+        match optional(files::read_json(&self.spec_file(vm))) {
+            Ok(copy) => copy,
+            Err(error) => {
+                warn!(%vm, %error, "cannot read the copy of the spec");
+                None
+            }
+        }
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {
