@@ -14,6 +14,9 @@ const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram";
 /// Where libvirt keeps the state of TPMs (its `qemu_tpm.c`).
 const TPM_DIR: &str = "/var/lib/libvirt/swtpm";
 
+/// Where libvirt's AppArmor profile lets QEMU use sockets.
+const RUNTIME_DIR: &str = "/run/libvirt";
+
 pub(crate) trait HostSystem {
     /// Makes libvirt run the hook at each start of a VM.
     fn install_hook(&self, state: &StateDir) -> Result<()>;
@@ -23,6 +26,9 @@ pub(crate) trait HostSystem {
 
     /// Returns the directory that has a subdirectory for each TPM's state.
     fn tpm_dir(&self) -> &str;
+
+    /// Returns the directory that has a subdirectory for the sockets of each migration.
+    fn runtime_dir(&self) -> &str;
 
     /// Returns the process of a running domain.
     fn qemu_pid(&self, name: &str) -> Option<Pid>;
@@ -54,6 +60,10 @@ impl HostSystem for LocalSystem {
 
     fn tpm_dir(&self) -> &str {
         TPM_DIR
+    }
+
+    fn runtime_dir(&self) -> &str {
+        RUNTIME_DIR
     }
 
     fn qemu_pid(&self, name: &str) -> Option<Pid> {

@@ -21,7 +21,7 @@ use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::libvirt::qemu_pid;
 use crate::state::{SEED, StateDir};
-use crate::worker::is_plain_name;
+use crate::worker::{Worker, is_plain_name};
 
 /// How long `qemu-nbd` may take to listen, and how often that is tried.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,8 +38,8 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    pub(crate) fn new(id: &MigrationId, vm_name: &str) -> Self {
-        Self::in_dir(&format!("/run/libvirt/mig{:.6}", id), vm_name)
+    pub(crate) fn new(worker: &Worker, id: &MigrationId, vm_name: &str) -> Self {
+        Self::in_dir(&format!("{}/mig{id:.6}", worker.system.runtime_dir()), vm_name)
     }
 
     pub(crate) fn in_dir(dir: &str, vm_name: &str) -> Self {

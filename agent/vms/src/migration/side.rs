@@ -70,7 +70,7 @@ pub(crate) fn settle(
     };
     // The last holder of the lock may have changed the journal, so read it again.
     let Some(journal) = Journal::read(&worker.state, id)? else { return Ok(None) };
-    Sockets::new(id, &state.name).remove_dir();
+    Sockets::new(worker, id, &state.name).remove_dir();
     let mut side =
         Side { worker, journal, is_stored: true, link: None, performed: None, is_forced: false };
 

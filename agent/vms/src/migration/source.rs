@@ -94,7 +94,7 @@ pub(crate) fn send(
     let mut side = begin_exclusively(worker, &link, journal)?;
     drop(vm_lock);
 
-    let sockets = Sockets::new(&offer.id, &offer.spec.name);
+    let sockets = Sockets::new(worker, &offer.id, &offer.spec.name);
     let transferred = transfer(worker, &link, &offer, &sockets, &mut side);
     sockets.remove_dir();
     match transferred {

@@ -99,7 +99,7 @@ pub(crate) fn receive(
     drop(names_lock);
     drop(vm_lock);
 
-    let sockets = sockets.get_or_init(|| Sockets::new(&offer.id, &spec.name));
+    let sockets = sockets.get_or_init(|| Sockets::new(worker, &offer.id, &spec.name));
     let mut transfer = Transfer {
         worker,
         link: &link,
