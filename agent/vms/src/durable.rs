@@ -9,6 +9,8 @@ use peerage_base::atomic_file::{self, Durability, Replacement};
 use peerage_vm::Result;
 
 use crate::error::{AtPath as _, optional};
+#[cfg(test)]
+use crate::tests::step;
 
 /// Replaces a file atomically with synced contents. The caller must then sync the directory.
 pub(crate) fn replace(replacement: Replacement<'_>, bytes: &[u8], path: &str) -> Result<()> {
@@ -31,6 +33,7 @@ pub(crate) fn sync_dir(dir: impl AsFd, path: &str) -> Result<()> {
     step("sync_dir", path, || atomic_file::sync_dir(dir).at(path))
 }
 
+#[cfg(not(test))]
 fn step<T>(_name: &'static str, _path: &str, effect: impl FnOnce() -> Result<T>) -> Result<T> {
     effect()
 }

@@ -1,5 +1,13 @@
 //! Tests that span several modules of the worker. They need neither root nor libvirt.
 
+mod driver_contract;
+mod fakes;
+mod fault_sweep;
 mod fixtures;
 mod formats;
+mod operations;
+mod recovery;
+mod syncs;
 mod volume_ids;
+
+pub(crate) use fakes::machine::step;

@@ -1,0 +1,10 @@
+//! A host in a temporary directory. libvirt, qemu-img and LVM are fakes. The state directory and
+//! the directory driver are real.
+
+mod drivers;
+pub(super) mod host;
+mod hypervisor;
+pub(super) mod images;
+pub(super) mod log;
+mod lvm;
+pub(super) mod machine;

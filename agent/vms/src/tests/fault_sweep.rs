@@ -1,0 +1,216 @@
+//! Runs a request with a failure or a crash at each of its calls. After a recovery, the whole
+//! machine must be as it was before the request, or as it is after a run without faults.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use peerage_guest::vm::VmErrorKind;
+use serde_json::Value;
+
+use super::fakes::host::TestHost;
+use super::fakes::images::FakeImage;
+use super::fakes::log;
+use super::fakes::machine::{Call, Crash, Fault, MachineState};
+use crate::state::Record;
+
+/// The endings of the files that may remain: locks, tombstones, temporary files and verdicts.
+const HARMLESS_FILES: [&str; 4] = ["lock", ".removed", ".new", "verified.json"];
+
+/// The calls that destroy data.
+const DESTRUCTIVE_CALLS: [&str; 4] = ["remove", "undefine", "edit_image", "zero_new_space"];
+
+/// The files and domains that differ from the old state, without random values.
+type Changes = BTreeMap<String, String>;
+
+struct Sweep<'a> {
+    host: &'a TestHost,
+    request: &'a Value,
+    old: MachineState,
+    /// What a run without faults changes.
+    expected: Changes,
+}
+
+/// Tries every fault, and leaves the host as after a run without any, for the caller to check.
+pub(super) fn sweep(host: &TestHost, request: &Value) {
+    let machine = &host.machine;
+    let bystander = host.create("bystander", "linux", &["dir", "thick"]);
+    let old = machine.save();
+    let (result, trace) = machine.inject(Fault::Crashes, || host.request(request));
+    result.unwrap();
+    let new = machine.save();
+
+    let mut sweep = Sweep { host, request, old, expected: Changes::new() };
+    sweep.expected = sweep.changes(&new);
+    assert!(!sweep.expected.is_empty());
+    assert!(!sweep.expected.keys().any(|name| name.contains(bystander.as_str())));
+    sweep.assert_no_leaked_volume(&new);
+    machine.load(&new, &sweep.old);
+
+    for crash in &trace.crashes {
+        sweep.recover_from(crash);
+    }
+    for (index, call) in trace.calls.iter().enumerate() {
+        sweep.fail(Fault::Before(index), index);
+        // For any other call, both faults are the same.
+        if call.has_effect {
+            sweep.fail(Fault::After(index), index);
+        }
+    }
+    machine.load(&sweep.old, &new);
+}
+
+impl Sweep<'_> {
+    fn recover_from(&self, crash: &Crash) {
+        let machine = &self.host.machine;
+        let case = format!("crash at {:?}", crash.calls.last());
+        machine.load(&self.old, &crash.state);
+        let calls = [crash.calls.clone(), self.recover(&case)].concat();
+        self.assert_write_ahead(&calls, &case);
+
+        let changes = self.take_changes();
+        if !changes.is_empty() {
+            assert_eq!(changes, self.expected, "{case}");
+        }
+    }
+
+    fn fail(&self, fault: Fault, index: usize) {
+        let machine = &self.host.machine;
+        let ((result, log), mut trace) =
+            machine.inject(fault, || log::capture(|| self.host.request(self.request)));
+        let call = trace.calls[index].clone();
+        let case = format!("{fault:?} at {call:?} with {:?}", result.as_ref().err());
+
+        match &result {
+            // The agent starts a recovery only after this kind of error.
+            Err(error) if error.kind == VmErrorKind::Interrupted => {
+                trace.calls.extend(self.recover(&case))
+            }
+            Err(_) => {}
+            Ok(_) => {
+                let message = machine.fault_message();
+                let is_logged =
+                    log.iter().any(|line| line.contains(&message) && line.contains("vm="));
+                assert!(is_logged, "the error is hidden: {case}");
+                assert_ne!(call.name, "sync_file", "{case}");
+                // A restore in place leaves an old volume that it cannot reach to the user.
+                if call.name == "activate" {
+                    fs::remove_file(&call.subject).unwrap();
+                }
+            }
+        }
+        self.assert_write_ahead(&trace.calls, &case);
+
+        let changes = self.take_changes();
+        if result.is_ok() || !changes.is_empty() {
+            assert_eq!(changes, self.expected, "{case}");
+        }
+    }
+
+    fn recover(&self, case: &str) -> Vec<Call> {
+        let (problems, trace) = self.host.machine.inject(Fault::None, || self.host.recover());
+        assert!(problems.is_empty(), "{case}: {problems:?}");
+        trace.calls
+    }
+
+    /// Asserts that no data is destroyed on the strength of a record that a power failure could undo.
+    fn assert_write_ahead(&self, calls: &[Call], case: &str) {
+        let state_dir = self.host.machine.path("state");
+        let mut is_synced = true;
+        for call in calls.iter().filter(|call| call.has_run) {
+            match call.name {
+                "rename" if call.subject.starts_with(&state_dir) => is_synced = false,
+                "sync_dir" if call.subject == state_dir => is_synced = true,
+                name if DESTRUCTIVE_CALLS.contains(&name) => {
+                    assert!(is_synced, "{name} precedes the sync: {case}")
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn assert_no_leaked_volume(&self, state: &MachineState) {
+        let machine = &self.host.machine;
+        let mut owned = Vec::new();
+        for id in state.domains.keys() {
+            let spec = self.host.worker.state.read(id).unwrap().unwrap().spec.unwrap();
+            owned.extend(spec.disks.iter().map(|disk| machine.volume_file(&disk.chain.volume)));
+        }
+        for path in state.files.keys() {
+            let name = &path[machine.root.len()..];
+            let is_volume = name.contains("disk") && !name.contains("/dump/");
+            assert!(!is_volume || owned.contains(path), "{path} is leaked");
+        }
+    }
+
+    /// Returns what has changed, and puts the machine back into the old state.
+    fn take_changes(&self) -> Changes {
+        let state = self.host.machine.save();
+        self.host.machine.load(&state, &self.old);
+        self.changes(&state)
+    }
+
+    fn changes(&self, state: &MachineState) -> Changes {
+        let mut changes = self.changed_files(state);
+        for id in self.old.domains.keys().chain(state.domains.keys()) {
+            // Whether the VM runs is left out, because a recovery starts none.
+            let describe = |state: &MachineState| match state.domains.get(id) {
+                Some(domain) => {
+                    format!("{} {} {:?}", domain.xml, domain.autostart, domain.snapshots.keys())
+                }
+                None => "missing".to_owned(),
+            };
+            if describe(state) != describe(&self.old) {
+                changes.insert(id.to_string(), describe(state));
+            }
+        }
+
+        let new_id = state.domains.keys().find(|id| !self.old.domains.contains_key(id));
+        let Some(new_id) = new_id else { return changes };
+        let mask = |text: &String| text.replace(new_id.as_str(), "NEW");
+        changes.iter().map(|(name, value)| (mask(name), mask(value))).collect()
+    }
+
+    fn changed_files(&self, state: &MachineState) -> Changes {
+        let mut changes = Changes::new();
+        let added = state.files.keys().filter(|path| !self.old.files.contains_key(*path));
+        for path in self.old.files.keys().chain(added) {
+            let old = self.old.files.get(path).and_then(Option::as_deref);
+            let new = state.files.get(path).and_then(Option::as_deref);
+            if old == new || HARMLESS_FILES.iter().any(|ending| path.ends_with(ending)) {
+                continue;
+            }
+            let description = self.describe_file(path, new, state);
+            if description != self.describe_file(path, old, &self.old) {
+                changes.insert(path.clone(), description);
+            }
+        }
+        changes
+    }
+
+    fn describe_file(&self, path: &str, bytes: Option<&[u8]>, state: &MachineState) -> String {
+        let Some(bytes) = bytes else { return "missing".to_owned() };
+        if path.contains("/state/") && path.ends_with(".json") {
+            self.describe_record(serde_json::from_slice(bytes).unwrap(), state)
+        } else if path.ends_with(".json") || path.ends_with(".seed.img") {
+            // The copy of a spec may be outdated, and a cloud-init disk contains the random UUID.
+            "present".to_owned()
+        } else if let Some(image) = FakeImage::parse(bytes) {
+            // A disk that has grown stays larger after a rollback.
+            format!("{:?}", FakeImage { size: 0, ..image })
+        } else {
+            String::from_utf8_lossy(bytes).into_owned()
+        }
+    }
+
+    fn describe_record(&self, mut record: Record, state: &MachineState) -> String {
+        for disk in record.spec.iter_mut().flat_map(|spec| &mut spec.disks) {
+            let path = self.host.machine.volume_file(&disk.chain.volume);
+            let Some(Some(bytes)) = state.files.get(&path) else { panic!("{path} is lost") };
+            let image = FakeImage::parse(bytes).unwrap();
+            assert!(image.size >= disk.chain.size.0, "{path} is smaller than its spec says");
+            assert_eq!(image.unzeroed_from, None, "{path}");
+            disk.instance = None;
+        }
+        format!("{record:?}")
+    }
+}

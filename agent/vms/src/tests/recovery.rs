@@ -1,0 +1,84 @@
+//! What the worker reports, logs and keeps when it cannot finish.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::time::Duration;
+
+use peerage_guest::vm::{VmId, VmOutcome};
+use serde_json::{from_value, json};
+
+use super::fakes::host::TestHost;
+use super::fakes::log;
+use super::fakes::machine::Fault;
+use crate::migration_journal::Journal;
+use crate::state::{FREEZE, LockMode, SNAPSHOT_INTENT};
+
+#[test]
+fn volume_that_is_reported_as_kept_survives_a_retried_discard() {
+    let host = TestHost::new();
+    let vm = host.create("web", "linux", &["thick"]);
+    let volume = host.machine.volume_file(&host.spec("web").disks[0].chain.volume);
+    let id = VmId::from_random(1);
+    let journal = json!({
+        "id": id, "vm": vm, "name": "web", "peer": "other", "phase": "deleting",
+        "copied": [0], "shared": [], "was_running": false, "boot": "",
+    });
+    from_value::<Journal>(journal).unwrap().write(&host.worker.state).unwrap();
+    let settle = |input| {
+        host.request(&json!({"settle": {"id": id, "peer": "other", "input": input}})).unwrap()
+    };
+
+    host.machine.inject(Fault::Always("undefine"), || settle(json!({"operator": "discard"})));
+    assert!(host.take_output().contains("is kept"));
+    assert_eq!(settle(json!("interrupted")), VmOutcome::Migrations(Vec::new()));
+    assert!(fs::exists(volume).unwrap());
+}
+
+#[test]
+fn definition_that_libvirt_keeps_refusing_causes_a_warning() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let mut record = host.worker.state.read(&id).unwrap().unwrap();
+    record.other = record.spec.clone();
+    host.worker.state.write(&id, &record).unwrap();
+
+    let (problems, _) = host.machine.inject(Fault::Always("define"), || host.recover());
+    assert!(problems.is_empty());
+    assert!(host.take_output().contains(&host.machine.fault_message()));
+}
+
+#[test]
+fn intent_that_cannot_be_looked_up_is_a_problem() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    // A link to itself fails the lookup even for root.
+    let intent = host.worker.state.path(&id, SNAPSHOT_INTENT);
+    symlink(&intent, &intent).unwrap();
+
+    assert!(host.recover().concat().contains(&intent));
+    host.request(&json!({"remove": [id, "web"]})).unwrap_err();
+}
+
+#[test]
+fn busy_step_does_not_hide_the_failure_of_another() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let state = &host.worker.state;
+    state.write_file(&id, FREEZE, b"").unwrap();
+    let _lock = state.lock(format!("{id}.{FREEZE}"), LockMode::Exclusive, Duration::ZERO).unwrap();
+    state.write_file(&id, SNAPSHOT_INTENT, b"damaged").unwrap();
+
+    assert!(host.recover().concat().contains(&state.path(&id, SNAPSHOT_INTENT)));
+}
+
+#[test]
+fn phases_of_a_transaction_are_logged_as_notices() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let (_, lines) = log::capture(|| host.request(&json!({"change": [id, {"cores": 2}]})).unwrap());
+
+    for phase in ["begun", "prepared", "committed", "settled"] {
+        assert!(lines.contains(&format!("<5>transaction {phase} vm={id}\n")), "{lines:?}");
+    }
+    assert!(!host.take_output().contains("transaction"));
+}
