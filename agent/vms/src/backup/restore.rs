@@ -136,7 +136,7 @@ fn replace(
         match worker.driver(&disk.chain.volume).activate() {
             Ok(()) => disks_to_delete.push(disk),
             Err(why) => {
-                warn!(vm = %current.id, volume = disk.path(), error = %why, "keeping an old volume");
+                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
                 plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
                 kept_volumes.push(disk.volume_id());
             }

@@ -112,7 +112,7 @@ impl Sweep<'_> {
         trace.calls
     }
 
-    /// Asserts that no data is destroyed on the strength of a record that a power failure could undo.
+    /// Asserts that no data is destroyed while a power failure could still undo its record.
     fn assert_write_ahead(&self, calls: &[Call], case: &str) {
         let state_dir = self.host.machine.path("state");
         let mut is_synced = true;
