@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use peerage_model::resources::mounts::unescape;
+
 /// The mount options with which a lock does not reach other hosts (nfs(5)).
 const LOCAL_LOCKS: [&str; 4] = ["nolock", "local_lock=all", "local_lock=posix", "local_lock=flock"];
 
@@ -57,9 +59,4 @@ impl<'t> Mount<'t> {
     pub fn local_lock_option(&self) -> Option<&'static str> {
         LOCAL_LOCKS.into_iter().find(|option| self.has(option))
     }
-}
-
-/// Decodes the kernel's octal escapes. The backslash comes last, so that it starts no other escape.
-fn unescape(path: &str) -> String {
-    path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

@@ -160,7 +160,8 @@ pub fn is_read_only_after_errors(mountinfo: &str, path: &str) -> bool {
     mounts.next().is_some_and(|entry| entry.has_option(READ_ONLY_AFTER_ERRORS))
 }
 
-fn unescape(text: &str) -> String {
+/// Decodes the kernel's octal escapes. The backslash comes last, so that it starts no other escape.
+pub fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
