@@ -155,6 +155,9 @@ mod tests {
         let cause = |body: &str| RequestError::decode(body.as_bytes()).unwrap().cause;
         let older = r#"{"code":"not_found","message":"","hint":"try /api/v1/status"}"#;
         assert_eq!(cause(older), Some(ErrorCause::UnknownRoute));
+        let unmanaged = r#"{"code":"refused","message":"peerage does not manage the VM web"}"#;
+        assert_eq!(cause(unmanaged), Some(ErrorCause::UnmanagedVm));
+        assert_eq!(cause(r#"{"code":"refused","message":"run `peerage guest adopt`"}"#), None);
         let newer = r#"{"code":"refused","message":"","hint":null,"cause":"fenced"}"#;
         assert_eq!(cause(newer), Some(ErrorCause::Unknown));
         assert_eq!(cause(r#"{"code":"not_found","message":"","hint":null}"#), None);

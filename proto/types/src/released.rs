@@ -63,5 +63,5 @@ pub fn is_unknown_route(hint: &str) -> bool {
 
 /// Returns whether the message of a refusal says that peerage does not manage a VM.
 pub fn is_unmanaged_vm(message: &str) -> bool {
-    message.contains(r"peerage guest adopt")
+    message.contains(r"peerage does not manage the VM")
 }
