@@ -39,7 +39,7 @@ jobs:
       XDG_CACHE_HOME: /tmp/cache
       PEERAGE_FULL: "1"
       # On two cores, an hour for each target would exceed the timeout.
-      PEERAGE_FUZZ_SECONDS: "2400"
+      PEERAGE_FUZZ_SECONDS: "1800"
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@v4
