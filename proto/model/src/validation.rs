@@ -85,11 +85,9 @@ fn check_storage(path: &str, fields: &Fields) -> Result<(), FieldProblem> {
             "share must be the name of the share alone, without \\\\SERVER\\",
         ));
     }
-    parse::<Volume>(path, fields)
-        .map_or(Ok(()), |volume| volume.check())
-        .map_err(FieldProblem::general)?;
+    parse::<Volume>(path, fields).map_or(Ok(()), |volume| volume.check_fields())?;
     let Some(storage) = parse::<Storage>(path, fields) else { return Ok(()) };
-    storage.layout("storage", Path::new("/credentials")).map(drop).map_err(FieldProblem::general)
+    storage.checked_layout("storage", Path::new("/credentials")).map(drop)
 }
 
 fn check_template(fields: &Fields) -> Result<(), FieldProblem> {
@@ -217,4 +215,35 @@ fn network_contains(cidr: &str, address: IpAddr) -> Option<bool> {
         _ => return Some(false),
     };
     Some(common_bits >= prefix.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn problem_of_a_storage_names_its_field() {
+        for (type_name, field, value) in [
+            ("lvm", "vgname", "--all"),
+            ("zfspool", "pool", "a b"),
+            ("dir", "path", "/a b"),
+            ("nfs", "options", "suid"),
+            ("nfs", "server", "-a"),
+            ("nfs", "export", "/a,b"),
+            ("cifs", "share", "a,b"),
+            ("cifs", "subdir", "/a,b"),
+            ("cifs", "smbversion", "3,suid"),
+            ("cifs", "username", "a,b"),
+        ] {
+            let mut document = json!({"server": "nas", "share": "a", "export": "/a", "path": "/a"});
+            document[TYPE] = json!(type_name);
+            document[field] = json!(value);
+            let entries = document.as_object().unwrap().iter();
+            let fields: Fields = entries.map(|(name, value)| (name.as_str(), value)).collect();
+            let problem = check_storage("storage/nas", &fields).expect_err(field);
+            assert_eq!(problem.field.as_deref(), Some(field));
+        }
+    }
 }

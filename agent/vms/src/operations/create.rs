@@ -7,7 +7,7 @@ use peerage_guest::vm::{CloneOptions, VmDetails, VmId, VmName, VmOptions};
 use peerage_helper::vms::RECORD_EXTENSION;
 use peerage_vm::plan::{Plan, plan_clone, plan_creation};
 use peerage_vm::spec::VmSpec;
-use peerage_vm::{Result, fail};
+use peerage_vm::{Result, fail, fail_at};
 
 use crate::durable;
 use crate::error::{AtPath as _, optional};
@@ -113,7 +113,7 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
     let ids = worker.state.list(RECORD_EXTENSION)?;
     let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
     if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
-        fail!(Exists, "this node already has a VM named {name}: choose another name");
+        fail_at!("name", Exists, "this node already has a VM named {name}: choose another name");
     }
 
     for id in &ids {
@@ -122,7 +122,8 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
             && let Ok(Some(record)) = worker.state.read(id)
             && record.specs().any(|spec| spec.name.eq_ignore_ascii_case(name))
         {
-            fail!(
+            fail_at!(
+                "name",
                 Exists,
                 "the name {name} belongs to the VM {id}, which is being created or removed, or \
                  was undefined with virsh"

@@ -13,6 +13,7 @@ use super::{
     DAY_MS, FailedAttempt, Fleet, Issuer, Key, MINUTE_MS, Outcome, Plugin, Record, SECOND_MS,
     Shape, Slot, Source, Spec, digest,
 };
+use crate::field_problem::FieldProblem;
 
 /// Time without progress after which an order counts as stalled, in milliseconds.
 const STALL_MS: u64 = 10 * MINUTE_MS;
@@ -166,42 +167,59 @@ impl<'f> CertCase<'f> {
     /// # Errors
     /// A message on why none can be issued.
     pub fn source(&self) -> Result<Source, String> {
+        self.checked_source().map_err(|problem| problem.message)
+    }
+
+    /// Like [`Self::source`], with the field of the problem.
+    #[doc(hidden)]
+    pub fn checked_source(&self) -> Result<Source, FieldProblem> {
         let catalog = &self.fleet.catalog;
-        let names = self.names.as_ref()?;
+        let names = self.names.as_ref().map_err(|why| FieldProblem::at("names", why))?;
         if self.nodes.is_empty() {
-            return Err(
-                "none of its nodes is a member of the cluster: choose other nodes".to_owned()
-            );
+            return Err(FieldProblem::at(
+                "nodes",
+                "none of its nodes is a member of the cluster: choose other nodes",
+            ));
         }
         let (account, name, profile) = match &self.spec.issuer {
             Issuer::Acme { account, plugin, profile } => (account, plugin, profile.clone()),
             &Issuer::Internal { lifetime } => {
-                let generation = catalog.authority()?.generation();
+                let generation = catalog.authority().map_err(FieldProblem::general)?.generation();
                 return Ok(Source::Internal { generation, lifetime });
             }
             Issuer::Manual => {
-                return Err(
-                    "it is not renewed automatically: import a new one, or give it an account"
-                        .to_owned(),
-                );
+                return Err(FieldProblem::at(
+                    "account",
+                    "it is not renewed automatically: import a new one, or give it an account",
+                ));
             }
         };
-        let acme_account = catalog.account(account)?;
-        let plugin = catalog.plugin(name)?;
+        let acme_account =
+            catalog.account(account).map_err(|why| FieldProblem::at("account", why))?;
+        let plugin = catalog.plugin(name).map_err(|why| FieldProblem::at("plugin", why))?;
         let is_unprovable = |name: &&String| match plugin.is_dns() {
             true => name.parse::<std::net::IpAddr>().is_ok(),
             false => name.starts_with('*'),
         };
         if acme_account.deactivated {
-            Err(format!(
-                "the ACME account {account} is deactivated: choose another account for \
-                 this certificate"
+            Err(FieldProblem::at(
+                "account",
+                format!(
+                    "the ACME account {account} is deactivated: choose another account for \
+                     this certificate"
+                ),
             ))
         } else if let Some(wrong) = names.iter().find(is_unprovable) {
             let other = if plugin.is_dns() { "an HTTP" } else { "a DNS" };
-            Err(format!("the plugin {name} cannot validate {wrong}: use {other} plugin"))
+            Err(FieldProblem::at(
+                "plugin",
+                format!("the plugin {name} cannot validate {wrong}: use {other} plugin"),
+            ))
         } else if !self.nodes.iter().any(|node| plugin.can_order(node)) {
-            Err(format!("the plugin {name} is disabled, or is limited to other nodes"))
+            Err(FieldProblem::at(
+                "plugin",
+                format!("the plugin {name} is disabled, or is limited to other nodes"),
+            ))
         } else {
             Ok(Source::Acme {
                 directory: acme_account.directory.clone(),

@@ -11,6 +11,22 @@ use super::testing::{CertFixture, node, test_key};
 use super::*;
 
 #[test]
+fn spec_that_cannot_be_ordered_names_its_field() {
+    for (field, change) in [
+        ("account", json!({"account": "missing"})),
+        ("plugin", json!({"plugin": "missing"})),
+        ("plugin", json!({"names": ["*.example.org"]})),
+    ] {
+        let mut fixture = CertFixture::of(1);
+        let slot = fixture.add_spec("www", json!({"shape": "shared", "names": ["example.org"]}));
+        fixture.set_fields("certs/www", change);
+        let fleet = fixture.view_of(1);
+        let problem = fleet.case(&slot).unwrap().checked_source().unwrap_err();
+        assert_eq!(problem.field.as_deref(), Some(field));
+    }
+}
+
+#[test]
 fn next_node_resumes_an_abandoned_or_stalled_order() {
     let mut fixture = CertFixture::of(3);
     let slot = fixture.add_spec("www", json!({"shape": "shared", "names": ["www.example.org"]}));

@@ -10,6 +10,7 @@ use peerage_types::address::bracketed;
 use serde::{Deserialize, Serialize};
 
 use super::volume::{ceph_key, check_word};
+use crate::field_problem::FieldProblem;
 
 /// Prefix of the first line of generated units. The storage name follows.
 const UNIT_HEADER: &str = "# peerage writes this unit for the document storage/";
@@ -187,6 +188,7 @@ impl Storage {
             "content-dirs",
             self.content_dirs.get("backup").map_or(BACKUP_DIR, String::as_str),
         )
+        .map_err(|problem| problem.message)
     }
 
     /// Returns the host layout of the storage `id`. `credentials` is the path of its credentials
@@ -195,8 +197,17 @@ impl Storage {
     /// # Errors
     /// A message that names the invalid field and its allowed values. It never quotes a password.
     pub fn layout(&self, id: &str, credentials: &Path) -> Result<Layout, String> {
+        self.checked_layout(id, credentials).map_err(|problem| problem.message)
+    }
+
+    /// Like [`Self::layout`], with the field of the problem.
+    pub(crate) fn checked_layout(
+        &self,
+        id: &str,
+        credentials: &Path,
+    ) -> Result<Layout, FieldProblem> {
         if !is_plain_name(id) {
-            return Err(format!("{id:?} is not a valid storage name"));
+            return Err(FieldProblem::at("name", format!("{id:?} is not a valid storage name")));
         }
         let path = format!("/{}", validate_path("path", &self.path)?);
         let mount_point = match &self.source {
@@ -232,13 +243,14 @@ impl Storage {
         id: &str,
         path: &str,
         file: &Path,
-    ) -> Result<Option<MountUnit>, String> {
+    ) -> Result<Option<MountUnit>, FieldProblem> {
         let given = self
             .options
             .split(',')
             .map(str::trim)
             .filter(|one| !one.is_empty() && !IMPLIED_OPTIONS.contains(one));
-        let mut options: Vec<_> = given.map(validate_option).collect::<Result<_, _>>()?;
+        let mut options: Vec<_> =
+            given.map(|option| validate_option("options", option)).collect::<Result<_, _>>()?;
         let mut credentials = None;
         let mut monitors = String::new();
         let (kind, what) = match &self.source {
@@ -261,7 +273,7 @@ impl Storage {
             Source::Nfs { server, export } => ("nfs", format!("{}:{export}", bracketed(server))),
             Source::Cifs { server, share, subdir, username, password, domain, smbversion } => {
                 if smbversion != "default" {
-                    options.push(validate_option(&format!("vers={smbversion}"))?);
+                    options.push(validate_option("smbversion", &format!("vers={smbversion}"))?);
                 }
                 credentials = username
                     .as_ref()
@@ -274,13 +286,13 @@ impl Storage {
                 ("cifs", format!("//{server}/{share}{}", subdir.as_deref().unwrap_or_default()))
             }
         };
-        // A backslash would continue the unit's line, and `mount` passes the source to the kernel in
-        // a list that commas separate and quotes group.
-        let is_special = |c: char| c.is_control() || ['\\', ',', '"'].contains(&c);
         if what.contains(is_special) || what.starts_with('-') || what.trim() != what {
-            return Err(format!(
-                "{what:.200?} cannot be mounted: it has a backslash, a comma, a double quote or a \
-                 control character, or ends with a space"
+            return Err(FieldProblem::at(
+                self.source.unmountable_field(),
+                format!(
+                    "{what:.200?} cannot be mounted: it has a backslash, a comma, a double quote \
+                     or a control character, or ends with a space"
+                ),
             ));
         }
         // Append these options last, so that user options cannot override them. `nofail` keeps an
@@ -301,45 +313,77 @@ impl Storage {
     }
 }
 
+impl Source {
+    /// Returns the field to correct if the source of the mount is refused.
+    fn unmountable_field(&self) -> &'static str {
+        match self {
+            Self::Nfs { server, .. } | Self::Cifs { server, .. }
+                if server.contains(is_special) || server.starts_with(['-', ' ']) =>
+            {
+                "server"
+            }
+            Self::Nfs { .. } => "export",
+            Self::Cifs { share, subdir, .. } if share.contains(is_special) || subdir.is_none() => {
+                "share"
+            }
+            Self::Cifs { .. } | Self::Cephfs { .. } => "subdir",
+            Self::Dir { .. } | Self::Btrfs { .. } => "path",
+        }
+    }
+}
+
+/// A backslash would continue the unit's line, and `mount` passes the source to the kernel in a
+/// list that commas separate and quotes group.
+fn is_special(character: char) -> bool {
+    character.is_control() || ['\\', ',', '"'].contains(&character)
+}
+
 /// Renders a credentials file for mount.cifs(8).
 fn render_credentials(
     user: &str,
     password: &Option<String>,
     domain: &Option<String>,
-) -> Result<String, String> {
+) -> Result<String, FieldProblem> {
     let password = password.as_deref().unwrap_or_default();
     let domain = domain.as_deref().map(|domain| ("domain", domain));
     let line = |(field, value): (&str, &str)| {
         // Reject commas in the user and domain, because mount.cifs passes those to the kernel in a
         // comma-separated list.
         match value.contains(|c: char| c.is_control() || (c == ',' && field != "password")) {
-            true => Err(format!("{field} contains a character that mount.cifs does not accept")),
+            true => Err(FieldProblem::at(
+                field,
+                format!("{field} contains a character that mount.cifs does not accept"),
+            )),
             false => Ok(format!("{field}={value}\n")),
         }
     };
     [("username", user), ("password", password)].into_iter().chain(domain).map(line).collect()
 }
 
-fn validate_option(option: &str) -> Result<String, String> {
+fn validate_option(field: &str, option: &str) -> Result<String, FieldProblem> {
     let (name, value) = option.split_once('=').unwrap_or((option, "1"));
     match OPTIONS.split(' ').any(|known| known == name) && is_plain_name(value) {
         true => Ok(option.to_owned()),
-        false => Err(format!(
-            "the mount option {name:.40?} is not allowed in this form: use common options, such as \
-             ro or vers=4.2"
+        false => Err(FieldProblem::at(
+            field,
+            format!(
+                "the mount option {name:.40?} is not allowed in this form: use common options, \
+                 such as ro or vers=4.2"
+            ),
         )),
     }
 }
 
 /// Validates that every segment of `path` is a plain name, and returns it without leading and
 /// trailing slashes.
-fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, String> {
+fn validate_path<'p>(field: &str, path: &'p str) -> Result<&'p str, FieldProblem> {
     let inner = path.trim_matches('/');
     match inner.split('/').all(is_plain_name) {
         true => Ok(inner),
-        false => {
-            Err(format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}"))
-        }
+        false => Err(FieldProblem::at(
+            field,
+            format!("{field} must be a path of letters, digits and . _ -, and is {path:.200?}"),
+        )),
     }
 }
 

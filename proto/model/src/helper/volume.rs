@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::field_problem::FieldProblem;
+
 /// The size of a storage, as far as its type reports it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
@@ -123,6 +125,11 @@ impl Volume {
     /// # Errors
     /// A message that names the field.
     pub fn check(&self) -> Result<(), String> {
+        self.check_fields().map_err(|problem| problem.message)
+    }
+
+    /// Like [`Self::check`], with the field of the problem.
+    pub(crate) fn check_fields(&self) -> Result<(), FieldProblem> {
         match self {
             Self::Lvm { vgname, .. } => check_word("vgname", vgname, "+"),
             Self::Lvmthin { vgname, thinpool } => {
@@ -145,7 +152,7 @@ impl Volume {
 }
 
 /// Checks that `value` has only letters, digits, `._-` and the characters in `extra`.
-pub(super) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), String> {
+pub(super) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), FieldProblem> {
     let is_valid = value.starts_with(|c: char| !"-/@".contains(c))
         && value
             .chars()
@@ -153,8 +160,11 @@ pub(super) fn check_word(field: &str, value: &str, extra: &str) -> Result<(), St
         && !value.contains("..");
     match is_valid {
         true => Ok(()),
-        false => Err(format!(
-            "{field} must be a name of letters, digits and ._-{extra}, and is {value:.80?}"
+        false => Err(FieldProblem::at(
+            field,
+            format!(
+                "{field} must be a name of letters, digits and ._-{extra}, and is {value:.80?}"
+            ),
         )),
     }
 }

@@ -20,6 +20,14 @@ pub struct Conflict {
     pub field: Option<String>,
 }
 
+/// A document that uses a name, a port, a tag or a subnet, and the field that says so.
+#[derive(Clone, Copy)]
+struct Claimant<'d> {
+    id: &'d str,
+    document: &'d Document,
+    field: &'static str,
+}
+
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.other {
@@ -36,7 +44,7 @@ pub fn find_conflicts(documents: &Documents) -> Vec<Conflict> {
 
 pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
     let mut found = Vec::new();
-    let mut claims: BTreeMap<String, Vec<(&str, &Document)>> = BTreeMap::new();
+    let mut claims: BTreeMap<String, Vec<Claimant<'_>>> = BTreeMap::new();
     let mut subnets = Vec::new();
     for (id, document) in all {
         let checked = document
@@ -50,37 +58,37 @@ pub(super) fn conflicts_of(all: &Parsed<'_>) -> Vec<Conflict> {
             field: problem.field,
         }));
         let Ok(document) = document else { continue };
-        for claim in exclusive_claims(id, document, all) {
-            claims.entry(claim).or_default().push((id, document));
+        for (field, claim) in exclusive_claims(id, document, all) {
+            claims.entry(claim).or_default().push(Claimant { id, document, field });
         }
         if let Kind::Subnet(subnet) = &document.kind {
-            subnets.push((subnet.cidr.0, *id, document));
+            subnets.push((subnet.cidr.0, Claimant { id, document, field: "cidr" }));
         }
     }
-    let mut report = |one: (&str, &Document), other: (&str, &Document), problem: &FieldProblem| {
-        if share_a_node(one.1, other.1, all) {
-            found.extend([(one.0, other.0), (other.0, one.0)].map(|(document, other)| Conflict {
-                document: document.to_owned(),
-                other: Some(other.to_owned()),
-                reason: problem.message.clone(),
-                field: problem.field.clone(),
+    let mut report = |one: Claimant<'_>, other: Claimant<'_>, reason: &str| {
+        if share_a_node(one.document, other.document, all) {
+            found.extend([(one, other), (other, one)].map(|(claimant, other)| Conflict {
+                document: claimant.id.to_owned(),
+                other: Some(other.id.to_owned()),
+                reason: reason.to_owned(),
+                field: Some(claimant.field.to_owned()),
             }));
         }
     };
     for (claim, claimants) in &claims {
         for (at, one) in claimants.iter().enumerate() {
-            for other in claimants[at + 1..].iter().filter(|other| other.0 != one.0) {
+            for other in claimants[at + 1..].iter().filter(|other| other.id != one.id) {
                 let reason = format!("also uses {claim}: choose another, or other nodes");
-                report(*one, *other, &FieldProblem::general(reason));
+                report(*one, *other, &reason);
             }
         }
     }
     // In sorted order, the subnets inside a subnet follow it directly.
     subnets.sort_by_key(|(cidr, ..)| *cidr);
-    for (at, (cidr, id, document)) in subnets.iter().enumerate() {
+    for (at, (cidr, claimant)) in subnets.iter().enumerate() {
         for other in subnets[at + 1..].iter().take_while(|other| cidr.contains(&other.0)) {
             let reason = "has an overlapping subnet: choose another cidr, or other nodes";
-            report((id, document), (other.1, other.2), &FieldProblem::at("cidr", reason));
+            report(*claimant, other.1, reason);
         }
     }
     found
@@ -148,8 +156,12 @@ fn check(id: &str, document: &Document, all: &Parsed<'_>) -> Result<(), FieldPro
     }
 }
 
-/// Describes what no other document may use on the same node.
-fn exclusive_claims(id: &str, document: &Document, all: &Parsed<'_>) -> Vec<String> {
+/// Describes what no other document may use on the same node, each after the field that claims it.
+fn exclusive_claims(
+    id: &str,
+    document: &Document,
+    all: &Parsed<'_>,
+) -> Vec<(&'static str, String)> {
     let vlan = |parent: &LinkName, tag: u32| format!("VLAN {tag} on {parent}");
     let tagged = match (&document.kind, document.parent(all).map(|parent| &parent.kind)) {
         (Kind::VlanInterface { vlan_raw_device, vlan_id, .. }, _) => {
@@ -166,8 +178,15 @@ fn exclusive_claims(id: &str, document: &Document, all: &Parsed<'_>) -> Vec<Stri
         }),
         _ => None,
     };
-    let name = document.device_name(id).map(|name| format!("the device name {name}"));
-    let ports = document.ports().iter().map(|port| format!("the port {port}"));
+    let name_field = if document.interface().is_some() { "iface" } else { "name" };
+    let port_field =
+        if matches!(document.kind, Kind::Bond { .. }) { "slaves" } else { "bridge_ports" };
+    let tag_field =
+        if matches!(document.kind, Kind::VlanInterface { .. }) { "vlan-id" } else { "tag" };
+
+    let name = document.device_name(id).map(|name| (name_field, format!("the device name {name}")));
+    let ports = document.ports().iter().map(|port| (port_field, format!("the port {port}")));
+    let tagged = tagged.map(|claim| (tag_field, claim));
     name.into_iter().chain(ports).chain(tagged).collect()
 }
 
@@ -176,5 +195,32 @@ fn share_a_node(one: &Document, other: &Document, all: &Parsed<'_>) -> bool {
         (Some(one), Some(other)) => one.iter().any(|node| other.contains(node)),
         (Some(nodes), None) | (None, Some(nodes)) => !nodes.is_empty(),
         (None, None) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_side_of_a_conflict_names_its_own_field() {
+        let vnet = json!({"type": "vnet", "zone": "z", "tag": 7});
+        let vlan = json!({"type": "vlan-interface", "vlan-raw-device": "br0", "vlan-id": 7});
+        let bridge = json!({"type": "bridge", "bridge_ports": ["eth1"]});
+        let bond = json!({"type": "bond", "slaves": ["eth1"]});
+        let renamed = json!({"type": "bridge", "iface": "one"});
+        for (one, other, expected) in [
+            (&vnet, &vlan, ["tag", "vlan-id"]),
+            (&bridge, &bond, ["bridge_ports", "slaves"]),
+            (&vnet, &renamed, ["name", "iface"]),
+        ] {
+            let all = json!({"one": one, "other": other, "z": {"type": "vlan", "bridge": "br0"}});
+            let documents: Documents = serde_json::from_value(all).unwrap();
+            let conflicts = find_conflicts(&documents);
+            let fields = conflicts.iter().map(|conflict| conflict.field.as_deref());
+            assert_eq!(Vec::from_iter(fields), expected.map(Some));
+        }
     }
 }

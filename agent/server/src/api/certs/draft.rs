@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use peerage_api::settings::Fields;
-use peerage_api::{AtField as _, RequestResult};
+use peerage_api::{AtField as _, RequestError, RequestResult};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_model::access::{Caller, Policy, Privilege, Resource};
 use peerage_model::certs::{CERTS, Catalog, Fleet, Issuer, Spec};
-use peerage_model::settings::{self, TYPE, deserialize_document};
+use peerage_model::settings::{self, FieldProblem, TYPE, deserialize_document};
 use serde_json::Value;
 
 use super::documents::{bad_request, build_edit, document_path, refused_error};
@@ -79,9 +79,9 @@ impl Draft {
         let spec = deserialize_document(path.as_str(), after).map_err(bad_request)?;
         let draft = Self { edit: (path, edit), spec };
         if purpose == Purpose::Write {
-            draft
-                .validate_spec(fleet, name)
-                .map_err(|why| refused_error(format!("{CERTS}{name}: {why}")))?;
+            draft.validate_spec(fleet, name).map_err(|FieldProblem { field, message: why }| {
+                RequestError::new(refused_error(format!("{CERTS}{name}: {why}")), field)
+            })?;
         }
         Ok(draft)
     }
@@ -109,7 +109,7 @@ impl Draft {
 
     /// Rejects a spec that no node could order, or whose directory overlaps that of another
     /// certificate.
-    fn validate_spec(&self, fleet: &Fleet, name: &str) -> Result<(), String> {
+    fn validate_spec(&self, fleet: &Fleet, name: &str) -> Result<(), FieldProblem> {
         let spec = &self.spec;
         let roster = &fleet.roster;
         if spec.disable {
@@ -125,16 +125,22 @@ impl Draft {
         // The error does not name the other certificate, because the caller might not be allowed to
         // see it.
         if others.any(|(_, other)| other.value.as_ref().is_ok_and(clashes)) {
-            return Err(
-                "another certificate already uses that directory: use a separate one for each"
-                    .to_owned(),
-            );
+            return Err(FieldProblem::at(
+                "folder",
+                "another certificate already uses that directory: use a separate one for each",
+            ));
         }
         let slots = Catalog::slots(name, spec, roster);
         let cases = slots.iter().filter_map(|slot| fleet.case_with(slot, spec));
+        let at_names = |why: String| FieldProblem::at("names", why);
         let verdicts = cases.map(|case| match spec.issuer {
-            Issuer::Manual => case.names.map(drop),
-            _ => case.source().and_then(|_| fleet.check_names_with_ca(spec, &case.names?)),
+            Issuer::Manual => case.names.map(drop).map_err(at_names),
+            _ => {
+                case.checked_source()?;
+                case.names
+                    .and_then(|names| fleet.check_names_with_ca(spec, &names))
+                    .map_err(at_names)
+            }
         });
         verdicts.reduce(Result::or).unwrap_or(Ok(()))
     }
