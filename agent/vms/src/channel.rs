@@ -15,6 +15,7 @@ use std::{process, thread};
 
 use peerage_base::descriptor::send_with_fd;
 use peerage_guest::vm::{FRAME_BYTES_MAX, VmError, VmErrorKind, VmEvent, VmId};
+use peerage_model::tasks::warning_line;
 use peerage_vm::Result;
 use rustix::net::{SendFlags, send};
 use tracing::warn;
@@ -81,7 +82,7 @@ impl Channel {
     }
 
     pub(crate) fn warn(&self, warning: impl Display) {
-        self.report(format_args!("warning: {warning}"));
+        self.report(warning_line(&warning.to_string()));
     }
 
     /// Warns of an error that does not end the operation. It is also logged, because nobody reads

@@ -17,6 +17,7 @@ use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::updates::ListUpdates;
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
+use peerage_types::message_format::paths_in;
 use peerage_types::notice::NoticeTopic;
 
 use super::i18n::Language;
@@ -369,7 +370,7 @@ impl View {
             .into_iter()
             .flat_map(|status| &status.notices)
             .map(|notice| &notice.message);
-        let words = failures.chain(local).flat_map(|message| message.split([' ', ',', '`']));
+        let paths = failures.chain(local).flat_map(|message| paths_in(message));
         match page {
             Page::Cluster => self
                 .current_members()
@@ -383,10 +384,7 @@ impl View {
             }
             Page::Notifications => of_kind(NoticeTopic::Notify),
             Page::Updates => of_kind(NoticeTopic::Rollout).min(1),
-            _ => BTreeSet::from_iter(
-                words.filter(|word| word.contains('/') && Page::listing(word) == Some(page)),
-            )
-            .len(),
+            _ => BTreeSet::from_iter(paths.filter(|path| Page::listing(path) == Some(page))).len(),
         }
     }
 

@@ -11,6 +11,7 @@ pub mod id;
 pub mod identity;
 pub mod links;
 pub mod log_throttle;
+pub mod message_format;
 pub mod notice;
 pub mod redact;
 pub mod released;

@@ -91,8 +91,7 @@ fn decisions_read_neither_messages_nor_versions() {
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout.rs",
         "agent/server/src/api/access/realms/checks.rs",
-        // These adapt a text to a form: a label for a field's name, and no command lines.
-        "agent/web/src/form/widgets.rs",
+        // This only formats: a form leaves out a hint that quotes a command line.
         "agent/web/src/input.rs",
         // The assertions of a test suite.
         "agent/store/src/suite.rs",

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::apply::{Applied, ApplyDocuments};
+use peerage_api::message_format::{PROBLEM_SEPARATOR, document_prefix};
 use peerage_api::redact::split_proxy_password;
 use peerage_api::schema::{FieldInfo, SectionInfo};
 use peerage_api::settings::{Document, Fields, ListDocuments};
@@ -414,8 +415,9 @@ fn schema_of(draft: &Draft) -> Option<Vec<FieldInfo>> {
 /// Removes the path, which the report shows anyway, and values that may contain a credential.
 fn redact_error(mut error: ApiError, path: &str) -> ApiError {
     if error.code == ErrorCode::BadRequest {
-        let message = error.message.strip_prefix(&format!("{path}: ")).unwrap_or(&error.message);
-        let is_about = |field: &&str| message.split("; ").any(|part| part.starts_with(*field));
+        let message = error.message.strip_prefix(&document_prefix(path)).unwrap_or(&error.message);
+        let is_about =
+            |field: &&str| message.split(PROBLEM_SEPARATOR).any(|part| part.starts_with(*field));
         error.message = match UNQUOTED_FIELDS.into_iter().find(is_about) {
             Some(field) => format!("peerage does not accept the value of {field}"),
             None => message.to_owned(),

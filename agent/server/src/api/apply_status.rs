@@ -9,6 +9,7 @@ use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
 use peerage_model::settings::{Section, TYPE};
+use peerage_types::message_format::split_subject;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;
@@ -93,7 +94,7 @@ pub(super) fn redact_hidden_documents(
             .why
             .take()
             .map(|_| "a hook or template that you may not read has not applied it".to_owned());
-    } else if let Some((subject, rest)) = usage.why.as_deref().and_then(|why| why.split_once(' '))
+    } else if let Some((subject, rest)) = usage.why.as_deref().and_then(split_subject)
         && is_hidden(subject.trim_end_matches(':'))
     {
         usage.why = Some(format!("{HIDDEN} {rest}"));

@@ -12,6 +12,7 @@ use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationK
 use peerage_model::validation::{find_problems, usability_problems};
 use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
+use peerage_types::message_format::{PROBLEM_SEPARATOR, document_prefix};
 use serde_json::Value;
 
 use super::network_validation::check_network;
@@ -397,8 +398,12 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
     violations: &[V],
 ) -> RequestError {
     let first: Option<FieldProblem> = violations.first().cloned().map(Into::into);
-    let listed =
-        violations.iter().take(LISTED_MAX).map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    let listed = violations
+        .iter()
+        .take(LISTED_MAX)
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(PROBLEM_SEPARATOR);
     let more = match violations.len().saturating_sub(LISTED_MAX) {
         0 => String::new(),
         more => format!("; and {more} more"),
@@ -407,7 +412,8 @@ pub(super) fn validation_error<V: Clone + ToString + Into<FieldProblem>>(
         Some(section) => format!("`peerage settings schema {}` shows the fields", section.name),
         None => format!("see the settings guide for schemas in the field {}", settings::SCHEMA),
     };
-    let error = ApiError::new(ErrorCode::BadRequest, format!("{path}: {listed}{more}")).hint(hint);
+    let prefix = document_prefix(path.as_str());
+    let error = ApiError::new(ErrorCode::BadRequest, format!("{prefix}{listed}{more}")).hint(hint);
     RequestError::new(error, first.and_then(|problem| problem.field))
 }
 

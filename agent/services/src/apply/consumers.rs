@@ -18,6 +18,7 @@ use peerage_model::settings::effective_fields_for_node;
 use peerage_model::{metrics, notify};
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
+use peerage_types::message_format::list_paths;
 use peerage_types::notice::NoticeTopic;
 use serde_json::Value;
 use tokio::sync::{self, Notify};
@@ -345,7 +346,7 @@ fn modification_times(helper: &HelperClient) -> Vec<Option<SystemTime>> {
 /// Returns the notice message and hint if any consumer has failed.
 fn failure_notice(failing: &BTreeSet<String>) -> Option<(String, String)> {
     let first = failing.first()?;
-    let named = Vec::from_iter(failing.iter().take(NAMED_FAILURES_MAX).cloned()).join(", ");
+    let named = list_paths(failing.iter().take(NAMED_FAILURES_MAX).map(String::as_str));
     let more = match failing.len().saturating_sub(NAMED_FAILURES_MAX) {
         0 => String::new(),
         more => format!(" and {more} more"),

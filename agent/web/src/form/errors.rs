@@ -4,6 +4,7 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, RequestError};
 use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
 use peerage_model::validation::find_problems;
+use peerage_types::message_format::document_prefix;
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};
@@ -122,7 +123,7 @@ impl FormErrors {
             }
         };
         // The form already shows the path.
-        let prefix = format!("{}: ", draft.path());
+        let prefix = document_prefix(&draft.path());
         let message = rejection.message.strip_prefix(&prefix).unwrap_or(&rejection.message);
         self.fields.push(FieldError {
             name: name.to_owned(),

@@ -8,6 +8,7 @@ use peerage_api::members::{Member, MemberState};
 use peerage_api::node::Notice;
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
+use peerage_types::message_format::paths_in;
 use peerage_types::notice::NoticeTopic;
 
 use super::guest_counts::ClusterGuests;
@@ -173,8 +174,5 @@ fn hint_to_show(notice: &Notice) -> Option<&str> {
 
 /// Returns the first path of a setting in a message, with the page that shows its status.
 fn linked_setting(message: &str) -> Option<(Page, &str)> {
-    message
-        .split([' ', ',', ':'])
-        .filter(|word| word.contains('/'))
-        .find_map(|path| Some((Page::listing(path)?, path)))
+    paths_in(message).find_map(|path| Some((Page::listing(path)?, path)))
 }

@@ -186,6 +186,18 @@ impl TaskFilter {
     }
 }
 
+/// Formats a warning as a line of a task's output. Stored tasks have this prefix, so it must stay.
+pub fn warning_line(warning: &str) -> String {
+    format!("warning: {warning}")
+}
+
+/// Returns the warnings in a task's output, without their prefix.
+pub fn warnings_in(output: &str) -> Vec<String> {
+    let prefix = warning_line("");
+    let warnings = output.lines().filter_map(|line| line.strip_prefix(&prefix));
+    warnings.map(|warning| warning.trim().to_owned()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ use peerage_api::migration::MigrationResult;
 use peerage_api::tasks::Task;
 use peerage_api::text::url_encoded;
 use peerage_api::vms::VmResult;
+use peerage_model::tasks::warnings_in;
 use peerage_server::api::ApiResult;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
@@ -57,8 +58,7 @@ async fn wait_for_outcome(view: &View, id: &str) -> Option<ApiResult<IgnoredAny>
 pub(super) async fn warnings_of_change(view: &View) -> Option<Vec<String>> {
     let id = view.query_value("task")?;
     let details = view.call(FollowTask::after(&id, 0)).await.ok()?;
-    let lines = details.task.record.output.lines().filter_map(|line| line.strip_prefix("warning:"));
-    Some(lines.map(|warning| warning.trim().to_owned()).collect())
+    Some(warnings_in(&details.task.record.output))
 }
 
 pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
