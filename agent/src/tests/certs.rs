@@ -273,6 +273,15 @@ async fn cert_list_is_paginated_and_names_are_unique() {
     assert!(again.body.contains("site-1 already exists"), "{again:?}");
 }
 
+#[tokio::test]
+async fn directory_of_another_certificate_is_refused_at_its_field() {
+    let agent = start_agent_with_ca().await;
+    let body = r#"{"fields": {"type": "internal", "names": ["a.internal"], "folder": "/srv/a"}}"#;
+    agent.request("POST /api/v1/certs/first", body).await;
+    let refused = agent.request("POST /api/v1/certs/second", body).await;
+    assert_eq!(refused.json()["field"], "folder", "{refused:?}");
+}
+
 async fn start_agent_with_ca() -> Agent {
     let agent = Agent::start_with_cluster().await;
     agent.run_cli_ok("ca init").await;
