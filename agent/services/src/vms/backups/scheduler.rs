@@ -16,10 +16,12 @@ use peerage_guest::vm::{BackupOrder, BackupRequest, JobOrder, VmId};
 use peerage_model::guests::Guest;
 use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
 use peerage_node::membership::Membership;
+use peerage_node::replica::WriteFailure;
 use peerage_types::backoff::Backoff;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::tasks::Requester;
 use crate::vms::Vms;
@@ -166,8 +168,8 @@ impl Vms {
 }
 
 impl Scheduler<'_> {
-    /// Polls after each change. Returns only if the replica or the list of guests is unavailable.
-    async fn run(mut self) -> Option<()> {
+    /// Polls after each change, until the node leaves the cluster or the agent stops.
+    async fn run(mut self) {
         let guests = &self.vms.0.guests;
         tokio::join!(sleep(CATCH_UP_DELAY), guests.wait_for_inventory());
 
@@ -175,15 +177,25 @@ impl Scheduler<'_> {
         let mut listings = guests.changes();
         loop {
             commits.mark_unchanged();
-            self.poll().await?;
+            match self.poll().await {
+                Ok(()) => {}
+                Err(WriteFailure::Stopping) => return,
+                // A read fails if it saw a write whose commit then failed, such as on a full disk.
+                // The replica reloads itself, so a later read can succeed.
+                Err(error) => {
+                    warn!(%error, "the backup jobs cannot be read, and will be read again");
+                    sleep(INTERVAL_MAX).await;
+                    continue;
+                }
+            }
             sleep(INTERVAL_MIN).await;
 
             let is_watching = !(self.baselines.is_empty() && self.affected.is_empty());
             tokio::select! {
                 biased;
                 Some(Ok((key, end))) = self.running.join_next() => self.schedule_retry(&key, end),
-                changed = commits.changed() => changed.ok()?,
-                changed = listings.changed() => changed.ok()?,
+                changed = commits.changed() => if changed.is_err() { return },
+                changed = listings.changed() => if changed.is_err() { return },
                 () = sleep(INTERVAL_MAX), if is_watching => {}
             }
         }
@@ -201,9 +213,8 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Finds the runs that are due, starts the next one, and updates the health warning. Returns
-    /// `None` if the replica cannot be read.
-    async fn poll(&mut self) -> Option<()> {
+    /// Finds the runs that are due, starts the next one, and updates the health warning.
+    async fn poll(&mut self) -> Result<(), WriteFailure> {
         let inventory = self.vms.0.guests.inventory();
         let roster = self.membership.roster();
         let now_ms = self.vms.0.node.now().wall_ms;
@@ -221,7 +232,7 @@ impl Scheduler<'_> {
                 ids.iter().map(|id| BackupRecord::of(replica, id.as_str())).collect();
             (jobs, records)
         });
-        let (jobs, records) = read.await.ok()?;
+        let (jobs, records) = read.await?;
 
         let mut due = Vec::new();
         let mut affected = BTreeSet::new();
@@ -255,7 +266,7 @@ impl Scheduler<'_> {
         }
         self.update_notice(affected);
         self.start_next(due);
-        Some(())
+        Ok(())
     }
 
     /// Returns whether a backup could keep a drain, a resume or the boot from moving or starting a
