@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -14,10 +15,12 @@ use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
 use peerage_mesh::BulkConnection;
 use peerage_node::membership::Membership;
+use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::protocol::{Control, Frame, read, write};
 use super::proxy::{self, Meter};
@@ -239,8 +242,7 @@ impl Relay<'_> {
                     if let Some(socket) = events.take_socket()
                         && let Some(stream) = stream
                     {
-                        let meter = self.meter.clone();
-                        copies.spawn(async move { proxy::copy(socket, stream, &meter).await });
+                        copies.spawn(copy_data(socket, stream, self.meter.clone(), self.bulk.peer));
                     }
                 }
                 VmEvent::Done(result) => {
@@ -261,6 +263,20 @@ impl Relay<'_> {
         let (mut send, recv) = self.bulk.connection.open_bi().await.ok()?;
         write(&mut send, &kind).await?;
         Some((send, recv))
+    }
+}
+
+/// Copies one data connection with `peer`, and logs its error. The worker cannot report that error,
+/// since it sees only a closed socket.
+async fn copy_data(
+    socket: OwnedFd,
+    stream: (SendStream, RecvStream),
+    meter: Arc<Meter>,
+    peer: NodeId,
+) {
+    if let Err(error) = proxy::copy(socket, stream, &meter).await {
+        // This is not a warning, because a cancellation also breaks the data connections.
+        info!(%peer, %error, "a data connection of a migration has ended with an error");
     }
 }
 
