@@ -8,9 +8,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use peerage_api::ErrorCode;
-use peerage_api::target::{Key, Subject};
-use peerage_api::vm_backups::{BACKUP_NOTICE, JobFilter, assess};
-use peerage_cluster::roster::Roster;
+use peerage_api::vm_backups::{BACKUP_NOTICE, assess};
 use peerage_crdt::Replica;
 use peerage_guest::vm::{BackupOrder, BackupRequest, JobOrder, VmId};
 use peerage_model::guests::Guest;
@@ -23,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use super::jobs::{DueRun, JobEntry, LocalVm, RunKey, read_jobs};
 use super::tasks::Requester;
 use crate::vms::Vms;
 use crate::vms::snapshots::vm_id;
@@ -40,35 +39,6 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The delay after a failed attempt, and after one that found the VM or the storage busy.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(2 * 3600));
 const BUSY_DELAY: Duration = Duration::from_secs(10);
-
-/// Identifies the runs of one job for one VM.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct RunKey {
-    job_id: String,
-    vm: VmId,
-}
-
-/// A backup job as a poll has read it from the replica.
-struct JobEntry {
-    id: String,
-    job: BackupJob,
-    filter: JobFilter,
-    /// Why the job cannot use its storage.
-    obstacle: Option<String>,
-}
-
-/// A run that is due.
-struct DueRun {
-    key: RunKey,
-    vm_name: String,
-    job: BackupJob,
-    /// When the run became due.
-    run_ms: u64,
-    /// The time up to which the job's runs for this VM are done.
-    done_ms: u64,
-    /// Why the job cannot use its storage.
-    obstacle: Option<String>,
-}
 
 /// The attempts at a run. They count for as long as `job` and `done_ms` stay the same.
 struct Attempts {
@@ -338,70 +308,5 @@ impl Scheduler<'_> {
             if affected.is_empty() { None } else { Some(NoticeText::new(BACKUP_NOTICE, HINT)) };
         notices.set(NoticeTopic::VmBackups, warning);
         self.affected = affected;
-    }
-}
-
-impl JobEntry {
-    /// Returns this job's run for a VM, if one is due. The VM must be enrolled in the job.
-    fn due_run(
-        &self,
-        vm: &VmId,
-        vm_name: &str,
-        record: &BackupRecord,
-        now_ms: u64,
-    ) -> Option<DueRun> {
-        let last_run = &record.runs[&self.id];
-        let run_ms = self.job.next_run_ms(last_run, now_ms)?;
-        if run_ms > now_ms {
-            return None;
-        }
-        Some(DueRun {
-            key: RunKey { job_id: self.id.clone(), vm: vm.clone() },
-            vm_name: vm_name.to_owned(),
-            job: self.job.clone(),
-            run_ms,
-            done_ms: last_run.done_ms,
-            obstacle: self.obstacle.clone(),
-        })
-    }
-}
-
-/// Reads the jobs, in the order of their IDs. Skips a job whose filter is invalid.
-fn read_jobs(replica: &Replica, roster: &Roster) -> Vec<JobEntry> {
-    let mut entries = Vec::new();
-    for (id, job) in BackupJob::all(replica) {
-        let Ok(filter) = JobFilter::of(&job) else { continue };
-        let obstacle = job.storage_problem(&id, replica, roster);
-        entries.push(JobEntry { id, job, filter, obstacle });
-    }
-    entries
-}
-
-/// A VM of this node, with the keys of a [`JobFilter`].
-struct LocalVm<'a> {
-    guest: &'a Guest,
-    membership: &'a Membership,
-}
-
-impl Subject for LocalVm<'_> {
-    fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
-        let Guest { engine, id, name, tags, .. } = self.guest;
-        let me = &self.membership.me;
-        let views = self.membership.replica.views().borrow().clone();
-        let any_matches = |texts: &[String]| texts.iter().any(|text| predicate(text));
-        match key {
-            Some(Key::Id) => predicate(id),
-            Some(Key::Name) => predicate(name),
-            Some(Key::Node) => any_matches(&[views.roster.name_of(me), me.to_string()]),
-            Some(Key::NodeTag) => any_matches(views.marks.tags_of_node(me)),
-            Some(Key::Tag) => {
-                if any_matches(tags) {
-                    return true;
-                }
-                let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
-                any_matches(&views.marks.tags_across(&hosts, *engine, id))
-            }
-            _ => false,
-        }
     }
 }

@@ -9,9 +9,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn;
-use peerage_guest::vm::{
-    MigrationPhase, MigrationState, VmError, VmErrorKind, VmEvent, VmId, VmRequest,
-};
+use peerage_guest::vm::{VmError, VmErrorKind, VmEvent, VmId, VmRequest};
 use peerage_helper::{VmEvents, VmInput};
 use peerage_mesh::{BulkConnection, PerPeerLimits};
 use peerage_model::guests::GuestKey;
@@ -24,7 +22,7 @@ use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
 use super::session::Session;
-use super::tracker::{Reporter, check_not_drained};
+use super::tracker::check_not_drained;
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 
@@ -177,52 +175,6 @@ impl Vms {
                 self.cancel_job(&job, &by).await;
                 Err(ApiError::new(ErrorCode::Failed, "the operation was cancelled"))
             }
-        }
-    }
-
-    /// Notes an event of a session's worker. `id` gets the migration's ID.
-    pub(super) fn track(&self, event: VmEvent, id: &mut Option<VmId>) {
-        match event {
-            VmEvent::Phase(state) => {
-                *id = Some(state.id.clone());
-                self.move_history(&state);
-                self.0.migrations.update(state, Reporter::Session);
-            }
-            VmEvent::Settled(id) => self.0.migrations.remove(&id),
-            _ => {}
-        }
-    }
-
-    /// Hands what a session has left to the settlement.
-    pub(super) fn end_session(&self, id: Option<&VmId>) {
-        if let Some(id) = id {
-            self.0.migrations.modify(id, |entry| entry.has_session = false);
-        }
-        self.request_settlement();
-    }
-
-    /// Keeps the events and the graphs of a VM with the node that owns it.
-    pub(super) fn move_history(&self, state: &MigrationState) {
-        let MigrationState { vm, name, peer, phase, .. } = state;
-        let key = guest_key(vm);
-        match phase {
-            MigrationPhase::Deleting | MigrationPhase::Discarding => {
-                self.0.guests.remove_history(&key);
-                self.0.resources.remove_guest_history(&key);
-            }
-            MigrationPhase::Committed => {
-                let source = if let Some(membership) = self.0.node.membership()
-                    && let Ok(peer) = peer.parse::<NodeId>()
-                {
-                    membership.roster().name_of(&peer)
-                } else {
-                    String::new()
-                };
-                let node = self.0.node.name();
-                let message = format!("{name} was migrated from {source} to {node}");
-                self.0.guests.add_history(&key, message);
-            }
-            _ => {}
         }
     }
 }

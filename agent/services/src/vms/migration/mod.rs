@@ -5,12 +5,17 @@
 //! interrupted (`settlement`).
 
 mod candidates;
+mod entry;
 mod evacuation;
+mod events;
 mod incoming;
 mod options;
+mod outcome;
 mod outgoing;
 mod protocol;
 mod proxy;
+mod resolution;
+mod sender;
 mod session;
 mod settlement;
 mod tracker;

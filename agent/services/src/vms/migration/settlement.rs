@@ -7,8 +7,7 @@ use futures_util::future::join_all;
 use peerage_api::migration::Migration;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
-    HandoverInput, MigrationId, MigrationPhase, MigrationState, Resolution, VmEvent, VmId,
-    VmOutcome, VmRequest,
+    HandoverInput, MigrationId, MigrationPhase, MigrationState, VmEvent, VmId, VmOutcome, VmRequest,
 };
 use peerage_mesh::BulkRoute;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
@@ -16,8 +15,9 @@ use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 use tokio::time::timeout;
 
+use super::entry::Entry;
 use super::protocol::{Control, Report, Request, read};
-use super::tracker::{Entry, Reporter};
+use super::tracker::Reporter;
 use crate::vms::identity::guest_key;
 use crate::vms::job::task_subject;
 use crate::vms::{Vms, unexpected_outcome, vm_error};
@@ -29,11 +29,11 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The result of a worker that has advanced a migration.
-struct Step {
+pub(super) struct Step {
     /// This node's phase afterwards, or `None` if it has no record any more.
-    phase: Option<MigrationPhase>,
+    pub(super) phase: Option<MigrationPhase>,
     /// The lines that the worker has printed.
-    output: Vec<String>,
+    pub(super) output: Vec<String>,
 }
 
 impl Vms {
@@ -165,7 +165,7 @@ impl Vms {
     }
 
     /// Has a worker apply `input` to a migration, and updates the tracker with the result.
-    async fn advance(
+    pub(super) async fn advance(
         &self,
         id: &MigrationId,
         peer: &str,
@@ -247,65 +247,5 @@ impl Vms {
     /// Returns the node to which a VM was just migrated, for its consoles.
     pub fn departure(&self, vm: &VmId) -> Option<NodeId> {
         self.0.migrations.departure(vm)
-    }
-
-    /// Decides a VM's migration for an operator, unless the other node can still do so. Returns
-    /// what was done.
-    ///
-    /// # Errors
-    /// The migration is not in doubt, or the worker refuses.
-    pub async fn resolve_migration(
-        &self,
-        vm: &VmId,
-        resolution: Resolution,
-        by: &str,
-    ) -> Result<Vec<String>, ApiError> {
-        // First let the nodes try to settle the migration themselves.
-        self.load_migrations().await?;
-        for entry in self.interrupted_migrations_of(vm) {
-            self.settle(&entry.state).await;
-        }
-        let remaining = self.interrupted_migrations_of(vm);
-        let Some(Entry { state, .. }) = remaining.into_iter().find(Entry::is_resolvable) else {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                "the VM has no migration that needs an operator's decision",
-            )
-            .hint("`peerage guest migration list` shows what each node waits for"));
-        };
-
-        let step =
-            self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
-        let problem = match self.0.migrations.entries.borrow().get(&state.id) {
-            Some(entry) => entry.state.problem.clone(),
-            None => None,
-        };
-
-        let node = self.0.node.name();
-        let name = &state.name;
-        let summary = match &problem {
-            Some(why) => why.clone(),
-            None => match resolution {
-                Resolution::Keep => format!("{node} now owns {name}"),
-                Resolution::Discard => format!("{node} has given {name} up"),
-            },
-        };
-        let mut lines = step.output;
-        lines.push(summary);
-
-        let target = self.qualified_name(&guest_key(vm), name);
-        let task = TaskRecord::new("guest.resolve-migration", &target, task_subject(vm)).by(by);
-        let status = if problem.is_some() { TaskStatus::Failed } else { TaskStatus::Ok };
-        self.0.node.tasks().record(task, status, &lines.join("\n"));
-
-        self.request_settlement();
-        match problem {
-            Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
-            None => Ok(lines),
-        }
-    }
-
-    fn interrupted_migrations_of(&self, vm: &VmId) -> Vec<Entry> {
-        self.0.migrations.interrupted().into_iter().filter(|entry| entry.state.vm == *vm).collect()
     }
 }

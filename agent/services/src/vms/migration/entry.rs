@@ -1,0 +1,108 @@
+//! One migration in the tracker: whether it needs an operator, and how the API describes it.
+//!
+//! Each of the two nodes stores its own phase in a *record* on disk. After an interruption, they
+//! *settle* the migration: they exchange their phases, and finish or undo it.
+
+use peerage_api::migration::Migration;
+use peerage_cluster::roster::Roster;
+use peerage_guest::vm::{MigrationPhase, MigrationState};
+use peerage_types::id::NodeId;
+
+/// A migration of which this node has a record.
+#[derive(Debug, Clone)]
+pub(super) struct Entry {
+    pub(super) state: MigrationState,
+    /// Whether this agent is connected to the migration's worker.
+    pub(super) has_session: bool,
+    /// The other node's last report, or why there is none. `None` before the first attempt.
+    pub(super) contact: Option<Result<Option<MigrationPhase>, String>>,
+}
+
+impl Entry {
+    /// Returns whether both nodes own the VM, which only an operator's decision can cause.
+    pub(super) fn is_conflict(&self) -> bool {
+        self.state.phase.is_owner()
+            && matches!(self.contact, Some(Ok(Some(peer))) if peer.is_owner())
+    }
+
+    /// Returns whether an attempt to settle the migration has left the VM locked or in conflict.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        !self.has_session
+            && self.contact.is_some()
+            && (self.state.phase.locks_vm() || self.is_conflict())
+    }
+
+    /// Returns whether an operator must decide, because the nodes cannot: both own the VM, the
+    /// other node is silent or has lost its record, or a step of this node keeps failing.
+    pub(super) fn is_resolvable(&self) -> bool {
+        let is_waiting =
+            matches!(self.state.phase, MigrationPhase::Ready | MigrationPhase::Released);
+        let is_stuck = self.state.problem.is_some() && self.state.phase.locks_vm() && !is_waiting;
+        let lacks_peer_phase = matches!(self.contact, Some(Err(_) | Ok(None)));
+        !self.has_session && (self.is_conflict() || is_stuck || (is_waiting && lacks_peer_phase))
+    }
+
+    /// Says where the migration stands, given the names of this node and of the other node.
+    fn describe_phase(&self, node: &str, peer: &str) -> String {
+        use MigrationPhase as Phase;
+
+        if self.is_conflict() {
+            return format!(
+                "both {node} and {peer} own the VM, since an operator has decided for one: stop \
+                 one copy at once, and remove it with --keep-disks"
+            );
+        }
+        match self.state.phase {
+            Phase::Sending => format!("{node} is sending the VM to {peer}"),
+            Phase::Receiving => format!("{node} is receiving the VM from {peer}"),
+            Phase::Ready => format!(
+                "{node} has a complete copy, and waits for {peer} to release the VM or to keep it"
+            ),
+            Phase::Released => {
+                format!("{node} has released the VM, and keeps its disks until {peer} confirms")
+            }
+            Phase::Aborting => format!("{node} keeps the VM, and has yet to resume it"),
+            Phase::Activating => format!("{node} owns the VM, and has yet to take it over"),
+            Phase::Aborted | Phase::Committed => {
+                format!("{node} owns the VM, and waits for {peer} to delete its copy")
+            }
+            Phase::Deleting | Phase::Discarding => {
+                format!("{peer} owns the VM, and {node} has yet to delete its copy")
+            }
+        }
+    }
+
+    pub(super) fn to_api(&self, roster: &Roster, me: NodeId) -> Migration {
+        let MigrationState { id, vm, name, peer: peer_id, phase, problem, .. } = self.state.clone();
+        let node = roster.name_of(&me);
+        let peer = match peer_id.parse::<NodeId>() {
+            Ok(peer_id) => roster.name_of(&peer_id),
+            Err(_) => peer_id,
+        };
+
+        let mut clauses = vec![self.describe_phase(&node, &peer)];
+        if let Some(problem) = problem {
+            clauses.push(problem);
+        }
+        match &self.contact {
+            Some(Err(why)) => clauses.push(why.clone()),
+            Some(Ok(None)) if self.is_resolvable() => {
+                clauses.push(format!("{peer} has no record of this migration"));
+            }
+            _ => {}
+        }
+
+        Migration {
+            message: clauses.join("; "),
+            in_doubt: self.is_in_doubt(),
+            resolvable: self.is_resolvable(),
+            node_id: me.to_string(),
+            uuid: vm,
+            id,
+            node,
+            peer,
+            name,
+            phase,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Applies the events of a migration's worker to the tracker and to the VM's history.
+//!
+//! Both the source and the target do this, each for its own worker.
+
+use peerage_guest::vm::{MigrationPhase, MigrationState, VmEvent, VmId};
+use peerage_types::id::NodeId;
+
+use super::tracker::Reporter;
+use crate::vms::Vms;
+use crate::vms::identity::guest_key;
+
+impl Vms {
+    /// Notes an event of a session's worker. `id` gets the migration's ID.
+    pub(super) fn track(&self, event: VmEvent, id: &mut Option<VmId>) {
+        match event {
+            VmEvent::Phase(state) => {
+                *id = Some(state.id.clone());
+                self.move_history(&state);
+                self.0.migrations.update(state, Reporter::Session);
+            }
+            VmEvent::Settled(id) => self.0.migrations.remove(&id),
+            _ => {}
+        }
+    }
+
+    /// Hands what a session has left to the settlement.
+    pub(super) fn end_session(&self, id: Option<&VmId>) {
+        if let Some(id) = id {
+            self.0.migrations.modify(id, |entry| entry.has_session = false);
+        }
+        self.request_settlement();
+    }
+
+    /// Keeps the events and the graphs of a VM with the node that owns it.
+    pub(super) fn move_history(&self, state: &MigrationState) {
+        let MigrationState { vm, name, peer, phase, .. } = state;
+        let key = guest_key(vm);
+        match phase {
+            MigrationPhase::Deleting | MigrationPhase::Discarding => {
+                self.0.guests.remove_history(&key);
+                self.0.resources.remove_guest_history(&key);
+            }
+            MigrationPhase::Committed => {
+                let source = if let Some(membership) = self.0.node.membership()
+                    && let Ok(peer) = peer.parse::<NodeId>()
+                {
+                    membership.roster().name_of(&peer)
+                } else {
+                    String::new()
+                };
+                let node = self.0.node.name();
+                let message = format!("{name} was migrated from {source} to {node}");
+                self.0.guests.add_history(&key, message);
+            }
+            _ => {}
+        }
+    }
+}

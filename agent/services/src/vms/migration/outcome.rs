@@ -1,0 +1,88 @@
+//! Finds out where a VM is after its migration was interrupted, for the job on the source.
+//!
+//! An error does not mean that the VM has stayed: the source may have released it just before. So
+//! the job first tries to settle the migration, which means to finish or undo it with the target.
+
+use std::time::Duration;
+
+use peerage_api::ErrorCode;
+use peerage_api::migration::{CheckKind, MigrationChecks};
+use peerage_guest::vm::{MigrationCheck, MigrationPhase, VmId, VmRequest};
+use peerage_jobs::JobContext;
+use peerage_model::guests::Guest;
+use tokio::time::{Instant, sleep};
+
+use crate::vms::Vms;
+
+/// How long a job tries to settle its interrupted migration before it reports, and how often.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where a VM is after an interrupted migration.
+enum Outcome {
+    Moved,
+    Stayed { is_running: bool },
+}
+
+impl Vms {
+    /// Returns the result of a migration from `node` that was interrupted for the reason `why`.
+    /// The migration succeeds if the VM has moved nevertheless.
+    pub(super) async fn conclude_interrupted(
+        &self,
+        guest: &Guest,
+        vm: &VmId,
+        node: &str,
+        why: &str,
+        job: Option<&JobContext>,
+    ) -> Result<MigrationChecks, MigrationCheck> {
+        let name = &guest.name;
+        let message = match self.await_outcome(vm).await {
+            Some(Outcome::Moved) => {
+                if let Some(job) = job {
+                    job.report(&format!(
+                        "warning: the VM has moved, but the migration did not end cleanly: {why}"
+                    ));
+                }
+                return Ok(MigrationChecks::default());
+            }
+            Some(Outcome::Stayed { is_running: false }) if !guest.state.is_off() => {
+                format!("{name} stays on {node}, but is no longer running: {why}")
+            }
+            Some(Outcome::Stayed { .. }) => format!("{name} stays on {node}: {why}"),
+            None => format!(
+                "the migration of {name} is in doubt, and the nodes finish or undo it when they \
+                 can: {why}; see `peerage guest migration list`"
+            ),
+        };
+        Err(CheckKind::State.failed(message))
+    }
+
+    /// Settles an interrupted migration, and returns its outcome, if that becomes known.
+    async fn await_outcome(&self, vm: &VmId) -> Option<Outcome> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            self.load_migrations().await.ok()?;
+            let entries = self.0.migrations.interrupted();
+            let locking =
+                entries.iter().find(|entry| entry.state.vm == *vm && entry.state.phase.locks_vm());
+            let Some(entry) = locking else { break };
+            if Instant::now() >= deadline {
+                return match entry.state.phase {
+                    // The target owns the VM, and only the cleanup on this node is left.
+                    MigrationPhase::Deleting => Some(Outcome::Moved),
+                    _ => None,
+                };
+            }
+            self.settle(&entry.state).await;
+            sleep(SETTLE_INTERVAL).await;
+        }
+
+        // No migration locks the VM any more. It has moved if this node no longer has it.
+        let context = self.settings().await.ok()?.context();
+        match self.query_vm(VmRequest::Show(vm.clone()), context).await {
+            Ok(details) => Some(Outcome::Stayed { is_running: details.running }),
+            Err(error) if error.code == ErrorCode::NotFound => Some(Outcome::Moved),
+            Err(_) => None,
+        }
+    }
+}
