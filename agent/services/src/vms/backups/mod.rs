@@ -1,5 +1,6 @@
 //! The backups of VMs: their tasks, the replicated record of each VM, and the scheduler of jobs.
 
+mod attempts;
 mod jobs;
 mod records;
 mod scheduler;

@@ -1,5 +1,6 @@
 //! Keeps the replicated record of a VM's backups in line with what a worker has seen.
 //!
+//! A record holds the last good backup on each storage, each job's last run, and the last failure.
 //! The scheduler decides from these records which backups are due, and which VMs need a warning.
 
 use peerage_crdt::{Actor, Replica};
@@ -96,23 +97,37 @@ impl Vms {
                 // The backup is gone. Only the node that recorded it can know, because another
                 // node's local storage of the same ID has other backups.
                 None if list_covers_vm && recorded.node == self.0.node.id() => None,
+                // The backup is intact, or this list cannot show that it is gone.
                 _ => continue,
             };
 
-            let last = self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
-            let storage = storage.clone();
-            let at_ms = self.0.node.now().wall_ms;
-            self.update_backup_record(&vm, move |record| {
-                // Leave the record alone if its last backup has changed since it was read.
-                if record.last.get(&storage) == Some(&recorded) {
-                    set_last(record, storage, last);
-                    if let Some(message) = problem {
-                        record.failure = Some(BackupFailure { at_ms, message });
-                    }
-                }
-            })
-            .await;
+            let replacement =
+                self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
+            self.replace_last_backup(&vm, storage.clone(), recorded, replacement, problem).await;
         }
+    }
+
+    /// Replaces a VM's last good backup on a storage, and notes `problem` as a failure. Does
+    /// nothing if that backup is no longer `recorded`, since the record is then newer.
+    async fn replace_last_backup(
+        &self,
+        vm: &VmId,
+        storage: String,
+        recorded: GoodBackup,
+        replacement: Option<GoodBackup>,
+        problem: Option<String>,
+    ) {
+        let at_ms = self.0.node.now().wall_ms;
+        let change = move |record: &mut BackupRecord| {
+            if record.last.get(&storage) != Some(&recorded) {
+                return;
+            }
+            set_last(record, storage, replacement);
+            if let Some(message) = problem {
+                record.failure = Some(BackupFailure { at_ms, message });
+            }
+        };
+        self.update_backup_record(vm, change).await;
     }
 
     /// Returns the backup that was just made if it is good, and else the newest good one.

@@ -7,22 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::time::Duration;
 
-use peerage_api::ErrorCode;
 use peerage_api::vm_backups::{BACKUP_NOTICE, assess};
 use peerage_crdt::Replica;
-use peerage_guest::vm::{BackupOrder, BackupRequest, JobOrder, VmId};
+use peerage_guest::vm::VmId;
 use peerage_model::guests::Guest;
-use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
+use peerage_model::vm_backups::{BackupRecord, JobRun};
 use peerage_node::membership::Membership;
 use peerage_node::replica::WriteFailure;
-use peerage_types::backoff::Backoff;
 use peerage_types::notice::{NoticeText, NoticeTopic};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::jobs::{DueRun, JobEntry, LocalVm, RunKey, read_jobs};
-use super::tasks::Requester;
+use super::attempts::AttemptQueue;
+use super::jobs::{JobEntry, LocalVm, read_jobs};
 use crate::vms::Vms;
 use crate::vms::snapshots::vm_id;
 
@@ -36,37 +33,15 @@ const BOOT_DELAY: Duration = Duration::from_secs(15 * 60);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// The delay after a failed attempt, and after one that found the VM or the storage busy.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(2 * 3600));
-const BUSY_DELAY: Duration = Duration::from_secs(10);
-
-/// The attempts at a run. They count for as long as `job` and `done_ms` stay the same.
-struct Attempts {
-    job: BackupJob,
-    done_ms: u64,
-    count: u32,
-    /// The earliest time for the next attempt.
-    next: Instant,
-}
-
-/// How an attempt at a run has ended.
-enum AttemptEnd {
-    /// A backup task has run, successfully or not.
-    Tried,
-    /// No task was started, because the VM or the storage was unavailable.
-    Postponed,
-}
-
 struct Scheduler<'a> {
     vms: &'a Vms,
     membership: &'a Membership,
     started: Instant,
-    /// Where each job stood at the last poll. A VM that it selects only now begins there, since an
-    /// immediate backup would keep a new VM from starting.
+    /// For each job, a run that counts as done at the last poll. A VM that the job newly selects
+    /// gets this run, and so waits for the next one. An immediate backup would keep a new VM from
+    /// starting.
     baselines: BTreeMap<String, JobRun>,
-    attempts: BTreeMap<RunKey, Attempts>,
-    /// The current attempt. There is at most one.
-    running: JoinSet<(RunKey, AttemptEnd)>,
+    attempts: AttemptQueue,
     /// The VMs that the health warning is about.
     affected: BTreeSet<VmId>,
 }
@@ -78,62 +53,28 @@ impl Vms {
         let started = Instant::now();
         loop {
             let membership = memberships.borrow_and_update().clone();
-            let work = async {
-                if let Some(membership) = &membership {
-                    let scheduler = Scheduler {
-                        vms: &self,
-                        membership,
-                        started,
-                        baselines: BTreeMap::new(),
-                        attempts: BTreeMap::new(),
-                        running: JoinSet::new(),
-                        affected: BTreeSet::new(),
-                    };
-                    scheduler.run().await;
-                }
-                pending().await
-            };
             tokio::select! {
-                never = work => never,
+                never = self.run_scheduler(membership.as_deref(), started) => never,
                 changed = memberships.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    /// Makes the backup of a run, unless the VM or the storage is busy.
-    async fn attempt_run(&self, run: DueRun) -> AttemptEnd {
-        let DueRun { key, vm_name, job, run_ms, obstacle, .. } = run;
-        let BackupJob { retention, verify_days, requested_ms, .. } = job;
-        let job_order = JobOrder {
-            id: key.job_id,
-            run_ms,
-            retention,
-            zone: job.schedule.zone().name().to_owned(),
-            verify_days,
-        };
-        let order = BackupOrder {
-            vm: key.vm,
-            storage: job.storage,
-            is_full: false,
-            freezes: job.freeze,
-            job: Some(job_order),
-        };
-
-        let storage_path = format!("storage/{}", order.storage);
-        let is_mounting =
-            self.settings().await.is_ok_and(|settings| settings.is_pending(&storage_path));
-        let dry_run = self.query_backups(BackupRequest::Create(order.clone())).await;
-        // A VM that is not found has just been removed or migrated.
-        let is_unavailable =
-            dry_run.is_err_and(|error| matches!(error.code, ErrorCode::Busy | ErrorCode::NotFound));
-        if obstacle.is_none() && (is_mounting || is_unavailable) {
-            return AttemptEnd::Postponed;
+    /// Runs the scheduler if this node is in a cluster. Never returns: the caller drops this future
+    /// when the membership changes.
+    async fn run_scheduler(&self, membership: Option<&Membership>, started: Instant) {
+        if let Some(membership) = membership {
+            let scheduler = Scheduler {
+                vms: self,
+                membership,
+                started,
+                baselines: BTreeMap::new(),
+                attempts: AttemptQueue::default(),
+                affected: BTreeSet::new(),
+            };
+            scheduler.run().await;
         }
-
-        let requester = Requester::Job { requested_ms, obstacle };
-        // The task writes its result to the VM's record, where the next poll reads it.
-        let _ = self.start_backup_for(order, &vm_name, requester).wait().await;
-        AttemptEnd::Tried
+        pending().await
     }
 }
 
@@ -163,23 +104,11 @@ impl Scheduler<'_> {
             let is_watching = !(self.baselines.is_empty() && self.affected.is_empty());
             tokio::select! {
                 biased;
-                Some(Ok((key, end))) = self.running.join_next() => self.schedule_retry(&key, end),
+                () = self.attempts.wait_for_attempt() => {}
                 changed = commits.changed() => if changed.is_err() { return },
                 changed = listings.changed() => if changed.is_err() { return },
                 () = sleep(INTERVAL_MAX), if is_watching => {}
             }
-        }
-    }
-
-    /// Sets the time of the next attempt, which is made only if the run is still due by then.
-    fn schedule_retry(&mut self, key: &RunKey, end: AttemptEnd) {
-        let Some(attempts) = self.attempts.get_mut(key) else { return };
-        match end {
-            AttemptEnd::Tried => {
-                attempts.next = Instant::now() + RETRY.wait(attempts.count);
-                attempts.count += 1;
-            }
-            AttemptEnd::Postponed => attempts.next = Instant::now() + BUSY_DELAY,
         }
     }
 
@@ -228,21 +157,26 @@ impl Scheduler<'_> {
             }
         }
 
+        self.reset_baselines(jobs, now_ms);
+        self.update_notice(affected);
+        self.attempts.start_next(self.vms, due);
+        Ok(())
+    }
+
+    fn reset_baselines(&mut self, jobs: Vec<JobEntry>, now_ms: u64) {
         self.baselines.clear();
         for JobEntry { id, job, .. } in jobs {
             let baseline =
                 JobRun { done_ms: now_ms, requested_ms: job.requested_ms, problem: None };
             self.baselines.insert(id, baseline);
         }
-        self.update_notice(affected);
-        self.start_next(due);
-        Ok(())
     }
 
-    /// Returns whether a backup could keep a drain, a resume or the boot from moving or starting a
-    /// VM.
+    /// Returns whether a VM's backups must wait, because the VM has yet to start after the boot, or
+    /// because this node is in maintenance. A backup would keep the VM from starting or migrating.
     fn must_wait(&self, guest: &Guest) -> bool {
         let views = self.membership.replica.views().borrow().clone();
+        // A libvirt VM has a manager if it starts at boot.
         let is_booting =
             guest.manager.is_some() && guest.state.is_off() && self.started.elapsed() < BOOT_DELAY;
         is_booting || views.marks.maintenance(&self.membership.me).is_some()
@@ -265,35 +199,6 @@ impl Scheduler<'_> {
         };
         change(record);
         self.vms.update_backup_record(vm, change).await;
-    }
-
-    /// Starts the due run that has waited longest, unless an attempt is in progress.
-    fn start_next(&mut self, mut due: Vec<DueRun>) {
-        // Forget the attempts at runs that have changed or are no longer due.
-        self.attempts.retain(|key, attempts| {
-            due.iter().any(|run| {
-                run.key == *key && run.job == attempts.job && run.done_ms == attempts.done_ms
-            })
-        });
-        if !self.running.is_empty() {
-            return;
-        }
-
-        let retry_time = |run: &DueRun| self.attempts.get(&run.key).map(|attempts| attempts.next);
-        due.retain(|run| retry_time(run).is_none_or(|time| time <= Instant::now()));
-        // Runs that keep failing must not starve the others, so runs without an attempt sort first.
-        let next_run = due.into_iter().min_by_key(|run| (retry_time(run), run.run_ms));
-        let Some(run) = next_run else { return };
-
-        let vms = self.vms.clone();
-        let key = run.key.clone();
-        self.attempts.entry(key.clone()).or_insert_with(|| Attempts {
-            job: run.job.clone(),
-            done_ms: run.done_ms,
-            count: 0,
-            next: Instant::now(),
-        });
-        self.running.spawn(async move { (key, vms.attempt_run(run).await) });
     }
 
     /// Raises or clears the health warning, and reports it again if it affects further VMs.

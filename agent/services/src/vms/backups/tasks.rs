@@ -12,6 +12,7 @@ use peerage_model::access::Privilege;
 use peerage_model::guests::Engine;
 use peerage_model::tasks::TaskRecord;
 use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup, JobRun};
+use peerage_types::id::NodeId;
 
 use super::records::{created_backup, set_last, shorten};
 use crate::vms::job::task_subject;
@@ -22,7 +23,7 @@ const CANCEL_EFFECT: &str = "an unfinished backup is deleted, and the others sta
 /// Who wants a backup.
 pub(super) enum Requester {
     User(String),
-    /// The job in the order.
+    /// The backup job that [`BackupOrder::job`] names.
     Job {
         /// When the job was last asked to run immediately.
         requested_ms: u64,
@@ -51,6 +52,7 @@ impl AttemptOutcome {
             set_last(record, order.storage, self.last_good);
             record.failure = None;
         }
+        // A busy VM or storage does not count as a failure, and a run stays due.
         if self.is_busy {
             return;
         }
@@ -80,7 +82,8 @@ impl AttemptOutcome {
 }
 
 impl Vms {
-    /// Lists backups, or makes the dry run of another request about them.
+    /// Lists backups, or makes the dry run of another request about them. A list also corrects the
+    /// records of VMs whose last good backup is damaged or gone.
     ///
     /// # Errors
     /// The worker's error, or a timeout.
@@ -129,28 +132,12 @@ impl Vms {
             _ => self.run_backup_request(BackupRequest::Create(order.clone()), &job).await,
         };
 
-        let has_report = report.is_ok();
-        let mut last_good = None;
-        let mut created_ms = None;
-        if let Ok(report) = &report {
-            last_good = self.last_good_backup(report);
-            created_ms = created_backup(report).map(|backup| backup.origin.time_ms);
-        }
-        let result = report.and_then(into_created_backup);
-        let outcome = AttemptOutcome {
-            has_report,
-            last_good,
-            created_ms,
-            ended_ms: self.0.node.now().wall_ms,
-            problem: result.as_ref().err().map(|error| shorten(&error.message)),
-            is_busy: result.as_ref().is_err_and(|error| error.code == ErrorCode::Busy),
-            is_cancelled: job.is_cancelled(),
-        };
+        let outcome = self.attempt_outcome(&report, &job);
         let vm = order.vm.clone();
         self.update_backup_record(&vm, move |record| outcome.apply_to(record, order, requester))
             .await;
 
-        let backup = result?;
+        let backup = checked_backup(&report?)?;
         job.report(describe_consistency(&backup));
         let id = backup.label();
         let size = backup.size;
@@ -159,6 +146,32 @@ impl Vms {
             None => format!("the full backup {id} was made, and takes {size}"),
         };
         Ok(Completion::ok(summary, backup).stored())
+    }
+
+    fn attempt_outcome(
+        &self,
+        report: &Result<BackupReport, ApiError>,
+        job: &JobContext,
+    ) -> AttemptOutcome {
+        let mut last_good = None;
+        let mut created_ms = None;
+        if let Ok(report) = report {
+            last_good = self.last_good_backup(report);
+            created_ms = created_backup(report).map(|backup| backup.origin.time_ms);
+        }
+        let error = match report {
+            Ok(report) => checked_backup(report).err(),
+            Err(error) => Some(error.clone()),
+        };
+        AttemptOutcome {
+            has_report: report.is_ok(),
+            last_good,
+            created_ms,
+            ended_ms: self.0.node.now().wall_ms,
+            problem: error.as_ref().map(|error| shorten(&error.message)),
+            is_busy: error.is_some_and(|error| error.code == ErrorCode::Busy),
+            is_cancelled: job.is_cancelled(),
+        }
     }
 
     /// Starts the task that verifies or else deletes a backup, and returns its ID.
@@ -201,17 +214,10 @@ impl Vms {
             if *record == BackupRecord::default() {
                 return;
             }
-            // Another node's local storage of the same ID has other backups.
-            if let Some(recorded) = record.last.get(&id.storage) {
-                let is_same_storage = recorded.node == me
-                    || id.backup.as_str() == recorded.name
-                    || report
-                        .backups
-                        .iter()
-                        .any(|listed| listed.id.backup.as_str() == recorded.name);
-                if !is_same_storage {
-                    return;
-                }
+            if let Some(recorded) = record.last.get(&id.storage)
+                && !is_same_storage(recorded, me, &id, &report)
+            {
+                return;
             }
 
             set_last(record, id.storage, last);
@@ -254,6 +260,20 @@ impl Vms {
     }
 }
 
+/// Returns whether `report`, which the node `me` has made for the backup `id`, is about the storage
+/// that holds `recorded`. The storage's ID does not show that: a local storage has the same ID on
+/// each node, but other backups.
+fn is_same_storage(
+    recorded: &GoodBackup,
+    me: NodeId,
+    id: &BackupRef,
+    report: &BackupReport,
+) -> bool {
+    recorded.node == me
+        || id.backup.as_str() == recorded.name
+        || report.backups.iter().any(|listed| listed.id.backup.as_str() == recorded.name)
+}
+
 fn check_report(report: &BackupReport) -> Result<(), ApiError> {
     match &report.problem {
         Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
@@ -262,9 +282,9 @@ fn check_report(report: &BackupReport) -> Result<(), ApiError> {
 }
 
 /// Returns the new backup, or the report's problem as an error.
-fn into_created_backup(report: BackupReport) -> Result<VmBackup, ApiError> {
-    check_report(&report)?;
-    created_backup(&report).cloned().ok_or_else(unexpected_outcome)
+fn checked_backup(report: &BackupReport) -> Result<VmBackup, ApiError> {
+    check_report(report)?;
+    created_backup(report).cloned().ok_or_else(unexpected_outcome)
 }
 
 fn describe_consistency(backup: &VmBackup) -> &'static str {
