@@ -14,21 +14,31 @@ pub(super) struct Entry {
     pub(super) state: MigrationState,
     /// Whether this agent is connected to the migration's worker.
     pub(super) has_session: bool,
-    /// The other node's last report, or why there is none. `None` before the first attempt.
-    pub(super) contact: Option<Result<Option<MigrationPhase>, String>>,
+    pub(super) contact: Contact,
+}
+
+/// The result of the last attempt to ask the other node for its phase.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Contact {
+    NotTried,
+    /// The other node has not reported, for this reason.
+    Failed(String),
+    /// The other node has no record of the migration.
+    NoRecord,
+    Phase(MigrationPhase),
 }
 
 impl Entry {
     /// Returns whether both nodes own the VM, which only an operator's decision can cause.
     pub(super) fn is_conflict(&self) -> bool {
         self.state.phase.is_owner()
-            && matches!(self.contact, Some(Ok(Some(peer))) if peer.is_owner())
+            && matches!(self.contact, Contact::Phase(peer) if peer.is_owner())
     }
 
     /// Returns whether an attempt to settle the migration has left the VM locked or in conflict.
     pub(super) fn is_in_doubt(&self) -> bool {
         !self.has_session
-            && self.contact.is_some()
+            && self.contact != Contact::NotTried
             && (self.state.phase.locks_vm() || self.is_conflict())
     }
 
@@ -38,7 +48,7 @@ impl Entry {
         let is_waiting =
             matches!(self.state.phase, MigrationPhase::Ready | MigrationPhase::Released);
         let is_stuck = self.state.problem.is_some() && self.state.phase.locks_vm() && !is_waiting;
-        let lacks_peer_phase = matches!(self.contact, Some(Err(_) | Ok(None)));
+        let lacks_peer_phase = matches!(self.contact, Contact::Failed(_) | Contact::NoRecord);
         !self.has_session && (self.is_conflict() || is_stuck || (is_waiting && lacks_peer_phase))
     }
 
@@ -85,8 +95,8 @@ impl Entry {
             clauses.push(problem);
         }
         match &self.contact {
-            Some(Err(why)) => clauses.push(why.clone()),
-            Some(Ok(None)) if self.is_resolvable() => {
+            Contact::Failed(why) => clauses.push(why.clone()),
+            Contact::NoRecord if self.is_resolvable() => {
                 clauses.push(format!("{peer} has no record of this migration"));
             }
             _ => {}

@@ -23,7 +23,7 @@ impl Vms {
         }
     }
 
-    /// Hands what a session has left to the settlement.
+    /// Marks a migration as no longer running, and wakes the task that finishes or undoes it.
     pub(super) fn end_session(&self, id: Option<&VmId>) {
         if let Some(id) = id {
             self.0.migrations.modify(id, |entry| entry.has_session = false);
@@ -31,7 +31,8 @@ impl Vms {
         self.request_settlement();
     }
 
-    /// Keeps the events and the graphs of a VM with the node that owns it.
+    /// Deletes a VM's events and graphs when this node deletes its copy of the VM, and adds an
+    /// event when the VM has arrived here.
     pub(super) fn move_history(&self, state: &MigrationState) {
         let MigrationState { vm, name, peer, phase, .. } = state;
         let key = guest_key(vm);

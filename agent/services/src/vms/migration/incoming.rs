@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::outgoing::MigrationOrder;
 use super::protocol::{Control, Frame, Request, Returned, VmHistory, read};
 use super::proxy::Meter;
-use super::session::Session;
+use super::session::{Role, Session};
 use super::tracker::check_not_drained;
 use crate::vms::Vms;
 use crate::vms::identity::guest_key;
@@ -35,22 +35,25 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 impl Vms {
     /// Serves other members, and settles interrupted migrations, until the agent stops.
     pub async fn run_migrations(self, mut connections: mpsc::Receiver<BulkConnection>) {
-        let serving = async {
-            let limits = PerPeerLimits::new(CONNECTIONS_PER_PEER_MAX);
-            while let Some(bulk) = connections.recv().await {
-                if let Ok(permit) = limits.semaphore_for_peer(bulk.peer).try_acquire_owned() {
-                    let vms = self.clone();
-                    spawn(async move {
-                        let _permit = permit;
-                        Box::pin(vms.serve_peer(bulk)).await;
-                    });
-                }
-            }
-        };
         tokio::select! {
-            () = serving => {}
+            () = self.serve_peers(&mut connections) => {}
             () = self.run_settlement() => {}
             () = self.publish_migrations() => {}
+        }
+    }
+
+    /// Serves each connection in a task of its own. Drops those that exceed their peer's limit.
+    async fn serve_peers(&self, connections: &mut mpsc::Receiver<BulkConnection>) {
+        let limits = PerPeerLimits::new(CONNECTIONS_PER_PEER_MAX);
+        while let Some(bulk) = connections.recv().await {
+            let Ok(permit) = limits.semaphore_for_peer(bulk.peer).try_acquire_owned() else {
+                continue;
+            };
+            let vms = self.clone();
+            spawn(async move {
+                let _permit = permit;
+                Box::pin(vms.serve_peer(bulk)).await;
+            });
         }
     }
 
@@ -58,7 +61,7 @@ impl Vms {
     async fn serve_peer(&self, bulk: BulkConnection) -> Option<()> {
         let membership = self.0.node.membership()?;
         let peer = bulk.peer;
-        // The gate also admits a removed node that may still refute its removal.
+        // A removed node can still connect for as long as it may refute its removal.
         if !membership.roster().is_current(&peer) {
             return None;
         }
@@ -107,25 +110,21 @@ impl Vms {
             }
         };
 
-        let key = guest_key(vm);
         let mut history = Some(history);
         let mut migration_id: Option<VmId> = None;
         let session = Session {
             membership,
             control,
-            meter: Arc::new(Meter::new(None)),
-            is_source: false,
-            job: None,
+            meter: Arc::new(Meter::unlimited()),
+            role: Role::Target,
         };
         let observe = |event: VmEvent| {
             // The history is imported once, when the worker confirms which VM it receives.
             if let VmEvent::Phase(state) = &event
                 && state.vm == *vm
-                && let Some(VmHistory { events, graphs }) = history.take()
+                && let Some(history) = history.take()
             {
-                self.0.guests.import_history(&key, events);
-                let graphs = BASE64.decode(graphs.as_bytes()).unwrap_or_default();
-                self.0.resources.import_guest_history(&key, &graphs);
+                self.import_vm_history(vm, history);
             }
             self.track(event, &mut migration_id);
             if migration_id.is_some() {
@@ -136,6 +135,14 @@ impl Vms {
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
         }
+    }
+
+    fn import_vm_history(&self, vm: &VmId, history: VmHistory) {
+        let VmHistory { events, graphs } = history;
+        let key = guest_key(vm);
+        self.0.guests.import_history(&key, events);
+        let graphs = BASE64.decode(graphs.as_bytes()).unwrap_or_default();
+        self.0.resources.import_guest_history(&key, &graphs);
     }
 
     /// Starts the worker that receives a VM from `peer`, unless this node is drained.

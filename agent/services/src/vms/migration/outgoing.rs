@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use peerage_api::migration::{CheckKind, MigrationChecks, MigrationResult};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
-use peerage_guest::vm::{ByteSize, MigrationCheck};
+use peerage_guest::vm::{ByteSize, MigrationCheck, VmId};
 use peerage_guest::{EngineMigration, GuestError};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Privilege;
@@ -119,12 +119,7 @@ impl Vms {
             ));
         }
         if bytes > 0 {
-            let sent = ByteSize(bytes);
-            let rate = ByteSize((bytes as f64 / elapsed.as_secs_f64()) as u64);
-            job.report(&format!(
-                "sent {sent} in {:.1} s, at {rate}/s on average",
-                elapsed.as_secs_f64()
-            ));
+            report_transfer(&job, bytes, elapsed);
         }
 
         let summary = match downtime_ms {
@@ -174,18 +169,20 @@ impl Vms {
             return CheckKind::State.failed(why).into();
         }
 
-        let checks = match (guest.engine, guest.id.parse()) {
-            (Engine::Libvirt, _) if order.target == membership.me && order.storage.is_some() => {
-                Err(CheckKind::State.failed(NO_LOCAL_MOVE))
-            }
-            _ if order.target == membership.me => {
-                Err(CheckKind::State.failed(format!("the guest is already on {name}")))
-            }
-            (Engine::Libvirt, Ok(vm)) => self.send_vm(&membership, order, &vm, job, measured).await,
-            (Engine::Pve | Engine::Incus, _) => self.delegate(order, &name, job.is_none()).await,
-            (engine, _) => Err(CheckKind::State
+        let checks = if order.target == membership.me {
+            Err(same_node_check(order, &name))
+        } else if guest.engine == Engine::Libvirt
+            && let Ok(vm) = guest.id.parse::<VmId>()
+        {
+            self.send_vm(&membership, order, &vm, job, measured).await
+        } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
+            let is_dry_run = job.is_none();
+            self.delegate(order, &name, is_dry_run).await
+        } else {
+            let engine = guest.engine;
+            Err(CheckKind::State
                 .failed(format!("{engine} guests cannot be migrated"))
-                .for_any_target()),
+                .for_any_target())
         };
 
         let mut checks = checks.unwrap_or_else(MigrationChecks::from);
@@ -219,5 +216,20 @@ impl Vms {
                 .for_any_target(),
             _ => CheckKind::State.unknown(why),
         })
+    }
+}
+
+fn report_transfer(job: &JobContext, bytes: u64, elapsed: Duration) {
+    let sent = ByteSize(bytes);
+    let rate = ByteSize((bytes as f64 / elapsed.as_secs_f64()) as u64);
+    job.report(&format!("sent {sent} in {:.1} s, at {rate}/s on average", elapsed.as_secs_f64()));
+}
+
+/// Returns the failed check for an order whose target, the node `name`, already has the guest.
+fn same_node_check(order: &MigrationOrder, name: &str) -> MigrationCheck {
+    if order.guest.engine == Engine::Libvirt && order.storage.is_some() {
+        CheckKind::State.failed(NO_LOCAL_MOVE)
+    } else {
+        CheckKind::State.failed(format!("the guest is already on {name}"))
     }
 }

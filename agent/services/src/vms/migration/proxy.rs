@@ -56,6 +56,10 @@ impl Meter {
         }
     }
 
+    pub(super) fn unlimited() -> Self {
+        Self::new(None)
+    }
+
     pub(super) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }

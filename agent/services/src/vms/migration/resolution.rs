@@ -4,7 +4,7 @@
 //! undo) themselves, for example because one of them is gone.
 
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{HandoverInput, Resolution, VmId};
+use peerage_guest::vm::{HandoverInput, MigrationState, Resolution, VmId};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 
 use super::entry::Entry;
@@ -14,7 +14,7 @@ use crate::vms::job::task_subject;
 
 impl Vms {
     /// Decides a VM's migration for an operator, unless the other node can still do so. Returns
-    /// what was done.
+    /// what was done, and records that as a task.
     ///
     /// # Errors
     /// The migration is not in doubt, or the worker refuses.
@@ -24,20 +24,7 @@ impl Vms {
         resolution: Resolution,
         by: &str,
     ) -> Result<Vec<String>, ApiError> {
-        // First let the nodes try to settle the migration themselves.
-        self.load_migrations().await?;
-        for entry in self.interrupted_migrations_of(vm) {
-            self.settle(&entry.state).await;
-        }
-        let remaining = self.interrupted_migrations_of(vm);
-        let Some(Entry { state, .. }) = remaining.into_iter().find(Entry::is_resolvable) else {
-            return Err(ApiError::new(
-                ErrorCode::Refused,
-                "the VM has no migration that needs an operator's decision",
-            )
-            .hint("`peerage guest migration list` shows what each node waits for"));
-        };
-
+        let state = self.migration_to_resolve(vm).await?;
         let step =
             self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
         let problem = match self.0.migrations.entries.borrow().get(&state.id) {
@@ -67,6 +54,23 @@ impl Vms {
             Some(why) => Err(ApiError::new(ErrorCode::Failed, why)),
             None => Ok(lines),
         }
+    }
+
+    /// Tries to settle a VM's migrations, and returns the one that still needs an operator.
+    async fn migration_to_resolve(&self, vm: &VmId) -> Result<MigrationState, ApiError> {
+        self.load_migrations().await?;
+        for entry in self.interrupted_migrations_of(vm) {
+            self.settle(&entry.state).await;
+        }
+        let remaining = self.interrupted_migrations_of(vm);
+        let Some(Entry { state, .. }) = remaining.into_iter().find(Entry::is_resolvable) else {
+            return Err(ApiError::new(
+                ErrorCode::Refused,
+                "the VM has no migration that needs an operator's decision",
+            )
+            .hint("`peerage guest migration list` shows what each node waits for"));
+        };
+        Ok(state)
     }
 
     fn interrupted_migrations_of(&self, vm: &VmId) -> Vec<Entry> {

@@ -11,6 +11,7 @@ use peerage_api::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{
     ByteSize, Departure, MigrationCheck, VmError, VmErrorKind, VmEvent, VmId, VmOutcome, VmRequest,
 };
+use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
 use peerage_mesh::BulkRoute;
 use peerage_node::membership::Membership;
@@ -21,9 +22,9 @@ use peerage_types::links::canonical;
 use super::outgoing::{Measurements, MigrationOrder};
 use super::protocol::{Control, Request, VmHistory};
 use super::proxy::Meter;
-use super::session::{PeerEnd, Session, SessionEnd};
+use super::session::{PeerEnd, Role, Session, SessionEnd};
 use crate::vms::identity::guest_key;
-use crate::vms::{Vms, unexpected_outcome};
+use crate::vms::{VmSettings, Vms, unexpected_outcome};
 
 impl Vms {
     /// Runs the source's side of a libvirt VM's migration. Without a job, it is a dry run.
@@ -48,35 +49,23 @@ impl Vms {
             history = self.export_vm_history(vm);
         }
 
-        let addresses = match settings.migration.network {
-            Some(network) => Some(addresses_in(membership, order.target, network).await?),
-            None => None,
-        };
-        let route = match addresses.as_deref() {
-            Some(addresses) => BulkRoute::Only(addresses),
-            None => BulkRoute::Direct,
-        };
         let request = Request::Migrate { vm: vm.clone(), is_dry_run, history };
-        let control = Control::open(membership, order.target, route, &request).await?;
+        let control =
+            connect(membership, order.target, settings.migration.network, &request).await?;
         let connection = describe_connection(&control, order.bwlimit);
 
-        let departure = Departure {
-            vm: vm.clone(),
-            peer: order.target.to_string(),
-            storage: order.storage.clone(),
-        };
-        let mut context = settings.context_with(|_| true);
-        context.is_dry_run = is_dry_run;
-        let worker =
-            self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await;
-        let worker = worker.map_err(|why| helper_error_check(&node, &why).for_any_target())?;
+        let worker = self
+            .start_sending_worker(order, vm, &settings, is_dry_run)
+            .await
+            .map_err(|why| helper_error_check(&node, &why).for_any_target())?;
         if let Some(job) = job {
             job.report(&connection);
         }
 
         let meter = Arc::new(Meter::new(order.bwlimit));
         let mut migration_id = None;
-        let session = Session { membership, control, meter: meter.clone(), is_source: true, job };
+        let session =
+            Session { membership, control, meter: meter.clone(), role: Role::Source { job } };
         let observe = |event| match event {
             VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
             VmEvent::Paused => meter.lift_limit(),
@@ -106,11 +95,47 @@ impl Vms {
         self.conclude_interrupted(&order.guest, vm, &node, &cause.message, job).await
     }
 
+    async fn start_sending_worker(
+        &self,
+        order: &MigrationOrder,
+        vm: &VmId,
+        settings: &VmSettings,
+        is_dry_run: bool,
+    ) -> Result<(VmEvents, VmInput), VmError> {
+        let departure = Departure {
+            vm: vm.clone(),
+            peer: order.target.to_string(),
+            storage: order.storage.clone(),
+        };
+        let mut context = settings.context_with(|_| true);
+        context.is_dry_run = is_dry_run;
+
+        self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await
+    }
+
     fn export_vm_history(&self, vm: &VmId) -> VmHistory {
         let key = guest_key(vm);
         let graphs = self.0.resources.export_guest_history(&key).unwrap_or_default();
         VmHistory { events: self.0.guests.export_history(&key), graphs: BASE64.encode(&graphs) }
     }
+}
+
+/// Connects to the target, within the `network` for migrations if one is set, and sends `request`.
+async fn connect(
+    membership: &Membership,
+    target: NodeId,
+    network: Option<ipnet::IpNet>,
+    request: &Request,
+) -> Result<Control, MigrationCheck> {
+    let addresses = match network {
+        Some(network) => Some(addresses_in(membership, target, network).await?),
+        None => None,
+    };
+    let route = match addresses.as_deref() {
+        Some(addresses) => BulkRoute::Only(addresses),
+        None => BulkRoute::Direct,
+    };
+    Control::open(membership, target, route, request).await
 }
 
 /// Says where the data goes, and how fast. `bwlimit` is in KiB/s.

@@ -43,9 +43,29 @@ pub(super) struct Session<'a> {
     pub(super) membership: &'a Membership,
     pub(super) control: Control,
     pub(super) meter: Arc<Meter>,
-    pub(super) is_source: bool,
-    /// The source's job. The target sends its output to the source.
-    pub(super) job: Option<&'a JobContext>,
+    pub(super) role: Role<'a>,
+}
+
+/// Which side of the migration this node is.
+#[derive(Clone, Copy)]
+pub(super) enum Role<'a> {
+    /// It sends the VM. `job` gets the output of both workers. A dry run has no job.
+    Source { job: Option<&'a JobContext> },
+    /// It receives the VM, and sends its worker's output to the source.
+    Target,
+}
+
+impl<'a> Role<'a> {
+    fn is_source(self) -> bool {
+        matches!(self, Self::Source { .. })
+    }
+
+    fn job(self) -> Option<&'a JobContext> {
+        match self {
+            Self::Source { job } => job,
+            Self::Target => None,
+        }
+    }
 }
 
 pub(super) struct SessionEnd {
@@ -58,7 +78,7 @@ pub(super) struct SessionEnd {
 /// How the other node's side of a session has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PeerEnd {
-    /// Nothing that this node's worker does not know.
+    /// The other side has succeeded or is still running, or this node's job was cancelled.
     Regular,
     /// The other node has reported this error.
     Failed(VmError),
@@ -73,8 +93,7 @@ struct Relay<'a> {
     membership: &'a Membership,
     bulk: &'a BulkConnection,
     meter: Arc<Meter>,
-    is_source: bool,
-    job: Option<&'a JobContext>,
+    role: Role<'a>,
     watchdog: Watchdog,
     peer_end: Mutex<PeerEnd>,
     /// On the target, the data streams that wait for a socket from the worker, oldest first.
@@ -88,7 +107,7 @@ impl Session<'_> {
         (mut events, input): (VmEvents, VmInput),
         mut observe: impl FnMut(VmEvent),
     ) -> SessionEnd {
-        let Self { membership, mut control, meter, is_source, job } = self;
+        let Self { membership, mut control, meter, role } = self;
         let Control { bulk, send, recv } = &mut control;
         let peer_end = Mutex::new(PeerEnd::Regular);
         let accepted = Mutex::new(VecDeque::new());
@@ -96,8 +115,7 @@ impl Session<'_> {
             membership,
             bulk,
             meter,
-            is_source,
-            job,
+            role,
             watchdog: Watchdog::default(),
             peer_end,
             accepted,
@@ -127,11 +145,12 @@ impl Session<'_> {
 impl Relay<'_> {
     /// Queues inputs for the worker until the peer's side ends, and records how that side ended.
     async fn handle_peer(&self, recv: &mut RecvStream, inputs: mpsc::Sender<MigrationInput>) {
+        let stall = self.watchdog.wait_for_stall(|| self.meter.sent());
         let end = tokio::select! {
             end = self.receive_frames(recv, &inputs) => end,
-            never = self.accept_streams(&inputs), if !self.is_source => never,
+            never = self.accept_streams(&inputs), if !self.role.is_source() => never,
             end = self.forward_cancellation(&inputs) => end,
-            timeout = self.watchdog.wait_for_stall(|| self.meter.sent()), if self.is_source => {
+            timeout = stall, if self.role.is_source() => {
                 self.disconnect("stalled");
                 PeerEnd::Stalled(timeout)
             }
@@ -154,12 +173,12 @@ impl Relay<'_> {
             match frame {
                 Some(Frame::Peer(text)) => enqueue(inputs, MigrationInput::Peer(text)).await,
                 Some(Frame::Output(line)) => {
-                    if let Some(job) = self.job {
+                    if let Some(job) = self.role.job() {
                         job.report(&line);
                     }
                 }
                 Some(Frame::Progress(done, total)) => {
-                    if let Some(job) = self.job {
+                    if let Some(job) = self.role.job() {
                         job.set_progress(done, total);
                     }
                 }
@@ -183,7 +202,7 @@ impl Relay<'_> {
 
     /// Forwards a cancellation of the job to the worker, and disconnects [`CANCEL_TIMEOUT`] later.
     async fn forward_cancellation(&self, inputs: &mpsc::Sender<MigrationInput>) -> PeerEnd {
-        let Some(job) = self.job else { return pending().await };
+        let Some(job) = self.role.job() else { return pending().await };
         job.cancelled().await;
         enqueue(inputs, MigrationInput::Cancel).await;
         sleep(CANCEL_TIMEOUT).await;
@@ -215,6 +234,7 @@ impl Relay<'_> {
         send: &mut SendStream,
         observe: &mut impl FnMut(VmEvent),
     ) -> SessionEnd {
+        // Dropping this set aborts the copies that are still running.
         let mut copies = JoinSet::new();
         loop {
             let event = events.next().await;
@@ -224,14 +244,14 @@ impl Relay<'_> {
                     write(send, &Frame::Peer(text)).await;
                 }
                 VmEvent::Output(line) => {
-                    if let Some(job) = self.job {
+                    if let Some(job) = self.role.job() {
                         job.report(&line);
                     } else {
                         write(send, &Frame::Output(line)).await;
                     }
                 }
                 VmEvent::Progress(done, total) => {
-                    if let Some(job) = self.job {
+                    if let Some(job) = self.role.job() {
                         job.set_progress(done, total);
                     } else {
                         write(send, &Frame::Progress(done, total)).await;
@@ -257,7 +277,7 @@ impl Relay<'_> {
     /// Returns the stream for a data connection. The source opens a new stream, and the target
     /// takes the oldest stream that it has accepted.
     async fn next_data_stream(&self, kind: DataChannel) -> Option<(SendStream, RecvStream)> {
-        if !self.is_source {
+        if !self.role.is_source() {
             return lock(&self.accepted).pop_front();
         }
         let (mut send, recv) = self.bulk.connection.open_bi().await.ok()?;

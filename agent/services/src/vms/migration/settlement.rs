@@ -1,5 +1,8 @@
 //! Finishes or undoes interrupted migrations. Each node with a record reports its phase to the
 //! other, and has a worker act on the response, until both records are gone.
+//!
+//! This is called *settling*, and both the source and the target do it. A *record* is where a
+//! node's workers store its phase on disk. A phase of `None` means that the node has no record.
 
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use peerage_types::backoff::Backoff;
 use peerage_types::id::NodeId;
 use tokio::time::timeout;
 
-use super::entry::Entry;
+use super::entry::{Contact, Entry};
 use super::protocol::{Control, Report, Request, read};
 use super::tracker::Reporter;
 use crate::vms::identity::guest_key;
@@ -34,6 +37,14 @@ pub(super) struct Step {
     pub(super) phase: Option<MigrationPhase>,
     /// The lines that the worker has printed.
     pub(super) output: Vec<String>,
+}
+
+/// What a worker has reported so far. It is needed even if the worker fails or times out.
+#[derive(Default)]
+struct WorkerLog {
+    lines: Vec<String>,
+    /// The migration after its last change of phase.
+    last_change: Option<MigrationState>,
 }
 
 impl Vms {
@@ -88,22 +99,29 @@ impl Vms {
     }
 
     /// Takes this side as far as it can go alone, and then as far as the other's report allows.
+    /// Errors are stored in the tracker's entry.
     pub(super) async fn settle(&self, state: &MigrationState) {
         let MigrationState { id, peer, .. } = state;
         let tracker = &self.0.migrations;
         let mut phase = Some(state.phase);
+        // Only the other node's report ends these phases.
         let is_waiting = matches!(
-            phase,
-            Some(MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready)
+            state.phase,
+            MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready
         );
         if !is_waiting && let Ok(step) = self.advance(id, peer, HandoverInput::Interrupted).await {
             phase = step.phase;
         }
 
-        let contact = self.exchange_reports(id, peer, phase).await;
+        let peer_phase = match self.exchange_reports(id, peer, phase).await {
+            Ok(peer_phase) => peer_phase,
+            Err(why) => {
+                tracker.modify(id, |entry| entry.contact = Contact::Failed(why));
+                return;
+            }
+        };
         if phase.is_some()
-            && let Ok(report) = &contact
-            && let Ok(step) = self.advance(id, peer, HandoverInput::Peer(*report)).await
+            && let Ok(step) = self.advance(id, peer, HandoverInput::Peer(peer_phase)).await
             && step.phase != phase
         {
             // Report the new phase, so that the other node can go on at once. Its response is not
@@ -111,7 +129,12 @@ impl Vms {
             let _ = self.exchange_reports(id, peer, step.phase).await;
             self.request_settlement();
         }
-        tracker.modify(id, |entry| entry.contact = Some(contact));
+
+        let contact = match peer_phase {
+            Some(peer_phase) => Contact::Phase(peer_phase),
+            None => Contact::NoRecord,
+        };
+        tracker.modify(id, |entry| entry.contact = contact);
     }
 
     /// Sends this node's phase. The other node acts on it, and responds with its own phase.
@@ -165,6 +188,7 @@ impl Vms {
     }
 
     /// Has a worker apply `input` to a migration, and updates the tracker with the result.
+    /// A change of phase is also recorded as a task, even if the worker fails afterwards.
     pub(super) async fn advance(
         &self,
         id: &MigrationId,
@@ -172,27 +196,9 @@ impl Vms {
         input: HandoverInput,
     ) -> Result<Step, ApiError> {
         let tracker = &self.0.migrations;
-        let mut lines = Vec::new();
-        let mut last_change = None;
-        let work = async {
-            let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
-            let context = self.settings().await?.context_with(|_| true);
-            let (mut events, _input) = self.start_worker(request, context).await?;
-            loop {
-                match events.next().await {
-                    VmEvent::Output(line) => lines.push(line),
-                    VmEvent::Phase(state) => {
-                        self.move_history(&state);
-                        last_change = Some(state.clone());
-                        tracker.update(state, Reporter::Settlement);
-                    }
-                    VmEvent::Done(Ok(VmOutcome::Migrations(mut states))) => return Ok(states.pop()),
-                    VmEvent::Done(Ok(_)) => return Err(unexpected_outcome()),
-                    VmEvent::Done(Err(error)) => return Err(vm_error(error)),
-                    _ => {}
-                }
-            }
-        };
+        let mut log = WorkerLog::default();
+        let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
+        let work = self.run_settle_worker(request, &mut log);
         let result = match timeout(STEP_TIMEOUT, work).await {
             Ok(result) => result,
             Err(_) => Err(ApiError::new(ErrorCode::Failed, "libvirt or a storage does not answer")),
@@ -200,19 +206,19 @@ impl Vms {
 
         // `resolve_migration` records its own task for an operator's decision.
         let is_by_operator = matches!(input, HandoverInput::Operator(_));
-        if !is_by_operator && let Some(state) = last_change {
-            self.record_recovery(&state, &lines);
+        if !is_by_operator && let Some(state) = log.last_change {
+            self.record_recovery(&state, &log.lines);
         }
 
         match result {
             Ok(Some(state)) => {
                 let phase = state.phase;
                 tracker.update(state, Reporter::Settlement);
-                Ok(Step { phase: Some(phase), output: lines })
+                Ok(Step { phase: Some(phase), output: log.lines })
             }
             Ok(None) => {
                 tracker.remove(id);
-                Ok(Step { phase: None, output: lines })
+                Ok(Step { phase: None, output: log.lines })
             }
             Err(error) => {
                 tracker.modify(id, |entry| entry.state.problem = Some(error.message.clone()));
@@ -221,10 +227,35 @@ impl Vms {
         }
     }
 
+    /// Runs a worker, and applies each phase that it reports to the VM's history and the tracker.
+    /// Returns the migration's final state, or `None` if its record is gone.
+    async fn run_settle_worker(
+        &self,
+        request: VmRequest,
+        log: &mut WorkerLog,
+    ) -> Result<Option<MigrationState>, ApiError> {
+        let context = self.settings().await?.context_with(|_| true);
+        let (mut events, _input) = self.start_worker(request, context).await?;
+        loop {
+            match events.next().await {
+                VmEvent::Output(line) => log.lines.push(line),
+                VmEvent::Phase(state) => {
+                    self.move_history(&state);
+                    log.last_change = Some(state.clone());
+                    self.0.migrations.update(state, Reporter::Settlement);
+                }
+                VmEvent::Done(Ok(VmOutcome::Migrations(mut states))) => return Ok(states.pop()),
+                VmEvent::Done(Ok(_)) => return Err(unexpected_outcome()),
+                VmEvent::Done(Err(error)) => return Err(vm_error(error)),
+                _ => {}
+            }
+        }
+    }
+
     /// Records a task that says what the settlement has done. `lines` is the worker's output.
     fn record_recovery(&self, state: &MigrationState, lines: &[String]) {
         let Some(membership) = self.0.node.membership() else { return };
-        let entry = Entry { state: state.clone(), has_session: false, contact: None };
+        let entry = Entry { state: state.clone(), has_session: false, contact: Contact::NotTried };
         let status = entry.to_api(&membership.roster(), membership.me).message;
         let task = TaskRecord::new(
             "guest.recover",

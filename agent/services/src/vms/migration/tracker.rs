@@ -1,5 +1,8 @@
 //! What this agent knows of its host's migrations, for the list of guests, the health warning and
-//! the consoles. The workers' records are the source of it.
+//! the consoles. It is an in-memory copy of the records that the helper's workers keep on disk.
+//!
+//! A running migration has a *session*, which relays between the two nodes' workers. One without a
+//! session was interrupted, and the *settlement* finishes or undoes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use peerage_types::id::NodeId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::entry::Entry;
+use super::entry::{Contact, Entry};
 use crate::guests::MigrationSummary;
 
 /// How long the consoles of a migrated VM are redirected to its new node.
@@ -24,7 +27,7 @@ pub(in crate::vms) struct Tracker {
     departures: watch::Sender<BTreeMap<VmId, Departure>>,
     /// Wakes the task that settles interrupted migrations.
     pub(super) wake: Notify,
-    /// Each incoming migration holds a clone until it has an entry.
+    /// Its reference count counts the incoming migrations without an entry: each holds a clone.
     pub(super) arrivals: Arc<()>,
 }
 
@@ -63,7 +66,10 @@ impl Tracker {
                 entry.has_session = has_session;
             }
             None => {
-                entries.insert(state.id.clone(), Entry { state, has_session, contact: None });
+                entries.insert(
+                    state.id.clone(),
+                    Entry { state, has_session, contact: Contact::NotTried },
+                );
             }
         });
     }
