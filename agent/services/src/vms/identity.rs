@@ -1,5 +1,5 @@
-//! What is tied to the UUID of a VM: its permissions, tags and history. They apply on each node
-//! that it has migrated between, and end when it is removed.
+//! A VM's *identity*: the permissions, tags and history that are tied to its UUID. They apply on
+//! each node that it has migrated between, and end when it is removed.
 //!
 //! Only a worker's report of a removal ends them. A domain that merely vanishes from the list keeps
 //! them, and a domain with the same UUID on another node does not get them. Deny rules stay, since
@@ -57,10 +57,7 @@ impl Vms {
 
     /// Deletes the history, grants, tags and backup records of removed VMs. A repeated call writes
     /// nothing to the replica.
-    pub(super) async fn end_identities(
-        &self,
-        mut removed: Vec<GuestKey>,
-    ) -> Result<(), IdentityError> {
+    pub(super) async fn end_identities(&self, removed: Vec<GuestKey>) -> Result<(), IdentityError> {
         for guest in &removed {
             self.0.guests.remove_history(guest);
             self.0.resources.remove_guest_history(guest);
@@ -69,20 +66,22 @@ impl Vms {
         let me = membership.me;
         let at_ms = self.0.node.now().wall_ms;
 
-        // After a conflict, an operator removes one of two copies. The other copy keeps the
-        // identity.
+        // If a migration has left a VM on two nodes, an operator removes one copy. The other copy
+        // still needs the grants, tags and backup records.
         let access = membership.replica.views().borrow().access.clone();
-        for guest in removed.clone() {
+        let mut gone_everywhere = Vec::new();
+        for guest in removed {
             let mut others = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
             others.retain(|host| *host != me);
-            if self.is_listed_on_any(&others, &guest).await {
-                removed.retain(|key| *key != guest);
+            if !self.is_listed_on_any(&others, &guest).await {
+                gone_everywhere.push(guest);
             }
         }
 
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
         let decide = move |replica: &Replica, views: &Views| {
-            let edits = removal_edits(replica, views, me, &removed, &stamp);
+            let edits = removal_edits(replica, views, me, &gone_everywhere, &stamp);
+            // An error ends the transaction without a write.
             if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
         };
         match membership.replica.transact(Actor::agent(), false, decide).await {

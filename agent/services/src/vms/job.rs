@@ -4,7 +4,7 @@
 
 use peerage_api::ApiError;
 use peerage_guest::vm::{
-    BackupRequest, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult,
+    BackupRef, BackupRequest, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
@@ -56,16 +56,15 @@ impl Vms {
         context: VmContext,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
-        let outcome = self.run(request.clone(), context, &job).await;
-        if outcome.is_err()
-            && let VmRequest::Backup(BackupRequest::Restore(id, _)) = &request
-        {
-            // The restore may have found the backup damaged. Listing the backups writes that to the
-            // VM's record. The job reports the restore's error, whatever the listing returns.
-            let list = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
-            let _ = self.query_backups(list).await;
-        }
-        let vm = into_vm(outcome?)?;
+        let vm = match self.run(request.clone(), context, &job).await {
+            Ok(outcome) => into_vm(outcome)?,
+            Err(error) => {
+                if let VmRequest::Backup(BackupRequest::Restore(backup, _)) = &request {
+                    self.recheck_backup(backup).await;
+                }
+                return Err(error);
+            }
+        };
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
 
@@ -84,17 +83,27 @@ impl Vms {
             self.request_recovery();
         }
 
-        let name = &vm.name;
-        let summary = match request {
-            VmRequest::Change(..) => format!("the VM {name} was changed"),
-            VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
-                format!("the VM {name} was removed")
-            }
-            VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
-            VmRequest::Backup(_) => format!("the VM {name} was restored"),
-            _ => format!("the VM {name} was created"),
-        };
+        let summary = describe_success(&request, &vm.name);
         Ok(Completion::ok(summary, VmResult::from(vm)).stored())
+    }
+
+    /// Updates a VM's backup record after a failed restore, which may have found `backup` damaged.
+    async fn recheck_backup(&self, backup: &BackupRef) {
+        let list = BackupRequest::List(backup.storage.clone(), Some(backup.uuid.to_string()));
+        // Listing corrects the record as a side effect. The job reports the restore's own error.
+        let _ = self.query_backups(list).await;
+    }
+}
+
+fn describe_success(request: &VmRequest, name: &str) -> String {
+    match request {
+        VmRequest::Change(..) => format!("the VM {name} was changed"),
+        VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
+            format!("the VM {name} was removed")
+        }
+        VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
+        VmRequest::Backup(_) => format!("the VM {name} was restored"),
+        _ => format!("the VM {name} was created"),
     }
 }
 

@@ -1,4 +1,7 @@
 //! Has a worker finish or undo what dead workers have left, and retries until nothing remains.
+//!
+//! A *worker* is a process of this host's privileged helper that carries out one request about a VM
+//! or an image. Problems that persist are shown as a health notice.
 
 use std::path::Path;
 use std::pin::pin;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use peerage_guest::vm::{VmError, VmErrorKind, VmOutcome, VmRequest};
 use peerage_helper::FILE;
 use peerage_helper::vms::state_dir;
-use peerage_model::guests::Engine;
+use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_types::backoff::Backoff;
 use tokio::sync::{Notify, OnceCell};
@@ -15,7 +18,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::Vms;
-use super::identity::guest_key;
+use super::identity::{IdentityError, guest_key};
 use super::worker::{unexpected_outcome, wait_for_result};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
@@ -26,8 +29,8 @@ const REPORTED_AFTER: u32 = 4;
 /// An attempt that takes this long also raises the notice. No second one starts meanwhile.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
 
-/// The cache file that says that this agent has started a worker. With an allowlist at another
-/// path, the agent does not know the helper's state directory.
+/// The cache file that says that this agent has started a worker. The helper's state directory
+/// shows that too, but the agent finds it only if the helper's allowlist is at its default path.
 const MARKER: &str = "vms";
 
 #[derive(Default)]
@@ -82,15 +85,7 @@ impl Vms {
         let mut failures = 0_u32;
         let mut reported = Vec::new();
         loop {
-            let mut attempt = pin!(self.attempt_recovery());
-            let result = match timeout(SLOW_ATTEMPT, &mut attempt).await {
-                Ok(result) => result,
-                Err(_) => {
-                    let problems = vec!["libvirt or a storage does not answer".to_owned()];
-                    self.report_problems(&mut reported, problems).await;
-                    attempt.await
-                }
-            };
+            let result = self.attempt_and_report_delay(&mut reported).await;
             let AttemptReport { problems, must_repeat } = match result {
                 Ok(report) => report,
                 // Root may have denied VMs for good, or the helper is not listening yet.
@@ -121,11 +116,25 @@ impl Vms {
         }
     }
 
+    /// Makes one attempt. After [`SLOW_ATTEMPT`], it reports a problem and keeps waiting.
+    async fn attempt_and_report_delay(
+        &self,
+        reported: &mut Vec<String>,
+    ) -> Result<AttemptReport, VmError> {
+        let mut attempt = pin!(self.attempt_recovery());
+        if let Ok(result) = timeout(SLOW_ATTEMPT, &mut attempt).await {
+            return result;
+        }
+        let problems = vec!["libvirt or a storage does not answer".to_owned()];
+        self.report_problems(reported, problems).await;
+        attempt.await
+    }
+
     /// Runs one recovery worker, and ends the identities of the VMs that it reports as removed.
     async fn attempt_recovery(&self) -> Result<AttemptReport, VmError> {
         let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
         let helper = self.0.guests.helper();
-        let context = settings.context_with(|_| true);
+        let context = settings.context_with_inactive();
         let (events, _input) = helper.start_vm_worker(VmRequest::Recover, context).await?;
         let VmOutcome::Recovered { removed, mut problems, is_busy, has_migrations } =
             wait_for_result(events).await?
@@ -136,21 +145,26 @@ impl Vms {
             self.request_settlement();
         }
 
-        let mut removed: Vec<_> = removed.iter().map(guest_key).collect();
-        if !removed.is_empty() {
-            let guests = &self.0.guests;
-            guests
-                .wait_for_listing(Engine::Libvirt, |inventory| {
-                    removed.iter().all(|key| inventory.guest(key).is_none())
-                })
-                .await;
-            // Root may have defined a domain with the same UUID since.
-            removed.retain(|key| guests.inventory().guest(key).is_none());
-            if let Err(error) = self.end_identities(removed).await {
-                problems.push(error.to_string());
-            }
+        let removed: Vec<_> = removed.iter().map(guest_key).collect();
+        if !removed.is_empty()
+            && let Err(error) = self.forget_removed_vms(removed).await
+        {
+            problems.push(error.to_string());
         }
         Ok(AttemptReport { problems, must_repeat: is_busy })
+    }
+
+    /// Waits until removed VMs leave the list of guests, and deletes what is tied to their UUIDs.
+    async fn forget_removed_vms(&self, mut removed: Vec<GuestKey>) -> Result<(), IdentityError> {
+        let guests = &self.0.guests;
+        guests
+            .wait_for_listing(Engine::Libvirt, |inventory| {
+                removed.iter().all(|key| inventory.guest(key).is_none())
+            })
+            .await;
+        // Root may have defined a domain with the same UUID since.
+        removed.retain(|key| guests.inventory().guest(key).is_none());
+        self.end_identities(removed).await
     }
 
     /// Records a task and updates the notice, unless these problems are already `reported`.

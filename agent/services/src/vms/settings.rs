@@ -104,6 +104,11 @@ impl VmSettings {
         self.context_with(|_| false)
     }
 
+    /// Returns a context with every storage that is enabled on this node, active or not.
+    pub(super) fn context_with_inactive(&self) -> VmContext {
+        self.context_with(|_| true)
+    }
+
     /// Returns a context that also has the storages that are not active, but `is_needed`. A VM must
     /// be removable from a storage that has failed because it is full.
     pub fn context_with(&self, is_needed: impl Fn(&str) -> bool) -> VmContext {

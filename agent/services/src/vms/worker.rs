@@ -1,4 +1,7 @@
 //! Runs the helper's workers: with a timeout if they change nothing, and otherwise for a job.
+//!
+//! A *worker* is a process of this host's privileged helper that carries out one request. If it
+//! dies halfway, a *recovery* finishes or undoes its work.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -107,7 +107,7 @@ impl Vms {
             peer: order.target.to_string(),
             storage: order.storage.clone(),
         };
-        let mut context = settings.context_with(|_| true);
+        let mut context = settings.context_with_inactive();
         context.is_dry_run = is_dry_run;
 
         self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await

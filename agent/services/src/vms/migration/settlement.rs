@@ -234,7 +234,7 @@ impl Vms {
         request: VmRequest,
         log: &mut WorkerLog,
     ) -> Result<Option<MigrationState>, ApiError> {
-        let context = self.settings().await?.context_with(|_| true);
+        let context = self.settings().await?.context_with_inactive();
         let (mut events, _input) = self.start_worker(request, context).await?;
         loop {
             match events.next().await {
