@@ -89,7 +89,7 @@ impl Entries {
     pub(super) fn action<A: Copy>(&self, actions: &[(&str, A)]) -> Result<A, EntryError> {
         match actions.iter().find(|(name, _)| *name == self.raw("do")) {
             Some(&(_, action)) => Ok(action),
-            None => Err(EntryError::at("do", "this page has no such action: reload it")),
+            None => Err(EntryError::at("do", "there is no such action")),
         }
     }
 
@@ -124,7 +124,9 @@ mod tests {
         entries.set("do", "remove");
         assert_eq!(entries.action(&actions).unwrap(), "remove");
         entries.set("do", "delete");
-        assert_eq!(entries.action(&actions).unwrap_err().error.code, ErrorCode::BadRequest);
+        let error = entries.action(&actions).unwrap_err().error;
+        assert_eq!(error.code, ErrorCode::BadRequest);
+        assert_eq!(error.message, "there is no such action");
     }
 
     #[test]
