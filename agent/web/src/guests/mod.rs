@@ -3,11 +3,14 @@
 mod components;
 mod guest;
 mod list;
+mod load;
 mod maintenance;
 mod migrate;
 mod migrations;
 mod node;
 mod power;
+mod power_buttons;
+mod power_runner;
 mod tags;
 mod vms;
 

@@ -10,7 +10,7 @@ use peerage_api::vm_backups::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
-use super::backups::render_page;
+use super::backup_layout::render_page;
 use super::entries::{Entries, EntryError};
 use super::widgets::Widgets;
 use crate::menu::Page;

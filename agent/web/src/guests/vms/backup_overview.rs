@@ -7,7 +7,8 @@ use peerage_api::vm_backups::{
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::{Privilege, Resource};
 
-use super::widgets::{RowAction, render_warning};
+use super::row_action::RowAction;
+use super::widgets::render_warning;
 use super::{backup_job, backup_list_url};
 use crate::page::with_inline_code;
 use crate::state::render_node_link;

@@ -3,21 +3,18 @@
 use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement, VM_FIELDS};
-use peerage_api::vms::{CreateVm, GetVmHost, HardwareItem, ImageRef, VmHost, VmOptions};
+use peerage_api::vms::fields::VM_FIELDS;
+use peerage_api::vms::{CreateVm, GetVmHost, ImageRef, VmOptions};
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
-use super::cloud_init;
+use super::create_fields::{NONE, render_fields, render_node_field};
 use super::entries::{Entries, EntryError};
-use super::fields::{device_controls, format_rounded, item_label, vm_controls};
 use super::job::follow_job;
-use super::offers::{
-    ImageOffers, eligible_nodes, preselect_node, render_network_advice, render_storage_advice,
-};
-use super::review::{STEP, Step, render_draft, render_review};
-use super::widgets::{Widgets, choices, render_group, render_warning};
+use super::node_choice::{eligible_nodes, preselect_node};
+use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
+use super::review::{Step, render_draft, render_review};
+use super::widgets::{Widgets, render_warning};
 use crate::form::render_stages;
 use crate::icons::Icon;
 use crate::menu::Page;
@@ -25,9 +22,6 @@ use crate::page::with_error_status;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/new";
-
-/// The value of the options for no image and no network card. It is not a valid name of either.
-const NONE: &str = ":none";
 
 /// The fields that a link may preselect. If a link could fill in any field, its author could slip
 /// their own SSH key into the form.
@@ -164,101 +158,6 @@ async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError
             }
         },
     })
-}
-
-/// Renders the choice of the node. When the choice changes, the script clicks the button beside it,
-/// which reloads the form for the new node.
-fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, help: &str) -> Markup {
-    let view = widgets.view;
-    // The chosen node is listed even if it is not eligible. The list is sorted by name.
-    let mut nodes: Vec<_> = eligible_nodes(view).filter(|node| node.id != chosen.id).collect();
-    let position = nodes.partition_point(|node| node.name < chosen.name);
-    nodes.insert(position, chosen);
-
-    let control = html! {
-        div.with-button {
-            select #vm-node name="node" data-clicks="reload-node" aria-describedby="help-node"
-                autofocus[widgets.entries.raw(STEP) == "reload"]
-            {
-                @for node in nodes {
-                    option value=(node.id) selected[node.id == chosen.id] { (node.name) }
-                }
-            }
-            button.btn #reload-node name=(STEP) value="reload" { (view.messages().vms.reload_node) }
-        }
-    };
-    widgets.field("node", view.messages().guests.node, help, &control)
-}
-
-fn render_fields(
-    widgets: &Widgets<'_>,
-    node: &NodeOutline,
-    host: &VmHost,
-    images: &ImageOffers,
-) -> Markup {
-    let view = widgets.view;
-    let labels = &view.messages().vms;
-    let forms = &view.messages().forms;
-
-    let image_names = [images.disks.as_slice(), images.isos.as_slice()].concat();
-    let mut sources = choices(&[("", forms.choose)], &image_names);
-    sources.push((NONE.to_owned(), labels.no_image.to_owned()));
-
-    let mut networks = choices(&[], &host.networks);
-    // On a node without networks, "no card" is not the user's choice. Its value is then empty, so
-    // that the default applies if the user switches to another node.
-    let no_card = if networks.is_empty() { "" } else { NONE };
-    networks.push((no_card.to_owned(), labels.no_card.to_owned()));
-
-    let node_help = (labels.node_help)(&format_rounded(host.free_memory));
-    html! {
-        div.body.fields.two {
-            (render_node_field(widgets, node, &node_help))
-            (widgets.input("name", labels.name, "", labels.name_help))
-            div {
-                (widgets.select("image", view.messages().guests.image, &sources, labels.image_help))
-                p.help { (labels.add_image) (images.storage_links) }
-            }
-            (widgets.common_controls(host, vm_controls()))
-            (widgets.storage(host, labels.storage_of_image))
-            (widgets.common_controls(host, device_controls(DISK_FIELDS)))
-            (widgets.select("network", labels.network, &networks, ""))
-            (widgets.common_controls(host, device_controls(NIC_FIELDS)))
-            (widgets.checkbox("start", labels.start, ""))
-            (widgets.checkbox("onboot", labels.onboot, ""))
-        }
-        (widgets.cloud_init(labels.cloud_init_fact, labels.user_of_image))
-        (render_advanced(widgets, host, images))
-    }
-}
-
-fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -> Markup {
-    let view = widgets.view;
-    let labels = &view.messages().vms;
-    let forms = &view.messages().forms;
-    let mut of_vm = vm_controls();
-    let mut of_devices = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
-    of_vm.retain(|(_, control)| control.placement == Placement::Advanced);
-    of_devices.retain(|(_, control)| control.placement == Placement::Advanced);
-    let fields = html! {
-        (widgets.new_controls(host, &of_vm))
-        (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &images.isos), ""))
-        (widgets.new_controls(host, &of_devices))
-        div.wide { (widgets.checkbox("linked", labels.linked, labels.linked_help)) }
-        (widgets.advanced_cloud_init())
-    };
-
-    let mut names = vec!["iso", "linked"];
-    names.extend(of_vm.iter().chain(&of_devices).map(|(name, _)| *name));
-    let is_open = widgets.is_any_used(&names) || widgets.is_any_used(&cloud_init::ADVANCED);
-    let about = [
-        item_label(view, &HardwareItem::Cpu),
-        item_label(view, &HardwareItem::Firmware),
-        labels.dns,
-        labels.user_data,
-    ]
-    .join(forms.separator);
-    render_group(forms.advanced, &(about + "…"), is_open, &fields)
 }
 
 fn render_page(view: &View, step: Step, panels: &Markup) -> Response {

@@ -2,24 +2,31 @@
 //! Backups.
 
 mod backup_job;
+mod backup_layout;
+mod backup_list;
 mod backup_list_url;
 mod backup_overview;
+mod backup_table;
 mod backups;
 mod clone;
 mod cloud_init;
 mod create;
+mod create_fields;
 mod details;
 mod devices;
 mod edit;
+mod edit_fields;
 mod edit_kind;
 mod entries;
 mod fields;
 mod hardware;
 mod job;
+mod node_choice;
 mod offers;
 mod remove;
 mod restore;
 mod review;
+mod row_action;
 mod snapshots;
 mod target;
 mod widgets;
@@ -49,7 +56,7 @@ pub(super) fn routes() -> Router<Agent> {
         .route(&vm_route("backups"), get(backups::show_vm_backups).post(backups::back_up))
         .route(
             backup_list_url::PATH,
-            get(backups::show_all_backups).post(backups::verify_or_remove),
+            get(backup_list::show_all_backups).post(backup_list::verify_or_remove),
         )
         .route(restore::PATH, get(restore::show_form).post(restore::restore_vm))
         .route(backup_job::PATH, get(backup_job::show_form).post(backup_job::change_job))

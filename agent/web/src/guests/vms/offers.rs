@@ -1,16 +1,13 @@
-//! The nodes and images that the forms offer, and what to do where something is missing.
+//! The images that the forms offer, and the advice for a node without images, storages or networks.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use peerage_api::guests::{Engine, GetTree};
 use peerage_api::images::{ListImageStorages, ListImages};
-use peerage_api::members::MemberState;
 use peerage_api::text::url_encoded;
-use peerage_api::vms::{GetVmHost, VmHost};
+use peerage_api::vms::VmHost;
 use peerage_model::access::{Privilege, Resource};
-use peerage_server::api::NodeOutline;
 use tokio::time::timeout;
 
 use super::widgets::render_warning;
@@ -18,57 +15,11 @@ use crate::menu::Page;
 use crate::page::with_inline_code;
 use crate::view::View;
 
-/// Maximum number of nodes that are asked for their free memory, to preselect one.
-const CANDIDATES_MAX: usize = 16;
-
 /// How many storages are listed at once. Each takes a worker on the node.
 const LISTINGS_MAX: usize = 3;
 
 /// How long a form waits for one node or storage.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Returns the nodes that are online, and on which the user may create VMs.
-pub(super) fn eligible_nodes(view: &View) -> impl Iterator<Item = &NodeOutline> {
-    view.permitted_nodes().iter().filter(|node| {
-        node.state == MemberState::Alive
-            && view.denial_reason(Privilege::GuestCreate.on(Resource::Node(&node.id))).is_none()
-    })
-}
-
-/// Returns the node with the most free memory among those that are best prepared for a VM.
-pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
-    let mut nodes: Vec<_> = eligible_nodes(view).collect();
-    let fallback = nodes.first().copied();
-    if nodes.len() < 2 {
-        return fallback;
-    }
-
-    // Ask only the nodes that have libvirt and are not in maintenance.
-    let mut tree = view.visible_items(GetTree { target: String::new(), bare: true }).await;
-    tree.retain(|branch| branch.maintenance.is_none());
-    tree.retain(|branch| branch.engines.iter().any(|status| status.engine == Engine::Libvirt));
-    nodes.retain(|node| tree.iter().any(|branch| branch.id == node.id));
-    nodes.truncate(CANDIDATES_MAX);
-    let ask = |node: &&NodeOutline| {
-        timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone() }))
-    };
-    let answers = join_all(nodes.iter().map(ask)).await;
-
-    let mut candidates: Vec<(&NodeOutline, VmHost)> = Vec::new();
-    for (node, answer) in nodes.into_iter().zip(answers) {
-        if let Ok(Ok(host)) = answer {
-            candidates.push((node, host));
-        }
-    }
-    // Having a storage counts most, then having a network, then the free memory.
-    let rank =
-        |host: &VmHost| (!host.storages.is_empty(), !host.networks.is_empty(), host.free_memory);
-    let best = candidates.into_iter().max_by_key(|(_, host)| rank(host));
-    match best {
-        Some((node, _)) => Some(node),
-        None => fallback,
-    }
-}
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The images that the user may use on a node, as STORAGE/NAME.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm};
 use peerage_api::vms::{GetVmHost, VmHost};
 
+use super::backup_layout::render_page;
 use super::backup_list_url;
-use super::backups::render_page;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::widgets::{Widgets, choices};

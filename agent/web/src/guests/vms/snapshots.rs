@@ -12,8 +12,9 @@ use peerage_model::access::Privilege;
 
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
+use super::row_action::RowAction;
 use super::target::{render_title, render_unavailable};
-use super::widgets::{RowAction, Widgets, render_warning};
+use super::widgets::{Widgets, render_warning};
 use crate::page::with_error_status;
 use crate::table::Column;
 use crate::view::View;

@@ -3,11 +3,9 @@
 use std::cell::Cell;
 
 use maud::{Markup, html};
-use peerage_api::text::url_encoded;
 
 use super::entries::{Entries, EntryError};
 use crate::input::FieldError;
-use crate::layout::Confirmation;
 use crate::page::{render_checkbox, with_inline_code};
 use crate::view::View;
 
@@ -149,58 +147,6 @@ pub(super) fn render_group(title: &str, about: &str, is_open: bool, fields: &Mar
         details.advanced open[is_open] {
             summary { b { (title) } " " small { (about) } }
             div.body.fields.two { (fields) }
-        }
-    }
-}
-
-/// The buttons of a table's row. Each posts the row's fields, and its action as `do`.
-pub(super) struct RowAction<'r> {
-    pub(super) view: &'r View,
-    pub(super) url: &'r str,
-    pub(super) fields: &'r [(&'r str, &'r str)],
-}
-
-impl RowAction<'_> {
-    /// Renders a button that acts without a confirmation.
-    pub(super) fn immediate(&self, action: &str, label: &str) -> Markup {
-        let id = self.id(action);
-        html! {
-            form #(id) method="post" action=(self.url) hidden { (self.inputs(action)) }
-            button.btn.quiet.s-btn form=(id) { (label) }
-        }
-    }
-
-    /// Renders a button whose dialog first says what is lost.
-    pub(super) fn confirmed(&self, action: &str, label: &str, consequence: &str) -> Markup {
-        let id = self.id(action);
-        let body = html! { p.break { (consequence) } (self.inputs(action)) };
-        let dialog = Confirmation {
-            id: &id,
-            title: label,
-            action: self.url,
-            body,
-            button: label,
-            is_destructive: true,
-        };
-        html! {
-            button.btn.quiet.s-btn popovertarget=(id) { (label) }
-            (dialog.render(self.view))
-        }
-    }
-
-    /// Returns the element ID for an action on this row.
-    fn id(&self, action: &str) -> String {
-        let mut id = action.to_owned();
-        for (_, value) in self.fields {
-            id = format!("{id}-{}", url_encoded(value, false));
-        }
-        id
-    }
-
-    fn inputs(&self, action: &str) -> Markup {
-        html! {
-            input type="hidden" name="do" value=(action);
-            @for (name, value) in self.fields { input type="hidden" name=(name) value=(value); }
         }
     }
 }

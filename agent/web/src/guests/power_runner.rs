@@ -1,0 +1,107 @@
+//! Runs a power action on guests, for the page of one guest and for bulk actions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use peerage_api::ErrorCode;
+use peerage_api::guests::{Action, Guest, PowerGuest, Powered, StartPowerTask};
+use peerage_api::jobs::FollowTask;
+use peerage_api::tasks::TaskStatus;
+use peerage_base::task::spawn;
+use peerage_model::access::Caller;
+use peerage_server::api::{Agent, ApiResult};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::view::View;
+
+/// How many guests are handled at once, unless `max_workers` in the `options` setting is lower.
+const CONCURRENCY: usize = 8;
+
+/// The pause between two long polls of a task.
+const FOLLOW_DELAY: Duration = Duration::from_millis(50);
+
+/// Returns a random operation ID, which makes resubmitting a form idempotent.
+pub(super) fn new_operation_id() -> String {
+    format!("{:016x}", rand::random::<u64>())
+}
+
+/// Runs an action on these guests. Returns the outcomes that arrive in time, keyed by index in
+/// `guests`.
+pub(super) async fn run_power_action(
+    view: &View,
+    action: Action,
+    guests: &[Guest],
+    operation: &str,
+    wait_max: Duration,
+) -> BTreeMap<usize, ApiResult<Powered>> {
+    let mut pending = Vec::new();
+    for (index, guest) in guests.iter().enumerate() {
+        let request = PowerGuest {
+            node: guest.node_id.clone(),
+            engine: guest.engine,
+            key: guest.key.clone(),
+            action,
+            timeout: None,
+            operation: Some(operation.to_owned()),
+        };
+        let agent = view.agent.clone();
+        let caller = view.authorized_caller(false);
+        pending.push(async move {
+            let outcome = match caller {
+                Ok(caller) => run_as_task(&agent, &caller, request).await,
+                Err(error) => Err(error),
+            };
+            (index, outcome)
+        });
+    }
+
+    // The actions run in a task of their own, so that they continue after the deadline.
+    let (sender, mut ended) = mpsc::channel(guests.len().max(1));
+    let report = move |outcome| {
+        // Sending fails if the page stopped waiting for outcomes, which is harmless.
+        let _ = sender.try_send(outcome);
+        async {}
+    };
+    spawn(stream::iter(pending).buffer_unordered(concurrency(view)).for_each(report));
+
+    let deadline = Instant::now() + wait_max;
+    let mut outcomes = BTreeMap::new();
+    while let Ok(Some((index, outcome))) = timeout_at(deadline, ended.recv()).await {
+        outcomes.insert(index, outcome);
+    }
+    outcomes
+}
+
+/// Returns how many guests are handled at once.
+fn concurrency(view: &View) -> usize {
+    match view.options.get("max_workers").and_then(serde_json::Value::as_u64) {
+        Some(limit) => limit.clamp(1, CONCURRENCY as u64) as usize,
+        None => CONCURRENCY,
+    }
+}
+
+/// Starts an action as a task, and waits for its outcome. If the node is too old for tasks, or the
+/// task cannot be followed, this falls back to a plain request that waits for the action. The
+/// operation ID keeps the action from running twice.
+async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
+    match agent.serve_form(caller, StartPowerTask::from(request.clone())).await {
+        Ok(started) => {
+            while let Ok(details) =
+                agent.serve_form(caller, FollowTask::until_end(&started.task)).await
+            {
+                if let Some(outcome) = details.outcome() {
+                    return outcome;
+                }
+                if details.task.record.status != TaskStatus::Running {
+                    break;
+                }
+                sleep(FOLLOW_DELAY).await;
+            }
+        }
+        Err(error) if error.code == ErrorCode::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    agent.serve_form(caller, request).await
+}

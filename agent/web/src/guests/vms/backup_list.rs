@@ -1,0 +1,76 @@
+//! The page that lists all backups on a node's storages, and the actions on a listed backup.
+
+use axum::extract::{Form, Query};
+use axum::response::Response;
+use maud::html;
+use peerage_api::vm_backups::{ListVmBackups, RemoveVmBackup, VerifyVmBackup};
+
+use super::backup_layout::render_page;
+use super::backup_list_url::PATH;
+use super::backup_table::render_list;
+use super::entries::{Entries, EntryError};
+use super::job::follow_job;
+use super::widgets::{Widgets, choices};
+use crate::view::View;
+
+/// The values of the field `do`.
+const ACTIONS: &[(&str, Action)] = &[("remove", Action::Remove), ("verify", Action::Verify)];
+
+#[derive(Clone, Copy)]
+enum Action {
+    Remove,
+    Verify,
+}
+
+pub(super) async fn show_all_backups(view: View, Query(entries): Query<Entries>) -> Response {
+    render_all(&view.without_live_updates(), entries, None).await
+}
+
+pub(super) async fn verify_or_remove(view: View, Form(entries): Form<Entries>) -> Response {
+    match submit_row_action(&view, &entries).await {
+        Ok(next) => next,
+        Err(error) => render_all(&view, entries, Some(error)).await,
+    }
+}
+
+/// Starts the removal or the verification of a backup, as the field `do` says.
+async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, EntryError> {
+    let node = entries.raw("node").to_owned();
+    let storage = entries.raw("storage").to_owned();
+    let missing = view.messages().vms.enter_value;
+    let uuid = entries.require("vm", missing)?;
+    let backup = entries.require("backup", missing)?;
+    let accepted = match entries.action(ACTIONS)? {
+        Action::Remove => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
+        Action::Verify => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
+    };
+    Ok(follow_job(view, &accepted.task).await?)
+}
+
+/// Renders the backups that the chosen node sees. The default is this node.
+async fn render_all(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
+    let labels = &view.messages().vm_backups;
+    if let Some(this_node) = view.current_members().find(|member| member.is_self)
+        && entries.raw("node").is_empty()
+    {
+        entries.set("node", &this_node.name);
+    }
+    let request =
+        ListVmBackups { node: entries.text("node"), storage: None, vm: entries.text("vm") };
+    let list = view.call(request).await;
+
+    let nodes: Vec<_> = view.current_members().map(|member| member.name.clone()).collect();
+    let panels = Widgets::render_form(view, &entries, error.as_ref(), |widgets| {
+        html! {
+            form.panel.form #find-backups method="get" action=(PATH) {
+                div.body.fields.two {
+                    (widgets.select("node", labels.node, &choices(&[], &nodes), labels.node_help))
+                    (widgets.input("vm", labels.vm, "", labels.vm_help))
+                }
+                div.foot { button.btn { (labels.show) } }
+            }
+            (render_list(view, &list))
+        }
+    });
+    render_page(view, labels.vm_backups, &panels, error.as_ref())
+}

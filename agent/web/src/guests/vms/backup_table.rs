@@ -1,0 +1,98 @@
+//! The table of backups, which the Backups page of a VM and the list of all backups share.
+
+use maud::{Markup, html};
+use peerage_api::snapshots::format_time_ms;
+use peerage_api::text::url_encoded;
+use peerage_api::vm_backups::{BackupRef, Consistency, VmBackup, VmBackupList};
+use peerage_server::api::ApiResult;
+
+use super::backup_list_url::PATH;
+use super::row_action::RowAction;
+use super::widgets::render_warning;
+use crate::table::Column;
+use crate::view::View;
+
+pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup {
+    let labels = &view.messages().vm_backups;
+    let list = match list {
+        Ok(list) => list,
+        Err(error) => return view.render_error(error),
+    };
+    let columns = [labels.vm, labels.time, labels.kind, labels.size, labels.state]
+        .map(|label| Column::new("", label));
+    html! {
+        @for why in &list.problems { (render_warning(&view.render_message(why))) }
+        section.panel #backups aria-label=(labels.backups) {
+            @if list.backups.is_empty() {
+                div.body { p.soft { (labels.no_backups) } }
+            } @else {
+                table.list.cards {
+                    thead {
+                        tr {
+                            (view.render_headings(&columns))
+                            (view.render_headings(&[Column::actions(view)]))
+                        }
+                    }
+                    tbody {
+                        @for backup in &list.backups { (render_row(view, &list.node, backup)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
+    let labels = &view.messages().vm_backups;
+    let VmBackup { id: BackupRef { storage, uuid, backup }, origin, .. } = details;
+    // In the order of the segments of the Restore page's path.
+    let fields =
+        [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
+    let row = RowAction { view, url: PATH, fields: &fields };
+    let consistency = match origin.consistency {
+        Consistency::Stopped => labels.stopped,
+        Consistency::Frozen => labels.frozen,
+        Consistency::Crash => labels.crash,
+    };
+    html! {
+        tr data-key=(details.id) {
+            td.lead-c.break {
+                b title=(uuid) { (details.name) }
+                span.sub2 { (storage) @if let Some(job) = &origin.job { " · " (job) } }
+            }
+            @if origin.time_ms == 0 {
+                td colspan="3" { (backup) }
+            } @else {
+                td.nowrap data-th=(labels.time) {
+                    (view.render_time(&format_time_ms(origin.time_ms)))
+                }
+                td data-th=(labels.kind) {
+                    (if origin.parent.is_some() { labels.incremental } else { labels.full })
+                    span.sub2 { (consistency) }
+                }
+                td.nowrap data-th=(labels.size) { (details.size) }
+            }
+            td.break {
+                @if let Some(why) = &details.problem {
+                    span.s.warn { (labels.damaged) }
+                    span.sub2 { (view.render_message(why)) }
+                } @else if let Some(at_ms) = details.verified_ms {
+                    span.s.ok { (labels.verified) }
+                    span.sub2 { (view.render_relative_time(&format_time_ms(at_ms))) }
+                } @else { span.soft { (labels.not_verified) } }
+            }
+            td.do {
+                @if details.problem.is_none() {
+                    a.btn.quiet.s-btn
+                        href={ (PATH) @for (_, part) in fields { "/" (url_encoded(part, false)) } }
+                    {
+                        (labels.restore)
+                    }
+                }
+                (row.immediate("verify", labels.verify))
+                @let consequence = (labels.remove_means)(&details.label());
+                (row.confirmed("remove", view.messages().lists.remove, &consequence))
+            }
+        }
+    }
+}
