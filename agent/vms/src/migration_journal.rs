@@ -90,7 +90,7 @@ pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Journal>> {
     Ok(journals)
 }
 
-/// Returns the migrations of which this host has a record.
+/// Returns the migrations of which this host has a record, after making their phases durable.
 pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
     let mut migrations = Vec::new();
     for journal in read_all(state)? {
@@ -98,6 +98,12 @@ pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
         let lock_file = File::open(state.path(lock_name(&journal.state.id), LOCK));
         let is_active = lock_file.is_ok_and(|file| file.try_lock_shared().is_err());
         migrations.push(MigrationState { is_active, ..journal.state });
+    }
+
+    // The agent reports these phases to the other side, so a power cut must not undo them. Their
+    // writers may not have synced them.
+    if !migrations.is_empty() {
+        state.sync()?;
     }
     Ok(migrations)
 }

@@ -64,12 +64,17 @@ pub(crate) fn settle(
 
     let _lock = match journal::lock(&worker.state, id, BUSY_TIMEOUT) {
         Err(error) if error.kind == VmErrorKind::Busy => {
+            // The holder of the lock may have written this phase and not yet synced it.
+            worker.state.sync()?;
             return Ok(Some(MigrationState { is_active: true, ..state }));
         }
         lock => lock?,
     };
     // The last holder of the lock may have changed the journal, so read it again.
-    let Some(journal) = Journal::read(&worker.state, id)? else { return Ok(None) };
+    let journal = Journal::read(&worker.state, id)?;
+    // That worker may also have died before it synced its change, which a power cut would undo.
+    worker.state.sync()?;
+    let Some(journal) = journal else { return Ok(None) };
     Sockets::new(worker, id, &state.name).remove_dir();
     let mut side =
         Side { worker, journal, is_stored: true, link: None, performed: None, is_forced: false };
