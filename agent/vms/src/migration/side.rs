@@ -17,6 +17,7 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::link::{Link, Message};
+use crate::error::interrupted;
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::sockets::Sockets;
 use crate::state::{LOCK_TIMEOUT, LockMode, Record};
@@ -100,7 +101,8 @@ pub(crate) fn settle(
 impl<'a> Side<'a> {
     /// Stores the first phase, which locks the VM.
     pub(super) fn begin(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Self> {
-        journal.write(&worker.state)?;
+        // A write that fails at its last sync leaves the journal in place.
+        journal.write(&worker.state).map_err(interrupted)?;
         let state = &journal.state;
         info!(vm = %state.vm, migration = %state.id, phase = ?state.phase, "handover begun");
         worker.channel.send(&VmEvent::Phase(journal.state.clone()));
