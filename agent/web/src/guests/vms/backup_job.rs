@@ -136,16 +136,34 @@ fn render_fields(widgets: &Widgets<'_>, job: &str) -> Markup {
     let storage_help = messages.backup_schedule.storage_help;
     html! {
         div.body.fields.two {
-            @if job.is_empty() { (widgets.input("name", id_label, "", labels.snapshot_name_help)) }
-            (widgets.input("storage", labels.storage, "", storage_help))
-            (widgets.input("target", labels.target, "all", labels.target_help))
-            (widgets.input("exclude", labels.exclude, "", ""))
-            (widgets.input("schedule", labels.schedule, "02:00", labels.schedule_help))
-            (widgets.input("retention", labels.retention, "keep-all", labels.retention_help))
-            (widgets.input("verify_days", labels.verify_days, "0", labels.verify_days_help))
-            (widgets.input("comment", labels.comment, "", ""))
-            div.wide { (widgets.checkbox("no_freeze", labels.no_freeze, labels.no_freeze_help)) }
-            div.wide { (widgets.checkbox("disabled", labels.disabled, "")) }
+            @if job.is_empty() {
+                (widgets.field("name", id_label).help(labels.snapshot_name_help).input())
+            }
+            (widgets.field("storage", labels.storage).help(storage_help).input())
+            (widgets.field("target", labels.target)
+                .placeholder("all")
+                .help(labels.target_help)
+                .input())
+            (widgets.field("exclude", labels.exclude).input())
+            (widgets.field("schedule", labels.schedule)
+                .placeholder("02:00")
+                .help(labels.schedule_help)
+                .input())
+            (widgets.field("retention", labels.retention)
+                .placeholder("keep-all")
+                .help(labels.retention_help)
+                .input())
+            (widgets.field("verify_days", labels.verify_days)
+                .placeholder("0")
+                .help(labels.verify_days_help)
+                .input())
+            (widgets.field("comment", labels.comment).input())
+            div.wide {
+                (widgets.field("no_freeze", labels.no_freeze)
+                    .help(labels.no_freeze_help)
+                    .checkbox())
+            }
+            div.wide { (widgets.field("disabled", labels.disabled).checkbox()) }
         }
     }
 }

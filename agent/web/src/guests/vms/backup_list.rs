@@ -8,9 +8,10 @@ use peerage_api::vm_backups::{ListVmBackups, RemoveVmBackup, VerifyVmBackup};
 use super::backup_layout::render_page;
 use super::backup_list_url::PATH;
 use super::backup_table::render_list;
+use super::choices::Choices;
 use super::entries::{Entries, EntryError};
 use super::job::follow_job;
-use super::widgets::{Widgets, choices};
+use super::widgets::Widgets;
 use crate::view::View;
 
 /// The values of the field `do`.
@@ -64,8 +65,10 @@ async fn render_all(view: &View, mut entries: Entries, error: Option<EntryError>
         html! {
             form.panel.form #find-backups method="get" action=(PATH) {
                 div.body.fields.two {
-                    (widgets.select("node", labels.node, &choices(&[], &nodes), labels.node_help))
-                    (widgets.input("vm", labels.vm, "", labels.vm_help))
+                    (widgets.field("node", labels.node)
+                        .help(labels.node_help)
+                        .select(&Choices::from_names(&nodes)))
+                    (widgets.field("vm", labels.vm).help(labels.vm_help).input())
                 }
                 div.foot { button.btn { (labels.show) } }
             }

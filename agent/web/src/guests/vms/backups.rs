@@ -7,10 +7,11 @@ use peerage_api::vm_backups::{BackUpVm, ListVmBackups, VmBackupList};
 use peerage_model::access::Privilege;
 
 use super::backup_table::render_list;
+use super::choices::Choices;
 use super::entries::{Entries, EntryError};
 use super::job::follow_job;
 use super::target::VmView;
-use super::widgets::{Widgets, choices};
+use super::widgets::Widgets;
 use crate::page::with_error_status;
 
 pub(super) async fn show_vm_backups(page: VmView) -> Response {
@@ -56,21 +57,29 @@ async fn render_vm_page(page: &VmView, entries: &Entries, error: Option<&EntryEr
     let content = html! { div.stack { (page.if_permitted(Privilege::GuestBackup, panels)) } };
     with_error_status(
         error.map(|rejection| &rejection.error),
-        page.render_page(labels.backups, &Markup::default(), &content),
+        page.render_page(labels.backups, &content),
     )
 }
 
 fn render_backup_form(widgets: &Widgets<'_>, list: &VmBackupList) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
-    let storages = choices(&[], &list.storages);
+    let storages = Choices::from_names(&list.storages);
     html! {
         form.panel.form #back-up method="post" action=(view.current_path()) {
             div.body.fields.two {
-                (widgets.select("storage", labels.storage, &storages, labels.not_encrypted))
-                div.wide { (widgets.checkbox("full", labels.force_full, labels.force_full_help)) }
+                (widgets.field("storage", labels.storage)
+                    .help(labels.not_encrypted)
+                    .select(&storages))
                 div.wide {
-                    (widgets.checkbox("no_freeze", labels.no_freeze, labels.no_freeze_help))
+                    (widgets.field("full", labels.force_full)
+                        .help(labels.force_full_help)
+                        .checkbox())
+                }
+                div.wide {
+                    (widgets.field("no_freeze", labels.no_freeze)
+                        .help(labels.no_freeze_help)
+                        .checkbox())
                 }
             }
             div.foot { button.btn.primary { (labels.back_up) } }

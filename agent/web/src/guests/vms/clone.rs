@@ -6,12 +6,13 @@ use maud::{Markup, html};
 use peerage_api::vms::{CloneOptions, CloneVm, VmDetails, VmHost};
 use peerage_model::access::Privilege;
 
+use super::choices::Choices;
 use super::cloud_init;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::review::{Step, render_draft, render_review};
 use super::target::VmView;
-use super::widgets::{Widgets, choices, render_group};
+use super::widgets::{Group, Widgets};
 use crate::form::render_stages;
 use crate::page::with_error_status;
 use crate::state::guest_url;
@@ -78,24 +79,26 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
     let labels = &widgets.view.messages().vms;
     let forms = &widgets.view.messages().forms;
     let default = widgets.default_label(labels.linked_if_possible);
-    let full = ("false", labels.full_clone);
     let modes = if vm.template {
-        choices(&[("", &default), ("true", labels.linked_clone), full], &[])
+        Choices::blank(&default)
+            .option("true", labels.linked_clone)
+            .option("false", labels.full_clone)
     } else {
-        choices(&[full], &[])
+        Choices::default().option("false", labels.full_clone)
     };
     let user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
-    let advanced = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
-    let is_advanced_open = widgets.is_any_used(&cloud_init::ADVANCED);
+    let about = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
+    let is_open = widgets.is_any_used(&cloud_init::ADVANCED);
+    let advanced = Group { title: forms.advanced, about: &about, is_open };
     html! {
         div.body.fields.two {
-            (widgets.input("name", labels.name, "", labels.name_help))
-            (widgets.select("linked", labels.mode, &modes, labels.mode_help))
+            (widgets.field("name", labels.name).help(labels.name_help).input())
+            (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
             (widgets.storage(host, labels.storage_of_source))
-            div.wide { (widgets.checkbox("start", labels.start, "")) }
+            div.wide { (widgets.field("start", labels.start).checkbox()) }
         }
         (widgets.cloud_init(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
-        (render_group(forms.advanced, &advanced, is_advanced_open, &widgets.advanced_cloud_init()))
+        (advanced.render(&widgets.advanced_cloud_init()))
     }
 }
 
@@ -103,5 +106,5 @@ fn render_page(page: &VmView, step: Step, panels: &Markup) -> Response {
     let is_review = step == Step::Review;
     let title = format!("{} {}", page.view.messages().vms.clone, page.vm.name);
     let content = html! { div.stack.page-form { (panels) } };
-    page.render_page(&title, &render_stages(&page.view, is_review), &content)
+    page.render_page_with_header(&title, &render_stages(&page.view, is_review), &content)
 }

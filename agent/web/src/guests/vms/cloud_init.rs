@@ -7,7 +7,7 @@ use peerage_api::text::strip_bom;
 use peerage_api::vms::CloudInitOptions;
 
 use super::entries::{Entries, EntryError};
-use super::widgets::{Widgets, render_group};
+use super::widgets::{Group, Widgets};
 use crate::view::View;
 
 /// The fields that belong under Advanced.
@@ -64,26 +64,31 @@ impl Widgets<'_> {
     pub(super) fn cloud_init(&self, about: &str, default_user: &str) -> Markup {
         let labels = &self.view.messages().vms;
         let fields = html! {
-            (self.input("user", labels.user, &self.default_label(default_user), ""))
+            (self.field("user", labels.user).placeholder(&self.default_label(default_user)).input())
             div {
-                (self.input("password", labels.password, "", ""))
+                (self.field("password", labels.password).input())
                 @if !self.entries.raw("password").is_empty() {
                     p.s.warn.wrap role="status" { (labels.password_again) }
                 }
             }
-            (self.textarea("keys", labels.ssh_keys, labels.ssh_keys_help))
-            (self.input("ip", labels.ip, &self.default_label("DHCP"), labels.ip_help))
-            (self.input("gateway", labels.gateway, "", ""))
+            (self.field("keys", labels.ssh_keys).help(labels.ssh_keys_help).textarea())
+            (self.field("ip", labels.ip)
+                .placeholder(&self.default_label("DHCP"))
+                .help(labels.ip_help)
+                .input())
+            (self.field("gateway", labels.gateway).input())
         };
-        render_group("cloud-init", about, true, &fields)
+        Group { title: "cloud-init", about, is_open: true }.render(&fields)
     }
 
     pub(super) fn advanced_cloud_init(&self) -> Markup {
         let labels = &self.view.messages().vms;
         html! {
-            (self.input("hostname", labels.hostname, &self.default_label(labels.name_of_vm), ""))
-            (self.input("dns", labels.dns, "", ""))
-            (self.textarea("user_data", labels.user_data, labels.user_data_help))
+            (self.field("hostname", labels.hostname)
+                .placeholder(&self.default_label(labels.name_of_vm))
+                .input())
+            (self.field("dns", labels.dns).input())
+            (self.field("user_data", labels.user_data).help(labels.user_data_help).textarea())
         }
     }
 }

@@ -5,12 +5,13 @@ use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement};
 use peerage_api::vms::{HardwareItem, VmHost};
 use peerage_server::api::NodeOutline;
 
+use super::choices::Choices;
 use super::cloud_init;
 use super::fields::{device_controls, format_rounded, item_label, vm_controls};
 use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
 use super::review::STEP;
-use super::widgets::{Widgets, choices, render_group};
+use super::widgets::{Group, Widgets};
 
 /// The value of the options for no image and no network card. It is not a valid name of either.
 pub(super) const NONE: &str = ":none";
@@ -36,7 +37,7 @@ pub(super) fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, hel
             button.btn #reload-node name=(STEP) value="reload" { (view.messages().vms.reload_node) }
         }
     };
-    widgets.field("node", view.messages().guests.node, help, &control)
+    widgets.field("node", view.messages().guests.node).help(help).custom(&control)
 }
 
 pub(super) fn render_fields(
@@ -50,31 +51,31 @@ pub(super) fn render_fields(
     let forms = &view.messages().forms;
 
     let image_names = [images.disks.as_slice(), images.isos.as_slice()].concat();
-    let mut sources = choices(&[("", forms.choose)], &image_names);
-    sources.push((NONE.to_owned(), labels.no_image.to_owned()));
+    let sources = Choices::blank(forms.choose).names(&image_names).option(NONE, labels.no_image);
 
-    let mut networks = choices(&[], &host.networks);
     // On a node without networks, "no card" is not the user's choice. Its value is then empty, so
     // that the default applies if the user switches to another node.
-    let no_card = if networks.is_empty() { "" } else { NONE };
-    networks.push((no_card.to_owned(), labels.no_card.to_owned()));
+    let no_card = if host.networks.is_empty() { "" } else { NONE };
+    let networks = Choices::from_names(&host.networks).option(no_card, labels.no_card);
 
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     html! {
         div.body.fields.two {
             (render_node_field(widgets, node, &node_help))
-            (widgets.input("name", labels.name, "", labels.name_help))
+            (widgets.field("name", labels.name).help(labels.name_help).input())
             div {
-                (widgets.select("image", view.messages().guests.image, &sources, labels.image_help))
+                (widgets.field("image", view.messages().guests.image)
+                    .help(labels.image_help)
+                    .select(&sources))
                 p.help { (labels.add_image) (images.storage_links) }
             }
             (widgets.common_controls(host, vm_controls()))
             (widgets.storage(host, labels.storage_of_image))
             (widgets.common_controls(host, device_controls(DISK_FIELDS)))
-            (widgets.select("network", labels.network, &networks, ""))
+            (widgets.field("network", labels.network).select(&networks))
             (widgets.common_controls(host, device_controls(NIC_FIELDS)))
-            (widgets.checkbox("start", labels.start, ""))
-            (widgets.checkbox("onboot", labels.onboot, ""))
+            (widgets.field("start", labels.start).checkbox())
+            (widgets.field("onboot", labels.onboot).checkbox())
         }
         (widgets.cloud_init(labels.cloud_init_fact, labels.user_of_image))
         (render_advanced(widgets, host, images))
@@ -89,11 +90,12 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     let mut of_devices = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
     of_vm.retain(|(_, control)| control.placement == Placement::Advanced);
     of_devices.retain(|(_, control)| control.placement == Placement::Advanced);
+    let isos = Choices::blank(labels.no_cd).names(&images.isos);
     let fields = html! {
         (widgets.new_controls(host, &of_vm))
-        (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &images.isos), ""))
+        (widgets.field("iso", labels.cdrom).select(&isos))
         (widgets.new_controls(host, &of_devices))
-        div.wide { (widgets.checkbox("linked", labels.linked, labels.linked_help)) }
+        div.wide { (widgets.field("linked", labels.linked).help(labels.linked_help).checkbox()) }
         (widgets.advanced_cloud_init())
     };
 
@@ -107,5 +109,5 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
         labels.user_data,
     ]
     .join(forms.separator);
-    render_group(forms.advanced, &(about + "…"), is_open, &fields)
+    Group { title: forms.advanced, about: &(about + "…"), is_open }.render(&fields)
 }

@@ -4,8 +4,9 @@ use maud::Markup;
 use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS};
 use peerage_api::vms::{DiskOptions, NicOptions, VmHost};
 
+use super::choices::Choices;
 use super::entries::{Entries, EntryError};
-use super::widgets::{Widgets, choices};
+use super::widgets::Widgets;
 use crate::view::View;
 
 impl Entries {
@@ -29,7 +30,7 @@ impl Entries {
 
 impl Widgets<'_> {
     pub(super) fn storage(&self, host: &VmHost, default: &str) -> Markup {
-        let options = choices(&[("", &self.default_label(default))], &host.storages);
-        self.select("storage", self.view.messages().vms.storage, &options, "")
+        let options = Choices::blank(&self.default_label(default)).names(&host.storages);
+        self.field("storage", self.view.messages().vms.storage).select(&options)
     }
 }

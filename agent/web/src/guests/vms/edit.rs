@@ -2,7 +2,7 @@
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::html;
 use peerage_api::vms::{ChangeVm, VmChanges};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
@@ -87,7 +87,7 @@ async fn render_form(
             form.panel.form #edit method="post" action=(view.current_url) {
                 div.body.fields {
                     (render_fields(page, kind, widgets, &host, &images))
-                    @if offers_force { (widgets.checkbox("force", labels.force, "")) }
+                    @if offers_force { (widgets.field("force", labels.force).checkbox()) }
                 }
                 div.foot {
                     button.btn.primary.danger[is_removal] { (button) }
@@ -101,6 +101,6 @@ async fn render_form(
     });
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
-    let response = page.render_page(&title, &Markup::default(), &content);
+    let response = page.render_page(&title, &content);
     with_error_status(error.map(|rejection| &rejection.error), response)
 }

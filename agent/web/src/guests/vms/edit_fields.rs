@@ -4,12 +4,13 @@ use maud::{Markup, html};
 use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row};
 use peerage_api::vms::{NicDetails, VmDetails, VmHost};
 
+use super::choices::Choices;
 use super::details::{VmStage, render_card, render_disk, render_removed_disk};
 use super::edit_kind::{EditKind, boot_devices, boot_field, removal_state};
 use super::fields::{is_prefilled, value_label};
 use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
 use super::target::VmView;
-use super::widgets::{Widgets, choices};
+use super::widgets::Widgets;
 
 pub(super) fn render_fields(
     page: &VmView,
@@ -27,45 +28,23 @@ pub(super) fn render_fields(
                 @if field.change.is_some() { (render_vm_field(widgets, host, vm, field)) }
             }
         },
-        EditKind::Cdrom => html! {
-            (images.problems)
-            @if images.isos.is_empty() && images.problems.0.is_empty() {
-                (images.render_advice(view))
-            }
-            @let isos = with_current(&images.isos, vm.iso.as_ref());
-            (widgets.select("iso", labels.cdrom, &choices(&[("", labels.no_cd)], &isos), ""))
-        },
-        EditKind::Boot => {
-            let devices = boot_devices(vm);
-            let options = choices(&[("", view.messages().forms.not_set)], &devices);
-            html! {
-                @for place in 1..=devices.len() {
-                    (widgets.select(&boot_field(place), &(labels.boot_device)(place), &options, ""))
-                }
-            }
+        EditKind::Cdrom => render_cdrom_field(widgets, vm, images),
+        EditKind::Boot => render_boot_fields(widgets, vm),
+        EditKind::Onboot => {
+            widgets.field("onboot", labels.onboot).help(labels.onboot_help).checkbox()
         }
-        EditKind::Onboot => widgets.checkbox("onboot", labels.onboot, labels.onboot_help),
         EditKind::Protection => {
-            widgets.checkbox("protection", labels.protection, labels.protection_help)
+            widgets.field("protection", labels.protection).help(labels.protection_help).checkbox()
         }
         EditKind::Template => html! {
             (page.render_stop_advice())
             p { (if vm.template { labels.to_vm_means } else { labels.to_template_means }) }
             input type="hidden" name="template" value=(!vm.template);
         },
-        EditKind::AddDisk => {
-            let default_size = vm.os.default_disk_size().to_string();
-            html! {
-                (render_storage_advice(view, host))
-                (widgets.storage(host, labels.storage_of_first_disk))
-                @for field in DISK_FIELDS {
-                    @let known = (field.name == DISK_SIZE).then_some(default_size.as_str());
-                    (widgets.control_with_default(host, field.name, &field.control, known))
-                }
-            }
-        }
+        EditKind::AddDisk => render_new_disk_fields(widgets, host, vm),
         EditKind::GrowDisk(disk) => {
-            widgets.input("size", labels.new_size, "", &(labels.grow_help)(&disk.size.to_string()))
+            let help = (labels.grow_help)(&disk.size.to_string());
+            widgets.field("size", labels.new_size).help(&help).input()
         }
         EditKind::AttachDisk(disk) => {
             html! {
@@ -94,6 +73,45 @@ pub(super) fn render_fields(
     }
 }
 
+fn render_cdrom_field(widgets: &Widgets<'_>, vm: &VmDetails, images: &ImageOffers) -> Markup {
+    let labels = &widgets.view.messages().vms;
+    let isos = with_current(&images.isos, vm.iso.as_ref());
+    let choices = Choices::blank(labels.no_cd).names(&isos);
+    html! {
+        (images.problems)
+        @if images.isos.is_empty() && images.problems.0.is_empty() {
+            (images.render_advice(widgets.view))
+        }
+        (widgets.field("iso", labels.cdrom).select(&choices))
+    }
+}
+
+/// Renders a choice of the device for each place in the boot order.
+fn render_boot_fields(widgets: &Widgets<'_>, vm: &VmDetails) -> Markup {
+    let messages = widgets.view.messages();
+    let devices = boot_devices(vm);
+    let choices = Choices::blank(messages.forms.not_set).names(&devices);
+    html! {
+        @for place in 1..=devices.len() {
+            @let label = (messages.vms.boot_device)(place);
+            (widgets.field(&boot_field(place), &label).select(&choices))
+        }
+    }
+}
+
+fn render_new_disk_fields(widgets: &Widgets<'_>, host: &VmHost, vm: &VmDetails) -> Markup {
+    let view = widgets.view;
+    let default_size = vm.os.default_disk_size().to_string();
+    html! {
+        (render_storage_advice(view, host))
+        (widgets.storage(host, view.messages().vms.storage_of_first_disk))
+        @for field in DISK_FIELDS {
+            @let known_default = (field.name == DISK_SIZE).then_some(default_size.as_str());
+            (widgets.control_with_default(host, field.name, &field.control, known_default))
+        }
+    }
+}
+
 fn render_vm_field(
     widgets: &Widgets<'_>,
     host: &VmHost,
@@ -102,13 +120,15 @@ fn render_vm_field(
 ) -> Markup {
     let name = field.item.as_str();
     let control = &field.control;
-    match (field.get)(vm) {
-        None => widgets.control(host, name, control, widgets.view.messages().forms.not_set),
-        Some(_) if is_prefilled(control) => widgets.control(host, name, control, ""),
-        Some(value) => {
-            widgets.control(host, name, control, value_label(widgets.view, control, &value))
-        }
-    }
+    let current = (field.get)(vm);
+    let blank_label = match &current {
+        None => widgets.view.messages().forms.not_set,
+        // The input starts with the current value, so it needs no placeholder.
+        Some(_) if is_prefilled(control) => "",
+        // A list's blank option keeps the current value, so it is labelled with that value.
+        Some(value) => value_label(widgets.view, control, value),
+    };
+    widgets.control(host, name, control, blank_label)
 }
 
 /// Renders the fields of an existing network card, or else of a new one.
@@ -116,7 +136,7 @@ fn render_card_fields(widgets: &Widgets<'_>, host: &VmHost, card: Option<&NicDet
     let labels = &widgets.view.messages().vms;
     let networks = with_current(&host.networks, card.map(|card| &card.network));
     html! {
-        (widgets.select("network", labels.network, &choices(&[], &networks), ""))
+        (widgets.field("network", labels.network).select(&Choices::from_names(&networks)))
         @for field in NIC_FIELDS {
             @let current = card.and_then(field.get);
             (widgets.control_with_default(host, field.name, &field.control, current.as_deref()))

@@ -6,8 +6,9 @@ use peerage_api::vms::fields::{
 };
 use peerage_api::vms::{ByteSize, HardwareItem, VmHost};
 
+use super::choices::Choices;
 use super::entries::{Entries, EntryError};
-use super::widgets::{Choice, Widgets, choices};
+use super::widgets::Widgets;
 use crate::view::View;
 
 /// The control of a field, with its name in the form.
@@ -107,22 +108,22 @@ impl Widgets<'_> {
         known_default: Option<&str>,
     ) -> Markup {
         let language = self.view.language;
-        let if_blank = match (control.blank, known_default) {
+        let blank_label = match (control.blank, known_default) {
             (Blank::Unset(meaning), _) => language.pick(meaning).to_owned(),
             (_, Some(value)) => self.default_label(value_label(self.view, control, value)),
             (Blank::Default(description), None) => self.default_label(language.pick(description)),
             (Blank::FirstChoice, None) => String::new(),
         };
-        self.control(host, name, control, &if_blank)
+        self.control(host, name, control, &blank_label)
     }
 
-    /// Renders a control with `if_blank` as its placeholder, or as its first option.
+    /// Renders a control with `blank_label` as its placeholder, or as its first option.
     pub(super) fn control(
         &self,
         host: &VmHost,
         name: &str,
         control: &Control,
-        if_blank: &str,
+        blank_label: &str,
     ) -> Markup {
         let language = self.view.language;
         let labels = &self.view.messages().vms;
@@ -134,20 +135,22 @@ impl Widgets<'_> {
             (None, _) => String::new(),
         };
 
-        let mut options: Vec<Choice> = match control.input {
+        let field = self.field(name, label).help(&help);
+        let mut choices = Choices::default();
+        match control.input {
             Input::Text | Input::Size(_) | Input::Number(_) => {
-                return self.input(name, label, if_blank, &help);
+                return field.placeholder(blank_label).input();
             }
-            Input::Choice(listed) => listed
-                .iter()
-                .map(|choice| (choice.value.to_owned(), language.pick(choice.label).to_owned()))
-                .collect(),
-            Input::HostChoice(offered) => choices(&[], &offered(host)),
-        };
-        if !if_blank.is_empty() {
-            options.retain(|(_, option_label)| option_label.as_str() != if_blank);
-            options.insert(0, (String::new(), if_blank.to_owned()));
+            Input::Choice(listed) => {
+                for choice in listed {
+                    choices = choices.option(choice.value, language.pick(choice.label));
+                }
+            }
+            Input::HostChoice(offered) => choices = choices.names(&offered(host)),
         }
-        self.select(name, label, &options, &help)
+        if !blank_label.is_empty() {
+            choices.prepend_blank(blank_label);
+        }
+        field.select(&choices)
     }
 }

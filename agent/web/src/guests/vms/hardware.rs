@@ -59,7 +59,7 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
             @if let Some(why) = &denied { (why) }
         }
     };
-    page.render_page(labels.hardware, &buttons, &content)
+    page.render_page_with_header(labels.hardware, &buttons, &content)
 }
 
 /// Renders the More menu of a libvirt VM, with the actions that the user may take.

@@ -8,6 +8,7 @@ mod backup_list_url;
 mod backup_overview;
 mod backup_table;
 mod backups;
+mod choices;
 mod clone;
 mod cloud_init;
 mod create;

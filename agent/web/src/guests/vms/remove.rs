@@ -2,7 +2,7 @@
 
 use axum::extract::Form;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::html;
 use peerage_api::vms::RemoveVm;
 use peerage_model::access::Privilege;
 
@@ -63,7 +63,7 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
                             dd { (render_removed_disk(view, disk)) }
                         }
                     }
-                    (widgets.input("name", labels.name, "", &(labels.type_name)(&vm.name)))
+                    (widgets.field("name", labels.name).help(&(labels.type_name)(&vm.name)).input())
                 }
                 div.foot {
                     button.btn.primary.danger { (remove) }
@@ -76,6 +76,6 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
     });
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
-    let response = page.render_page(&format!("{remove} {}", vm.name), &Markup::default(), &content);
+    let response = page.render_page(&format!("{remove} {}", vm.name), &content);
     with_error_status(error.map(|rejection| &rejection.error), response)
 }

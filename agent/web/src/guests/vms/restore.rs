@@ -8,9 +8,10 @@ use peerage_api::vms::{GetVmHost, VmHost};
 
 use super::backup_layout::render_page;
 use super::backup_list_url;
+use super::choices::Choices;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
-use super::widgets::{Widgets, choices};
+use super::widgets::Widgets;
 use crate::view::View;
 
 pub(super) const PATH: &str = "/backup/vms/{node}/{storage}/{uuid}/{backup}";
@@ -101,17 +102,19 @@ async fn render_form(
 fn render_fields(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vm_backups;
-    let modes = choices(&[("", labels.as_new), ("true", labels.in_place)], &[]);
-    let as_in_backup = ("", labels.as_in_backup);
-    let storages = choices(&[as_in_backup], &host.storages);
-    let networks = choices(&[as_in_backup, ("none", labels.no_network)], &host.networks);
+    let modes = Choices::blank(labels.as_new).option("true", labels.in_place);
+    let storages = Choices::blank(labels.as_in_backup).names(&host.storages);
+    let networks =
+        Choices::blank(labels.as_in_backup).option("none", labels.no_network).names(&host.networks);
     html! {
         div.body.fields.two {
-            (widgets.select("in_place", labels.mode, &modes, labels.mode_help))
-            (widgets.input("name", view.messages().vms.name, "", labels.restored_name_help))
-            (widgets.select("storage", labels.storage, &storages, ""))
-            (widgets.select("network", labels.network, &networks, ""))
-            div.wide { (widgets.checkbox("start", view.messages().vms.start, "")) }
+            (widgets.field("in_place", labels.mode).help(labels.mode_help).select(&modes))
+            (widgets.field("name", view.messages().vms.name)
+                .help(labels.restored_name_help)
+                .input())
+            (widgets.field("storage", labels.storage).select(&storages))
+            (widgets.field("network", labels.network).select(&networks))
+            div.wide { (widgets.field("start", view.messages().vms.start).checkbox()) }
         }
     }
 }

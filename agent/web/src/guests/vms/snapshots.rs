@@ -124,15 +124,19 @@ fn render_snapshot_form(widgets: &Widgets<'_>, guest: &Guest, list: &SnapshotLis
         form.panel.form #take-snapshot method="post" action=(view.current_path()) {
             header { h2 { (labels.take_snapshot) } }
             div.body.fields.two {
-                (widgets.input("name", view.messages().vms.name, "", labels.snapshot_name_help))
+                (widgets.field("name", view.messages().vms.name)
+                    .help(labels.snapshot_name_help)
+                    .input())
                 @if guest.engine != Engine::Incus {
-                    (widgets.input("description", labels.description, "", ""))
+                    (widgets.field("description", labels.description).input())
                 }
                 div.wide {
                     @if let Some(why) = &list.memory_unavailable {
                         p.soft { (view.render_message(why)) }
                     } @else {
-                        (widgets.checkbox("memory", labels.with_memory, labels.with_memory_help))
+                        (widgets.field("memory", labels.with_memory)
+                            .help(labels.with_memory_help)
+                            .checkbox())
                     }
                 }
             }

@@ -133,10 +133,21 @@ impl VmView {
         html! { @if self.vm.running { (render_warning(&text)) } }
     }
 
-    /// Renders a page of the VM. `beside` goes into the header, next to the title.
-    pub(super) fn render_page(&self, title: &str, beside: &Markup, content: &Markup) -> Response {
+    /// Renders a page of the VM.
+    pub(super) fn render_page(&self, title: &str, content: &Markup) -> Response {
+        let beside_title = Markup::default();
+        self.render_page_with_header(title, &beside_title, content)
+    }
+
+    /// Renders a page of the VM with more in its header, such as buttons.
+    pub(super) fn render_page_with_header(
+        &self,
+        title: &str,
+        beside_title: &Markup,
+        content: &Markup,
+    ) -> Response {
         let content = html! {
-            header.head { (render_title(&self.view, &self.guest, title)) (beside) }
+            header.head { (render_title(&self.view, &self.guest, title)) (beside_title) }
             (content)
         };
         self.view.render_guest_layout(&self.guest, &content)

@@ -4,13 +4,11 @@ use std::cell::Cell;
 
 use maud::{Markup, html};
 
+use super::choices::{Choice, Choices};
 use super::entries::{Entries, EntryError};
 use crate::input::FieldError;
 use crate::page::{render_checkbox, with_inline_code};
 use crate::view::View;
-
-/// The value and the label of an option.
-pub(super) type Choice = (String, String);
 
 /// Renders the controls of one form.
 pub(super) struct Widgets<'w> {
@@ -21,10 +19,15 @@ pub(super) struct Widgets<'w> {
     is_error_shown: Cell<bool>,
 }
 
-/// Returns the `fixed` options, followed by one for each name.
-pub(super) fn choices(fixed: &[(&str, &str)], names: &[String]) -> Vec<Choice> {
-    let fixed = fixed.iter().map(|(value, label)| ((*value).to_owned(), (*label).to_owned()));
-    fixed.chain(names.iter().map(|name| (name.clone(), name.clone()))).collect()
+/// A builder for one labelled field. It ends with the method for the kind of control, as in
+/// `widgets.field("name", label).help(help).input()`.
+#[derive(Clone, Copy)]
+pub(super) struct Field<'f> {
+    widgets: &'f Widgets<'f>,
+    name: &'f str,
+    label: &'f str,
+    help: &'f str,
+    placeholder: &'f str,
 }
 
 pub(super) fn render_warning(text: &Markup) -> Markup {
@@ -59,66 +62,92 @@ impl<'w> Widgets<'w> {
         self.error.is_some_and(|error| error.field.as_deref() == Some(name))
     }
 
-    /// Renders a text input with `if_empty` as its placeholder. The field `password` is masked, and
-    /// is not filled in again.
-    pub(super) fn input(&self, name: &str, label: &str, if_empty: &str, help: &str) -> Markup {
-        let is_invalid = self.is_invalid(name);
+    /// Starts the field that is submitted as `name`.
+    pub(super) fn field<'f>(&'f self, name: &'f str, label: &'f str) -> Field<'f> {
+        Field { widgets: self, name, label, help: "", placeholder: "" }
+    }
+
+    /// Returns whether any of these fields has an entry or the error, and so must not be collapsed.
+    pub(super) fn is_any_used(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.is_invalid(name) || !self.entries.raw(name).is_empty())
+    }
+}
+
+impl<'f> Field<'f> {
+    pub(super) fn help(self, help: &'f str) -> Self {
+        Self { help, ..self }
+    }
+
+    /// Sets the text that a text input shows while it is empty.
+    pub(super) fn placeholder(self, placeholder: &'f str) -> Self {
+        Self { placeholder, ..self }
+    }
+
+    /// Renders a text input. The field `password` is masked, and is not filled in again.
+    pub(super) fn input(self) -> Markup {
+        let Self { widgets, name, placeholder, .. } = self;
+        let is_invalid = widgets.is_invalid(name);
         let is_secret = name == "password";
         let input_type = if is_secret { "password" } else { "text" };
         let autocomplete = if is_secret { "new-password" } else { "off" };
-        let value = if is_secret { None } else { Some(self.entries.raw(name)) };
+        let value = if is_secret { None } else { Some(widgets.entries.raw(name)) };
         let control = html! {
             input id={ "vm-" (name) } name=(name) type=(input_type) value=[value]
-                placeholder=(if_empty) spellcheck="false" autocapitalize="off"
+                placeholder=(placeholder) spellcheck="false" autocapitalize="off"
                 autocomplete=(autocomplete) autofocus[is_invalid]
                 aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) };
         };
-        self.field(name, label, help, &control)
+        self.custom(&control)
     }
 
-    pub(super) fn textarea(&self, name: &str, label: &str, help: &str) -> Markup {
-        let is_invalid = self.is_invalid(name);
+    pub(super) fn textarea(self) -> Markup {
+        let Self { widgets, name, .. } = self;
+        let is_invalid = widgets.is_invalid(name);
         let control = html! {
             textarea id={ "vm-" (name) } name=(name) rows="3" spellcheck="false"
                 autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")]
                 aria-describedby={ "help-" (name) }
             {
-                (self.entries.raw(name))
+                (widgets.entries.raw(name))
             }
         };
-        html! { div.wide { (self.field(name, label, help, &control)) } }
+        html! { div.wide { (self.custom(&control)) } }
     }
 
-    pub(super) fn select(&self, name: &str, label: &str, options: &[Choice], help: &str) -> Markup {
-        let is_invalid = self.is_invalid(name);
+    pub(super) fn select(self, choices: &Choices) -> Markup {
+        let Self { widgets, name, .. } = self;
+        let is_invalid = widgets.is_invalid(name);
         let control = html! {
             select id={ "vm-" (name) } name=(name) autofocus[is_invalid]
                 aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) }
             {
-                @for (value, label) in options {
-                    option value=(value) selected[value == self.entries.raw(name)] { (label) }
+                @for Choice { value, label } in &choices.options {
+                    option value=(value) selected[value == widgets.entries.raw(name)] { (label) }
                 }
             }
         };
-        self.field(name, label, help, &control)
+        self.custom(&control)
     }
 
-    pub(super) fn checkbox(&self, name: &str, label: &str, help: &str) -> Markup {
-        render_checkbox(name, label, help, self.entries.is_on(name))
+    pub(super) fn checkbox(self) -> Markup {
+        let Self { widgets, name, label, help, .. } = self;
+        render_checkbox(name, label, help, widgets.entries.is_on(name))
     }
 
     /// Renders a control with its label, its help, and the error if that is about this field.
-    pub(super) fn field(&self, name: &str, label: &str, help: &str, control: &Markup) -> Markup {
-        let labels = &self.view.messages().forms;
+    /// In that case, [`Widgets::render_form`] does not repeat the error above the form.
+    pub(super) fn custom(self, control: &Markup) -> Markup {
+        let Self { widgets, name, label, help, .. } = self;
+        let labels = &widgets.view.messages().forms;
         let is_required = matches!(name, "name" | "image");
-        let error = match self.error {
-            Some(rejection) if self.is_invalid(name) => {
+        let error = match widgets.error {
+            Some(rejection) if widgets.is_invalid(name) => {
                 Some(FieldError::at(name, &rejection.error))
             }
             _ => None,
         };
         if error.is_some() {
-            self.is_error_shown.set(true);
+            widgets.is_error_shown.set(true);
         }
         html! {
             div.field {
@@ -128,25 +157,28 @@ impl<'w> Widgets<'w> {
                 }
                 (control)
                 div id={ "help-" (name) } {
-                    (FieldError::render_at(self.view, error.as_ref(), name, name))
+                    (FieldError::render_at(widgets.view, error.as_ref(), name, name))
                     @if !help.is_empty() { p.help { (with_inline_code(help)) } }
                 }
             }
         }
     }
-
-    /// Returns whether any of these fields has an entry or the error, and so must not be collapsed.
-    pub(super) fn is_any_used(&self, names: &[&str]) -> bool {
-        names.iter().any(|name| self.is_invalid(name) || !self.entries.raw(name).is_empty())
-    }
 }
 
-/// Renders a part of a form that can be collapsed.
-pub(super) fn render_group(title: &str, about: &str, is_open: bool, fields: &Markup) -> Markup {
-    html! {
-        details.advanced open[is_open] {
-            summary { b { (title) } " " small { (about) } }
-            div.body.fields.two { (fields) }
+/// A part of a form that can be collapsed.
+pub(super) struct Group<'g> {
+    pub(super) title: &'g str,
+    pub(super) about: &'g str,
+    pub(super) is_open: bool,
+}
+
+impl Group<'_> {
+    pub(super) fn render(&self, fields: &Markup) -> Markup {
+        html! {
+            details.advanced open[self.is_open] {
+                summary { b { (self.title) } " " small { (self.about) } }
+                div.body.fields.two { (fields) }
+            }
         }
     }
 }

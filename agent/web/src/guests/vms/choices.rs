@@ -1,0 +1,45 @@
+//! A builder for the options of a `select` element.
+
+pub(super) struct Choice {
+    /// What the browser submits.
+    pub(super) value: String,
+    pub(super) label: String,
+}
+
+/// The options of one list, in the order in which they are shown.
+#[derive(Default)]
+pub(super) struct Choices {
+    pub(super) options: Vec<Choice>,
+}
+
+impl Choices {
+    /// Starts with the blank option, which submits an empty value.
+    pub(super) fn blank(label: &str) -> Self {
+        Self::default().option("", label)
+    }
+
+    pub(super) fn from_names(names: &[String]) -> Self {
+        Self::default().names(names)
+    }
+
+    /// Appends an option.
+    pub(super) fn option(mut self, value: &str, label: &str) -> Self {
+        self.options.push(Choice { value: value.to_owned(), label: label.to_owned() });
+        self
+    }
+
+    /// Appends an option for each name, which is both its value and its label.
+    pub(super) fn names(mut self, names: &[String]) -> Self {
+        for name in names {
+            self = self.option(name, name);
+        }
+        self
+    }
+
+    /// Puts a blank option first. Removes any option with the same label, since the user could not
+    /// tell the two apart.
+    pub(super) fn prepend_blank(&mut self, label: &str) {
+        self.options.retain(|option| option.label != label);
+        self.options.insert(0, Choice { value: String::new(), label: label.to_owned() });
+    }
+}
