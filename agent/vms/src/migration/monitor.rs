@@ -34,8 +34,11 @@ pub(super) fn watch<T>(
     guest: GuestState,
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    // Without the monitor, the migration could be neither cancelled nor made to converge.
+    // Without the monitor, the migration could be neither cancelled nor made to converge. So it
+    // must have its connection before the migration begins, and only a call opens that.
     let hypervisor = Libvirt::new()?;
+    hypervisor.run_state(id)?;
+
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
     let (performing, ended) = sync_channel(0);
     thread::scope(|scope| {
