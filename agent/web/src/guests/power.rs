@@ -129,21 +129,27 @@ fn render_bulk_preview(view: &View, action: Action, guests: Vec<Guest>, filter: 
                     a.btn href=(guest_list_url(filter)) autofocus { (view.messages().shell.cancel) }
                 }
             }
-            @if !skipped.is_empty() {
-                section.panel {
-                    header { h2 { (labels.left_out) } span.age { ((labels.count)(skipped.len())) } }
-                    table.cards {
-                        tbody {
-                            @for (guest, why) in skipped.iter().take(GUESTS_MAX) {
-                                tr { td.lead-c { (guest.full_name()) } td { (why) } }
-                            }
-                        }
+            @if !skipped.is_empty() { (render_skipped(view, &skipped)) }
+        }
+    };
+    view.page_with_sidebar(&title, TOPIC, None, &content)
+}
+
+/// Renders the guests that the action leaves out, each with the reason.
+fn render_skipped(view: &View, skipped: &[(Guest, Markup)]) -> Markup {
+    let labels = &view.messages().guests;
+    html! {
+        section.panel {
+            header { h2 { (labels.left_out) } span.age { ((labels.count)(skipped.len())) } }
+            table.cards {
+                tbody {
+                    @for (guest, why) in skipped.iter().take(GUESTS_MAX) {
+                        tr { td.lead-c { (guest.full_name()) } td { (why) } }
                     }
                 }
             }
         }
-    };
-    view.page_with_sidebar(&title, TOPIC, None, &content)
+    }
 }
 
 /// Runs the action and renders its outcomes. `missing` counts the selected guests that are no

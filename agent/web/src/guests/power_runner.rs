@@ -47,7 +47,8 @@ pub(super) async fn run_power_action(
             operation: Some(operation.to_owned()),
         };
         let agent = view.agent.clone();
-        let caller = view.authorized_caller(false);
+        let read_only = false;
+        let caller = view.authorized_caller(read_only);
         pending.push(async move {
             let outcome = match caller {
                 Ok(caller) => run_as_task(&agent, &caller, request).await,
@@ -88,20 +89,31 @@ fn concurrency(view: &View) -> usize {
 async fn run_as_task(agent: &Agent, caller: &Caller, request: PowerGuest) -> ApiResult<Powered> {
     match agent.serve_form(caller, StartPowerTask::from(request.clone())).await {
         Ok(started) => {
-            while let Ok(details) =
-                agent.serve_form(caller, FollowTask::until_end(&started.task)).await
-            {
-                if let Some(outcome) = details.outcome() {
-                    return outcome;
-                }
-                if details.task.record.status != TaskStatus::Running {
-                    break;
-                }
-                sleep(FOLLOW_DELAY).await;
+            if let Some(outcome) = wait_for_outcome(agent, caller, &started.task).await {
+                return outcome;
             }
         }
+        // The node is too old for tasks.
         Err(error) if error.code == ErrorCode::NotFound => {}
         Err(error) => return Err(error),
     }
     agent.serve_form(caller, request).await
+}
+
+/// Waits until a task ends. Returns `None` if it cannot be followed, or ends without an outcome.
+async fn wait_for_outcome(
+    agent: &Agent,
+    caller: &Caller,
+    task: &str,
+) -> Option<ApiResult<Powered>> {
+    loop {
+        let details = agent.serve_form(caller, FollowTask::until_end(task)).await.ok()?;
+        if let Some(outcome) = details.outcome() {
+            return Some(outcome);
+        }
+        if details.task.record.status != TaskStatus::Running {
+            return None;
+        }
+        sleep(FOLLOW_DELAY).await;
+    }
 }

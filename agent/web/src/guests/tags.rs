@@ -18,14 +18,15 @@ use crate::view::View;
 pub(super) struct TagsForm {
     tags: String,
     /// The tags when the form was rendered.
-    was: String,
+    #[serde(rename = "was")]
+    old_tags: String,
 }
 
 impl TagsForm {
     /// Returns the tags to add and those to remove.
     fn added_and_removed_tags(&self) -> (Vec<String>, Vec<String>) {
         let new_tags = split_tags(&self.tags);
-        let old_tags = split_tags(&self.was);
+        let old_tags = split_tags(&self.old_tags);
         let added = new_tags.iter().filter(|tag| !old_tags.contains(tag)).cloned().collect();
         let removed = old_tags.iter().filter(|tag| !new_tags.contains(tag)).cloned().collect();
         (added, removed)

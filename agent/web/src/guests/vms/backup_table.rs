@@ -45,10 +45,6 @@ pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup
 fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
     let labels = &view.messages().vm_backups;
     let VmBackup { id: BackupRef { storage, uuid, backup }, origin, .. } = details;
-    // In the order of the segments of the Restore page's path.
-    let fields =
-        [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
-    let row = RowAction { view, url: PATH, fields: &fields };
     let consistency = match origin.consistency {
         Consistency::Stopped => labels.stopped,
         Consistency::Frozen => labels.frozen,
@@ -60,6 +56,7 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
                 b title=(uuid) { (details.name) }
                 span.sub2 { (storage) @if let Some(job) = &origin.job { " · " (job) } }
             }
+            // If the time is unknown, the ID of the backup replaces the time, kind and size.
             @if origin.time_ms == 0 {
                 td colspan="3" { (backup) }
             } @else {
@@ -81,18 +78,30 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
                     span.sub2 { (view.render_relative_time(&format_time_ms(at_ms))) }
                 } @else { span.soft { (labels.not_verified) } }
             }
-            td.do {
-                @if details.problem.is_none() {
-                    a.btn.quiet.s-btn
-                        href={ (PATH) @for (_, part) in fields { "/" (url_encoded(part, false)) } }
-                    {
-                        (labels.restore)
-                    }
+            (render_actions_cell(view, node, details))
+        }
+    }
+}
+
+fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
+    let labels = &view.messages().vm_backups;
+    let BackupRef { storage, uuid, backup } = &details.id;
+    // In the order of the segments of the Restore page's path.
+    let fields =
+        [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
+    let row = RowAction { view, url: PATH, fields: &fields };
+    html! {
+        td.do {
+            @if details.problem.is_none() {
+                a.btn.quiet.s-btn
+                    href={ (PATH) @for (_, part) in fields { "/" (url_encoded(part, false)) } }
+                {
+                    (labels.restore)
                 }
-                (row.immediate("verify", labels.verify))
-                @let consequence = (labels.remove_means)(&details.label());
-                (row.confirmed("remove", view.messages().lists.remove, &consequence))
             }
+            (row.immediate("verify", labels.verify))
+            @let consequence = (labels.remove_means)(&details.label());
+            (row.confirmed("remove", view.messages().lists.remove, &consequence))
         }
     }
 }

@@ -5,6 +5,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::vm_backups::{BackUpVm, ListVmBackups, VmBackupList};
 use peerage_model::access::Privilege;
+use peerage_server::api::ApiResult;
 
 use super::backup_table::render_list;
 use super::choices::Choices;
@@ -19,6 +20,13 @@ pub(super) async fn show_vm_backups(page: VmView) -> Response {
 }
 
 pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Response {
+    match start_backup(&page, &entries).await {
+        Ok(next) => next,
+        Err(error) => render_vm_page(&page, &entries, Some(&error.into())).await,
+    }
+}
+
+async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     let request = BackUpVm {
         node: page.guest.node_id.clone(),
         uuid: page.vm.id.clone(),
@@ -26,14 +34,8 @@ pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Respo
         full: entries.is_on("full"),
         no_freeze: entries.is_on("no_freeze"),
     };
-    let outcome = match page.view.call(request).await {
-        Ok(accepted) => follow_job(&page.view, &accepted.task).await,
-        Err(error) => Err(error),
-    };
-    match outcome {
-        Ok(next) => next,
-        Err(error) => render_vm_page(&page, &entries, Some(&error.into())).await,
-    }
+    let accepted = page.view.call(request).await?;
+    follow_job(&page.view, &accepted.task).await
 }
 
 async fn render_vm_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {

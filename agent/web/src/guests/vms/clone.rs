@@ -23,18 +23,18 @@ pub(super) async fn show_form(page: VmView) -> Response {
 
 pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entries>) -> Response {
     match submit(&page, &mut entries).await {
-        Ok(Some(next)) => next,
-        Ok(None) => render_form(&page, &entries, None).await,
+        Ok(next) => next,
         Err(error) => render_form(&page, &entries, Some(&error)).await,
     }
 }
 
-/// Returns the next page, or `None` to go back to the form.
-async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>, EntryError> {
+/// Returns the page for the requested step: the form again, the review, or the started job.
+/// Removes a pasted private key from `entries`.
+async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryError> {
     let VmView { view, guest, vm } = page;
     entries.discard_private_key(view)?;
     if entries.step() == Step::Edit {
-        return Ok(None);
+        return Ok(render_form(page, entries, None).await);
     }
 
     let request = CloneVm {
@@ -56,7 +56,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Option<Response>
         Some(task) => follow_job(view, &task).await?,
         None => render_page(page, Step::Review, &render_review(view, entries, &accepted)),
     };
-    Ok(Some(next))
+    Ok(next)
 }
 
 async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {

@@ -8,7 +8,7 @@ use peerage_api::vms::{CreateVm, GetVmHost, ImageRef, VmOptions};
 use peerage_model::access::{Privilege, Resource};
 use serde::Deserialize;
 
-use super::create_fields::{NONE, render_fields, render_node_field};
+use super::create_fields::{NONE, node_field, render_fields, render_node_select};
 use super::entries::{Entries, EntryError};
 use super::job::follow_job;
 use super::node_choice::{eligible_nodes, preselect_node};
@@ -54,17 +54,17 @@ pub(super) async fn show_form(view: View, Query(query): Query<Preselection>) -> 
 
 pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries>) -> Response {
     match submit(&view, &mut entries).await {
-        Ok(Some(page)) => page,
-        Ok(None) => render_form(&view, &entries, None).await,
+        Ok(next) => next,
         Err(error) => render_form(&view, &entries, Some(&error)).await,
     }
 }
 
-/// Returns the next page, or `None` to go back to the form.
-async fn submit(view: &View, entries: &mut Entries) -> Result<Option<Response>, EntryError> {
+/// Returns the page for the requested step: the form again, the review, or the started job.
+/// Removes a pasted private key from `entries`.
+async fn submit(view: &View, entries: &mut Entries) -> Result<Response, EntryError> {
     entries.discard_private_key(view)?;
     if entries.step() == Step::Edit {
-        return Ok(None);
+        return Ok(render_form(view, entries, None).await);
     }
     let accepted = view.submit(parse_request(view, entries)?).await?;
     // A dry run starts no task.
@@ -72,13 +72,46 @@ async fn submit(view: &View, entries: &mut Entries) -> Result<Option<Response>, 
         Some(task) => follow_job(view, &task).await?,
         None => render_page(view, Step::Review, &render_review(view, entries, &accepted)),
     };
-    Ok(Some(next))
+    Ok(next)
 }
 
 fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError> {
     let labels = &view.messages().vms;
     let name = entries.require("name", labels.enter_value)?;
+    let Media { image, iso } = parse_media(view, entries)?;
 
+    let mut hardware = VmOptions::default();
+    for field in VM_FIELDS {
+        entries.apply(view, field.item.as_str(), field.create.set, &mut hardware)?;
+    }
+    let options = VmOptions {
+        image,
+        iso,
+        linked: entries.is_on("linked"),
+        disks: vec![entries.disk(view)?],
+        nets: match entries.raw("network") {
+            // Without a choice, the default applies.
+            "" => None,
+            NONE => Some(Vec::new()),
+            _ => Some(vec![entries.card(view)?]),
+        },
+        cloud_init: entries.cloud_init(view)?,
+        onboot: entries.is_on("onboot"),
+        start: entries.is_on("start"),
+        ..hardware
+    };
+    let dry_run = entries.step() == Step::Review;
+    Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
+}
+
+/// What a new VM starts with: the image for its disk, and the ISO in its CD drive.
+struct Media {
+    image: Option<ImageRef>,
+    iso: Option<ImageRef>,
+}
+
+fn parse_media(view: &View, entries: &Entries) -> Result<Media, EntryError> {
+    let labels = &view.messages().vms;
     let mut image: Option<ImageRef> = match entries.raw("image") {
         NONE => None,
         _ => Some(entries.require("image", view.messages().forms.choose_one)?),
@@ -92,27 +125,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
         iso = Some(installer);
     }
 
-    let mut hardware = VmOptions::default();
-    for field in VM_FIELDS {
-        entries.apply(view, field.item.as_str(), field.create.set, &mut hardware)?;
-    }
-    let options = VmOptions {
-        image,
-        iso,
-        linked: entries.is_on("linked"),
-        disks: vec![entries.disk(view)?],
-        nets: match entries.raw("network") {
-            "" => None,
-            NONE => Some(Vec::new()),
-            _ => Some(vec![entries.card(view)?]),
-        },
-        cloud_init: entries.cloud_init(view)?,
-        onboot: entries.is_on("onboot"),
-        start: entries.is_on("start"),
-        ..hardware
-    };
-    let dry_run = entries.step() == Step::Review;
-    Ok(CreateVm { node: entries.text("node"), name, options, dry_run })
+    Ok(Media { image, iso })
 }
 
 async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -143,7 +156,7 @@ async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError
         Ok(host) => html! {
             (render_storage_advice(view, host))
             (images.problems)
-            @if has_no_images && images.problems.0.is_empty() { (images.render_advice(view)) }
+            @if has_no_images && images.is_complete() { (images.render_advice(view)) }
             (render_network_advice(view, host))
             (render_draft(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
         },
@@ -153,7 +166,8 @@ async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError
                 (view.render_error(problem))
             }
             form.panel.form method="post" action=(PATH) {
-                div.body.fields.two { (render_node_field(widgets, node, "")) }
+                @let select = render_node_select(widgets, node);
+                div.body.fields.two { (node_field(widgets).custom(&select)) }
                 (entries.render_hidden(|name| !matches!(name, "node" | "password")))
             }
         },

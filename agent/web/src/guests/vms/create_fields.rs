@@ -11,21 +11,21 @@ use super::fields::{device_controls, format_rounded, item_label, vm_controls};
 use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
 use super::review::STEP;
-use super::widgets::{Group, Widgets};
+use super::widgets::{Field, Group, Widgets};
 
 /// The value of the options for no image and no network card. It is not a valid name of either.
 pub(super) const NONE: &str = ":none";
 
 /// Renders the choice of the node. When the choice changes, the script clicks the button beside it,
 /// which reloads the form for the new node.
-pub(super) fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, help: &str) -> Markup {
+pub(super) fn render_node_select(widgets: &Widgets<'_>, chosen: &NodeOutline) -> Markup {
     let view = widgets.view;
     // The chosen node is listed even if it is not eligible. The list is sorted by name.
     let mut nodes: Vec<_> = eligible_nodes(view).filter(|node| node.id != chosen.id).collect();
     let position = nodes.partition_point(|node| node.name < chosen.name);
     nodes.insert(position, chosen);
 
-    let control = html! {
+    html! {
         div.with-button {
             select #vm-node name="node" data-clicks="reload-node" aria-describedby="help-node"
                 autofocus[widgets.entries.raw(STEP) == "reload"]
@@ -36,8 +36,11 @@ pub(super) fn render_node_field(widgets: &Widgets<'_>, chosen: &NodeOutline, hel
             }
             button.btn #reload-node name=(STEP) value="reload" { (view.messages().vms.reload_node) }
         }
-    };
-    widgets.field("node", view.messages().guests.node).help(help).custom(&control)
+    }
+}
+
+pub(super) fn node_field<'f>(widgets: &'f Widgets<'_>) -> Field<'f> {
+    widgets.field("node", widgets.view.messages().guests.node)
 }
 
 pub(super) fn render_fields(
@@ -61,7 +64,7 @@ pub(super) fn render_fields(
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     html! {
         div.body.fields.two {
-            (render_node_field(widgets, node, &node_help))
+            (node_field(widgets).help(&node_help).custom(&render_node_select(widgets, node)))
             (widgets.field("name", labels.name).help(labels.name_help).input())
             div {
                 (widgets.field("image", view.messages().guests.image)
@@ -82,25 +85,26 @@ pub(super) fn render_fields(
     }
 }
 
+/// Renders the Advanced group. It starts open if one of its fields has an entry or the error.
 fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let mut of_vm = vm_controls();
-    let mut of_devices = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
-    of_vm.retain(|(_, control)| control.placement == Placement::Advanced);
-    of_devices.retain(|(_, control)| control.placement == Placement::Advanced);
+    let mut vm_advanced = vm_controls();
+    let mut device_advanced = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
+    vm_advanced.retain(|(_, control)| control.placement == Placement::Advanced);
+    device_advanced.retain(|(_, control)| control.placement == Placement::Advanced);
     let isos = Choices::blank(labels.no_cd).names(&images.isos);
     let fields = html! {
-        (widgets.new_controls(host, &of_vm))
+        (widgets.new_controls(host, &vm_advanced))
         (widgets.field("iso", labels.cdrom).select(&isos))
-        (widgets.new_controls(host, &of_devices))
+        (widgets.new_controls(host, &device_advanced))
         div.wide { (widgets.field("linked", labels.linked).help(labels.linked_help).checkbox()) }
         (widgets.advanced_cloud_init())
     };
 
     let mut names = vec!["iso", "linked"];
-    names.extend(of_vm.iter().chain(&of_devices).map(|(name, _)| *name));
+    names.extend(vm_advanced.iter().chain(&device_advanced).map(|(name, _)| *name));
     let is_open = widgets.is_any_used(&names) || widgets.is_any_used(&cloud_init::ADVANCED);
     let about = [
         item_label(view, &HardwareItem::Cpu),

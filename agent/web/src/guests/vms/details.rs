@@ -41,6 +41,7 @@ fn field_row(view: &View, vm: &VmDetails, item: &HardwareItem) -> Row {
         parts.push(match &field.item {
             HardwareItem::Cores => (view.messages().vms.core_count)(vm.cores),
             HardwareItem::Cpu => value,
+            // The row is labelled after its main field, so only the other fields need a label.
             main if main == item => value_label(view, &field.control, &value).to_owned(),
             _ => labelled_value(view, &field.control, &value),
         });

@@ -1,4 +1,7 @@
-//! The forms that change a VM.
+//! Shows and submits the forms that change a VM, at `hardware/{edit}` below the VM's page.
+//!
+//! [`EditKind`] says which form the URL asks for. A submission starts a job on the VM's node. If it
+//! is rejected, the form is shown again with the user's entries and the error.
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -8,7 +11,7 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
 
 use super::edit_fields::render_fields;
-use super::edit_kind::EditKind;
+use super::edit_kind::{EditKind, FormLabels};
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::offers::ImageOffers;
@@ -76,9 +79,11 @@ async fn render_form(
     };
 
     let labels = &view.messages().vms;
-    let (title, button) = kind.labels(view, vm);
+    let FormLabels { title, button } = kind.labels(view, vm);
     let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
+    // These options are not hardware, so their forms omit the note on pending changes.
     let is_option = matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
+    // The checkbox appears once the node has asked for force, and stays while it is ticked.
     let offers_force = entries.is_on("force")
         || error.is_some_and(|rejection| rejection.error.code == ErrorCode::NeedsForce);
 

@@ -6,7 +6,9 @@ use peerage_api::vms::{NicDetails, VmDetails, VmHost};
 
 use super::choices::Choices;
 use super::details::{VmStage, render_card, render_disk, render_removed_disk};
-use super::edit_kind::{EditKind, boot_devices, boot_field, removal_state};
+use super::edit_kind::{
+    EditKind, FINGERPRINT_FIELD, boot_devices, boot_field, removal_fingerprint,
+};
 use super::fields::{is_prefilled, value_label};
 use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
 use super::target::VmView;
@@ -55,7 +57,7 @@ pub(super) fn render_fields(
         EditKind::RemoveDisk(disk) => html! {
             p { b { (labels.delete_disk_means) } @if vm.running { " " (labels.detach_disk_means) } }
             div.break { (render_removed_disk(view, disk)) }
-            input type="hidden" name="seen" value=(removal_state(vm, disk));
+            input type="hidden" name=(FINGERPRINT_FIELD) value=(removal_fingerprint(vm, disk));
         },
         EditKind::AddCard => {
             html! {
@@ -79,7 +81,7 @@ fn render_cdrom_field(widgets: &Widgets<'_>, vm: &VmDetails, images: &ImageOffer
     let choices = Choices::blank(labels.no_cd).names(&isos);
     html! {
         (images.problems)
-        @if images.isos.is_empty() && images.problems.0.is_empty() {
+        @if images.isos.is_empty() && images.is_complete() {
             (images.render_advice(widgets.view))
         }
         (widgets.field("iso", labels.cdrom).select(&choices))

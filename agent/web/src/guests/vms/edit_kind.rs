@@ -10,9 +10,13 @@ use super::entries::{Entries, EntryError};
 use super::fields::{is_prefilled, row_label};
 use crate::view::View;
 
+/// The hidden field that carries the [`removal_fingerprint`].
+pub(super) const FINGERPRINT_FIELD: &str = "seen";
+
+/// One of the forms, with the disk or network card that it is about.
 #[derive(Clone, Copy)]
 pub(super) enum EditKind<'e> {
-    /// The hardware fields of this row.
+    /// The fields that share one row of the Hardware page. A row is named after its main field.
     Fields(&'static HardwareItem),
     Cdrom,
     Boot,
@@ -28,6 +32,12 @@ pub(super) enum EditKind<'e> {
     RemoveCard(&'e NicDetails),
 }
 
+/// The heading of a form, and the label of its submit button.
+pub(super) struct FormLabels {
+    pub(super) title: String,
+    pub(super) button: &'static str,
+}
+
 /// Returns the devices that a VM can boot from.
 pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
     let disks = vm.disks.iter().filter(|disk| !disk.detached).map(|disk| disk.name.as_str());
@@ -41,9 +51,8 @@ pub(super) fn boot_field(place: usize) -> String {
 }
 
 /// Returns a fingerprint of the state that decides the effect of removing a disk. The form sends it
-/// back as `seen`, so that a stale or repeated submission cannot delete a disk that it was meant to
-/// detach.
-pub(super) fn removal_state(vm: &VmDetails, disk: &DiskDetails) -> String {
+/// back, so that a stale or repeated submission cannot delete a disk that it was meant to detach.
+pub(super) fn removal_fingerprint(vm: &VmDetails, disk: &DiskDetails) -> String {
     format!("{}:{}:{}:{}", vm.running, disk.detached, disk.size.0, disk.path)
 }
 
@@ -73,29 +82,34 @@ impl<'e> EditKind<'e> {
         })
     }
 
-    /// Returns the heading of the form, and the label of its button.
-    pub(super) fn labels(self, view: &View, vm: &VmDetails) -> (String, &'static str) {
+    pub(super) fn labels(self, view: &View, vm: &VmDetails) -> FormLabels {
         let messages = view.messages();
         let labels = &messages.vms;
-        let forms = &messages.forms;
-        let of_device = |action, name| (format!("{action} {name}"), action);
-        let (title, button) = match self {
-            Self::Fields(row) => (row_label(view, row), forms.save),
-            Self::Cdrom => (labels.cdrom, forms.save),
-            Self::Boot => (labels.boot, forms.save),
-            Self::Onboot => (labels.onboot, forms.save),
-            Self::Protection => (labels.protection, forms.save),
-            Self::Template if vm.template => (labels.to_vm, labels.to_vm),
-            Self::Template => (labels.to_template, labels.to_template),
-            Self::AddDisk => (labels.add_disk, forms.add),
-            Self::AddCard => (labels.add_card, forms.add),
-            Self::GrowDisk(disk) => return of_device(labels.grow, &disk.name),
-            Self::AttachDisk(disk) => return of_device(labels.attach, &disk.name),
-            Self::RemoveDisk(disk) => return of_device(messages.lists.remove, &disk.name),
-            Self::RemoveCard(card) => return of_device(messages.lists.remove, &card.name),
-            Self::SetCard(card) => return (format!("{} ({})", labels.card, card.name), forms.save),
+        let save =
+            |title: &str| FormLabels { title: title.to_owned(), button: messages.forms.save };
+        let add = |title: &str| FormLabels { title: title.to_owned(), button: messages.forms.add };
+        let on_device = |action: &'static str, name: &str| FormLabels {
+            title: format!("{action} {name}"),
+            button: action,
         };
-        (title.to_owned(), button)
+        match self {
+            Self::Fields(row) => save(row_label(view, row)),
+            Self::Cdrom => save(labels.cdrom),
+            Self::Boot => save(labels.boot),
+            Self::Onboot => save(labels.onboot),
+            Self::Protection => save(labels.protection),
+            Self::Template => {
+                let action = if vm.template { labels.to_vm } else { labels.to_template };
+                FormLabels { title: action.to_owned(), button: action }
+            }
+            Self::AddDisk => add(labels.add_disk),
+            Self::AddCard => add(labels.add_card),
+            Self::GrowDisk(disk) => on_device(labels.grow, &disk.name),
+            Self::AttachDisk(disk) => on_device(labels.attach, &disk.name),
+            Self::RemoveDisk(disk) => on_device(messages.lists.remove, &disk.name),
+            Self::RemoveCard(card) => on_device(messages.lists.remove, &card.name),
+            Self::SetCard(card) => save(&format!("{} ({})", labels.card, card.name)),
+        }
     }
 
     /// Returns what the form starts with.
@@ -112,6 +126,7 @@ impl<'e> EditKind<'e> {
         }
         if let Self::SetCard(card) = self {
             entries.set("network", &card.network);
+            // A field that a blank entry would clear must start with its current value.
             for field in NIC_FIELDS {
                 if matches!(field.control.blank, Blank::Unset(_)) {
                     entries.set(field.name, (field.get)(card).unwrap_or_default());
@@ -132,6 +147,7 @@ impl<'e> EditKind<'e> {
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
             Self::Fields(row) => change_fields(view, row, entries, &mut changes)?,
+            // The chosen ISO is the current one, so there is nothing to change.
             Self::Cdrom if entries.text("iso") == vm.iso => {}
             Self::Cdrom => {
                 changes.iso = entries.parse("iso")?;
@@ -151,8 +167,10 @@ impl<'e> EditKind<'e> {
                 changes.grow_disks.push(parse_growth(disk, &text)?);
             }
             Self::AttachDisk(disk) => changes.attach_disks.push(disk.name.clone()),
-            Self::RemoveDisk(disk) if entries.raw("seen") != removal_state(vm, disk) => {
-                return Err(EntryError::at("seen", labels.changed_meanwhile));
+            Self::RemoveDisk(disk)
+                if entries.raw(FINGERPRINT_FIELD) != removal_fingerprint(vm, disk) =>
+            {
+                return Err(EntryError::at(FINGERPRINT_FIELD, labels.changed_meanwhile));
             }
             Self::RemoveDisk(disk) => changes.remove_disks.push(disk.name.clone()),
             Self::AddCard => changes.add_nets.push(entries.card(view)?),

@@ -85,7 +85,8 @@ impl Entries {
         self.raw(name) == "true"
     }
 
-    /// Returns the action that the field `do` names. The empty name is that of a form without it.
+    /// Returns the action that the field `do` names. `actions` pairs each value of that field with
+    /// its action. A form without the field selects the action whose value is empty.
     pub(super) fn action<A: Copy>(&self, actions: &[(&str, A)]) -> Result<A, EntryError> {
         match actions.iter().find(|(name, _)| *name == self.raw("do")) {
             Some(&(_, action)) => Ok(action),

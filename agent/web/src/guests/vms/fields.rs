@@ -1,4 +1,8 @@
-//! Renders and parses the controls that the tables of hardware fields describe.
+//! Renders and parses the hardware fields of the forms for VMs.
+//!
+//! The tables in [`peerage_api::vms::fields`] give each field of a VM, disk or network card a
+//! [`Control`]: its label, its kind of input, and what leaving it blank means. This module turns a
+//! control into HTML, and the submitted text into a part of an API request.
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{
@@ -22,7 +26,7 @@ pub(super) fn device_controls<O, D>(fields: &'static [DeviceField<O, D>]) -> Vec
     fields.iter().map(|field| (field.name, &field.control)).collect()
 }
 
-/// Returns the label of an item. A device goes by its name.
+/// Returns the translated label of a part of a VM. The label of a disk or card is its name.
 pub(super) fn item_label<'i>(view: &View, item: &'i HardwareItem) -> &'i str {
     if let Some(field) = VM_FIELDS.iter().find(|field| field.item == *item) {
         return view.language.pick(field.control.label);

@@ -17,6 +17,7 @@ use crate::state::guest_url;
 use crate::view::View;
 
 pub(super) async fn show_hardware(mut page: VmView) -> Response {
+    // After a change, show the warnings of its job too, without repeating those of the VM.
     let mut recent = warnings_of_change(&page.view).await.unwrap_or_default();
     recent.retain(|warning| !page.vm.warnings.contains(warning));
     page.vm.warnings.extend(recent);
@@ -116,9 +117,9 @@ fn is_pending(changes: &[PendingChange], row: &HardwareItem) -> bool {
 
 fn render_row_buttons(page: &VmView, item: &HardwareItem, label: &str) -> Markup {
     html! {
-        @for (edit, action) in row_actions(page, item) {
+        @for RowButton { form_path, action } in row_buttons(page, item) {
             " "
-            a.btn.s-btn href={ (page.hardware_url()) "/" (edit) }
+            a.btn.s-btn href={ (page.hardware_url()) "/" (form_path) }
                 aria-label={ (action) " " (label) }
             {
                 (action)
@@ -127,11 +128,16 @@ fn render_row_buttons(page: &VmView, item: &HardwareItem, label: &str) -> Markup
     }
 }
 
-/// Returns the address below the Hardware page, and the label, of each button of a row.
-fn row_actions(
-    VmView { view, vm, .. }: &VmView,
-    item: &HardwareItem,
-) -> Vec<(String, &'static str)> {
+/// A link from a row to a form that changes it.
+struct RowButton {
+    /// The address of the form, relative to the Hardware page.
+    form_path: String,
+    /// The text of the button.
+    action: &'static str,
+}
+
+fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
+    let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
     let lists = &view.messages().lists;
     let has_form = match item {
@@ -143,21 +149,25 @@ fn row_actions(
     };
     let name = item.as_str();
     if has_form {
-        return vec![(name.to_owned(), lists.edit)];
+        return vec![RowButton { form_path: name.to_owned(), action: lists.edit }];
     }
 
-    let is_card = vm.nets.iter().any(|card| card.name == name);
-    let actions = match vm.disks.iter().find(|disk| disk.name == name) {
-        Some(_) if vm.template => return Vec::new(),
-        Some(disk) if disk.detached => {
-            [("attach-disk", labels.attach), ("remove-disk", lists.remove)]
-        }
-        Some(_) => [("grow-disk", labels.grow), ("remove-disk", lists.remove)],
-        None if is_card => [("set-net", lists.edit), ("remove-net", lists.remove)],
-        None => return Vec::new(),
-    };
+    // Of the other rows, only disks and network cards have forms.
     let device = url_encoded(name, false);
-    actions.map(|(edit, label)| (format!("{edit}?device={device}"), label)).into()
+    let button = |edit: &str, action: &'static str| RowButton {
+        form_path: format!("{edit}?device={device}"),
+        action,
+    };
+    let is_card = vm.nets.iter().any(|card| card.name == name);
+    match vm.disks.iter().find(|disk| disk.name == name) {
+        Some(_) if vm.template => Vec::new(),
+        Some(disk) if disk.detached => {
+            vec![button("attach-disk", labels.attach), button("remove-disk", lists.remove)]
+        }
+        Some(_) => vec![button("grow-disk", labels.grow), button("remove-disk", lists.remove)],
+        None if is_card => vec![button("set-net", lists.edit), button("remove-net", lists.remove)],
+        None => Vec::new(),
+    }
 }
 
 fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {

@@ -1,10 +1,14 @@
 //! The page that shows the progress of a job on a VM, with links to what the job has changed.
+//!
+//! A job is a long operation on a node. The API reports it as a task, whose `record` has the
+//! action, the user and the output so far.
 
 use std::time::Duration;
 
 use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use peerage_api::ApiError;
 use peerage_api::guests::Engine;
 use peerage_api::jobs::{FollowTask, TaskDetails};
 use peerage_api::migration::MigrationResult;
@@ -35,26 +39,29 @@ struct Link {
     url: String,
 }
 
-/// Redirects to the page of a job, unless it fails at once.
+/// Waits up to [`FORM_WAIT`] for a job to end, and then redirects to its page. If the job fails
+/// within that time, this returns its error instead, for the form to show.
 pub(crate) async fn follow_job(view: &View, id: &str) -> ApiResult<Response> {
-    if let Ok(Some(Err(error))) = timeout(FORM_WAIT, wait_for_outcome(view, id)).await {
+    if let Ok(Some(error)) = timeout(FORM_WAIT, wait_for_failure(view, id)).await {
         return Err(error);
     }
     Ok(Redirect::to(&PATH.replace("{id}", &url_encoded(id, false))).into_response())
 }
 
-/// Waits until a job ends. Returns `None` if the job cannot be followed.
-async fn wait_for_outcome(view: &View, id: &str) -> Option<ApiResult<IgnoredAny>> {
+/// Waits until a job ends, and returns its error. Returns `None` if the job succeeds or cannot be
+/// followed.
+async fn wait_for_failure(view: &View, id: &str) -> Option<ApiError> {
     loop {
         let details = view.call(FollowTask::until_end(id)).await.ok()?;
         if let Some(outcome) = details.outcome::<IgnoredAny>() {
-            return Some(outcome);
+            return outcome.err();
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns the warnings of the change that has led to the Hardware page.
+/// Returns the warnings of the job that the URL's parameter `task` names. [`show_job`] sets that
+/// parameter when it redirects to the Hardware page after a change.
 pub(super) async fn warnings_of_change(view: &View) -> Option<Vec<String>> {
     let id = view.query_value("task")?;
     let details = view.call(FollowTask::after(&id, 0)).await.ok()?;

@@ -36,6 +36,24 @@ pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
     tree.retain(|branch| branch.engines.iter().any(|status| status.engine == Engine::Libvirt));
     nodes.retain(|node| tree.iter().any(|branch| branch.id == node.id));
     nodes.truncate(CANDIDATES_MAX);
+    let candidates = query_hosts(view, nodes).await;
+
+    // Having a storage counts most, then having a network, then the free memory.
+    let rank =
+        |host: &VmHost| (!host.storages.is_empty(), !host.networks.is_empty(), host.free_memory);
+    let best = candidates.into_iter().max_by_key(|(_, host)| rank(host));
+    match best {
+        Some((node, _)) => Some(node),
+        None => fallback,
+    }
+}
+
+/// Asks the nodes concurrently what they offer to VMs. Leaves out a node that fails or times out,
+/// so that it does not hold up the form.
+async fn query_hosts<'n>(
+    view: &View,
+    nodes: Vec<&'n NodeOutline>,
+) -> Vec<(&'n NodeOutline, VmHost)> {
     let ask = |node: &&NodeOutline| {
         timeout(ANSWER_TIMEOUT, view.call(GetVmHost { node: node.id.clone() }))
     };
@@ -47,12 +65,5 @@ pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
             candidates.push((node, host));
         }
     }
-    // Having a storage counts most, then having a network, then the free memory.
-    let rank =
-        |host: &VmHost| (!host.storages.is_empty(), !host.networks.is_empty(), host.free_memory);
-    let best = candidates.into_iter().max_by_key(|(_, host)| rank(host));
-    match best {
-        Some((node, _)) => Some(node),
-        None => fallback,
-    }
+    candidates
 }

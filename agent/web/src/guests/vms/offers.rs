@@ -26,7 +26,7 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ImageOffers {
     pub(super) disks: Vec<String>,
     pub(super) isos: Vec<String>,
-    /// The storages that could not be listed.
+    /// A warning for each storage that could not be listed.
     pub(super) problems: Markup,
     /// Where to add an image.
     pub(super) storage_links: Markup,
@@ -49,13 +49,17 @@ impl ImageOffers {
 
         let mut offers = Self::default();
         for (id, answer) in ids.iter().zip(answers) {
-            let Ok(Ok(list)) = answer else {
-                let why = html! {
-                    ((labels.not_listed)(id))
-                    @if let Ok(Err(error)) = &answer { " " (view.render_message(&error.message)) }
-                };
-                offers.problems = html! { (offers.problems) (render_warning(&why)) };
-                continue;
+            let list = match answer {
+                Ok(Ok(list)) => list,
+                Ok(Err(error)) => {
+                    let why = view.render_message(&error.message);
+                    offers.add_problem(&html! { ((labels.not_listed)(id)) " " (why) });
+                    continue;
+                }
+                Err(_timed_out) => {
+                    offers.add_problem(&html! { ((labels.not_listed)(id)) });
+                    continue;
+                }
             };
             for image in list.images.iter().filter(|image| image.problem.is_none()) {
                 let names = if image.name.is_iso() { &mut offers.isos } else { &mut offers.disks };
@@ -63,20 +67,34 @@ impl ImageOffers {
             }
         }
 
-        offers.storage_links = html! {
-            @for id in &ids {
-                " "
-                a href={
-                    "/storage/" (url_encoded(id, false)) "/content?node=" (url_encoded(node, false))
-                } { (id) }
-            }
-            @if ids.is_empty() { (render_link(view, Page::Storage)) }
-        };
+        offers.storage_links = render_storage_links(view, node, &ids);
         offers
     }
 
+    fn add_problem(&mut self, text: &Markup) {
+        self.problems = html! { (self.problems) (render_warning(text)) };
+    }
+
+    /// Returns whether every storage could be listed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.problems.0.is_empty()
+    }
+
+    /// Renders the warning that there are no images, with links to where one can be added.
     pub(super) fn render_advice(&self, view: &View) -> Markup {
         render_warning(&html! { (view.messages().vms.no_images) (self.storage_links) })
+    }
+}
+
+/// Renders a link to the content of each storage, or to the Storage page if there is none.
+fn render_storage_links(view: &View, node: &str, ids: &[String]) -> Markup {
+    let node = url_encoded(node, false);
+    html! {
+        @for id in ids {
+            " "
+            a href={ "/storage/" (url_encoded(id, false)) "/content?node=" (node) } { (id) }
+        }
+        @if ids.is_empty() { (render_link(view, Page::Storage)) }
     }
 }
 

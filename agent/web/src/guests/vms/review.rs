@@ -23,8 +23,10 @@ pub(super) enum Step {
 impl Entries {
     pub(super) fn step(&self) -> Step {
         match self.raw(STEP) {
+            // The form's main button has no name, so it sends no value.
             "" => Step::Review,
             "create" => Step::Create,
+            // The Back button of the review, or the button that reloads the form for another node.
             _ => Step::Edit,
         }
     }

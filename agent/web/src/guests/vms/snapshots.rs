@@ -95,9 +95,10 @@ async fn render_page(
     };
 
     let denied = view.render_denied_notice(Privilege::GuestSnapshot.on(guest.resource()));
+    let may_change = denied.is_none();
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (render_tree(view, &guest, &list, denied.is_none()))
+            (render_tree(view, &guest, &list, may_change))
             @if let Some(why) = &denied {
                 (why)
             } @else if let Some(why) = &list.unavailable {
