@@ -535,10 +535,6 @@ impl Participant for Side<'_> {
         }
         self.journal = next;
         self.is_stored = phase.is_some();
-        match phase {
-            Some(phase) => info!(vm = %self.vm(), ?phase, "handover advanced"),
-            None => info!(vm = %self.vm(), "handover ended"),
-        }
 
         // The other side may learn of the phase only now that it is durable.
         self.send_to_peer(&Message::Report(phase));
@@ -548,6 +544,12 @@ impl Participant for Side<'_> {
             VmEvent::Settled(self.journal.state.id.clone())
         };
         channel.send(&event);
+
+        // Logging can block, and the guest may be paused until the other side has the report.
+        match phase {
+            Some(phase) => info!(vm = %self.vm(), ?phase, "handover advanced"),
+            None => info!(vm = %self.vm(), "handover ended"),
+        }
         Ok(())
     }
 
