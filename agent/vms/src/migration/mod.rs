@@ -1,8 +1,8 @@
 //! Migrates a VM. A worker on each host drives its own libvirt, and the agents carry their messages
 //! and their data connections.
 //!
-//! `source` and `target` transfer the VM. `side` carries out the handover, in those workers and in
-//! the later workers that finish an interrupted migration.
+//! `source` and `target` check and transfer the VM. `handover` then passes its ownership on, in
+//! those workers or, through `settlement`, in later workers that finish an interrupted migration.
 //!
 //! # States
 //!
@@ -56,14 +56,18 @@
 //! If the host has crashed, the VM's memory is lost too. A target that activates a VM that was
 //! running then starts it from its disks. A source that aborts does so if the VM starts at boot.
 
+mod deletion;
+mod handover;
 mod link;
 mod monitor;
+mod qemu_control;
+mod settlement;
 mod side;
 mod source;
 mod target;
 mod target_host;
 
-pub(crate) use self::side::settle;
+pub(crate) use self::settlement::settle;
 pub(crate) use self::source::send;
 pub(crate) use self::target::receive;
 pub(crate) use crate::migration_journal::list;

@@ -18,9 +18,10 @@ use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 use tracing::warn;
 
+use super::handover::REPORT_TIMEOUT;
 use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
-use super::side::{REPORT_TIMEOUT, Side};
+use super::side::Side;
 use crate::error::AtPath as _;
 use crate::host::Host;
 use crate::libvirt::qemu_pid;

@@ -1,0 +1,162 @@
+//! The actions of a migration's handover that stop the VM or let it run, through libvirt.
+//!
+//! After a commit, the source calls `stop`, and the target `resume` and then `activate`. After an
+//! abort, the source calls `restore`. Each action can be repeated after a crash.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use peerage_engines::RunState;
+use peerage_vm::{Result, fail};
+use tracing::warn;
+
+use super::link::Message;
+use super::side::Side;
+use crate::migration_journal::boot_id;
+use crate::storage::volumes;
+use crate::transaction::define;
+
+/// How long libvirt may take to end a migration job, and how often that is checked.
+const JOB_END_TIMEOUT: Duration = Duration::from_secs(60);
+const JOB_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Side<'_> {
+    /// Refuses to give up a copy that is running. Someone may have resumed it with virsh, and it
+    /// then has data that the other copy lacks.
+    pub(super) fn check_not_running(&self) -> Result<()> {
+        if self.run_state()? == RunState::Running {
+            fail!(
+                Refused,
+                "this node's copy of {} is running, so it is not deleted: save its data, and kill \
+                 it",
+                self.journal.state.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Ends libvirt's migration job on the source, and waits until it is gone.
+    fn end_job(&mut self) -> Result<()> {
+        let hypervisor = &self.worker.hypervisor;
+        let id = &self.journal.state.vm;
+        // libvirt ends a job between its phases when their connection closes.
+        self.performed = None;
+        hypervisor.disconnect();
+
+        let deadline = Instant::now() + JOB_END_TIMEOUT;
+        let mut last_error = None;
+        while self.run_state()? != RunState::Off && hypervisor.job_statistics(id) != Ok(None) {
+            if Instant::now() >= deadline {
+                fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
+            }
+            // A failed abort is repeated until the deadline.
+            if let Err(error) = hypervisor.abort_job(id)
+                && last_error.as_ref() != Some(&error)
+            {
+                warn!(vm = %id, %error, "cannot abort the migration job");
+                last_error = Some(error);
+            }
+            thread::sleep(JOB_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Lets the source's VM run again after an abort, as it did before the migration.
+    pub(super) fn restore(&mut self) -> Result<()> {
+        self.end_job()?;
+
+        let hypervisor = &self.worker.hypervisor;
+        let id = self.vm();
+        match self.run_state()? {
+            RunState::PausedByMigration if self.journal.was_running => {
+                hypervisor.migration().resume(id)?;
+                // The target's QEMU has announced the MAC addresses when it had loaded the memory.
+                // If this announcement fails, the switches relearn them when the guest next sends.
+                if let Err(error) = hypervisor.migration().announce(id) {
+                    warn!(vm = %id, %error, "cannot announce the MAC addresses");
+                }
+            }
+            // The source has ended its QEMU when it released the VM.
+            RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
+            // The host has rebooted, and the hook has refused to start the VM at boot.
+            RunState::Off if self.journal.boot != boot_id() => {
+                let starts_at_boot = hypervisor.state(id)?.is_some_and(|domain| domain.autostart);
+                if starts_at_boot {
+                    self.start()?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Starts a VM that has lost its memory. A failed start is only a warning. A disk that cannot
+    /// be opened is an error, so that the action is retried once its storage is back.
+    fn start(&self) -> Result<()> {
+        if let Some(spec) = self.read_spec()? {
+            for disk in spec.attached_disks() {
+                volumes::open(self.worker, &disk.chain)?;
+            }
+        }
+
+        let name = &self.journal.state.name;
+        let channel = &self.worker.channel;
+        match self.worker.hypervisor.start(self.vm()) {
+            Ok(()) => {
+                channel.warn(format_args!(
+                    "{name} has lost its memory, and was started from its disks"
+                ));
+            }
+            Err(why) => {
+                warn!(vm = %self.vm(), error = %why, "cannot start the VM");
+                channel.warn(format_args!("{name} has lost its memory, and did not start: {why}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends this side's QEMU. Fails if its guest is running.
+    pub(super) fn stop(&mut self) -> Result<()> {
+        let hypervisor = &self.worker.hypervisor;
+        if let Some(parameters) = self.performed.take() {
+            // If Confirm fails to end QEMU, it is destroyed below.
+            if let Err(error) = hypervisor.migration().confirm_migration(&parameters) {
+                warn!(vm = %self.vm(), %error, "cannot confirm the migration");
+            }
+        }
+        if self.run_state()? != RunState::Off {
+            self.check_not_running()?;
+            hypervisor.destroy(self.vm())?;
+        }
+        Ok(())
+    }
+
+    /// Lets the target's paused QEMU run. If that fails, `activate` tries again.
+    pub(super) fn resume(&self) {
+        if !self.journal.was_running {
+            return;
+        }
+        match self.worker.hypervisor.migration().resume(self.vm()) {
+            Ok(()) => self.send_to_peer(&Message::Resumed(Instant::now())),
+            Err(error) => warn!(vm = %self.vm(), %error, "cannot resume the VM"),
+        }
+    }
+
+    /// Records the target as the owner, and lets the VM run if it ran before the migration.
+    pub(super) fn activate(&self) -> Result<()> {
+        if let Some(spec) = self.record_ownership()? {
+            define(self.worker, &spec)?;
+        }
+        match self.run_state()? {
+            RunState::PausedByMigration | RunState::PausedByUser if self.journal.was_running => {
+                self.worker.hypervisor.migration().resume(self.vm())
+            }
+            RunState::Off if self.journal.was_running => self.start(),
+            _ => Ok(()),
+        }
+    }
+
+    fn run_state(&self) -> Result<RunState> {
+        self.worker.hypervisor.run_state(self.vm())
+    }
+}
