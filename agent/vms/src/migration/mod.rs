@@ -64,8 +64,11 @@ mod qemu_control;
 mod settlement;
 mod side;
 mod source;
+mod source_checks;
+mod source_transfer;
 mod target;
 mod target_host;
+mod target_transfer;
 
 pub(crate) use self::settlement::settle;
 pub(crate) use self::source::send;

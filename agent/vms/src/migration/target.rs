@@ -6,33 +6,23 @@ use std::sync::mpsc::Receiver;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use peerage_engines::{MigrationParameters, RunState};
 use peerage_guest::vm::{
-    CheckKind, DataChannel, HandoverInput, MigrationChecks, MigrationPhase, MigrationState,
-    VmError, VmErrorKind, VmEvent,
+    CheckKind, HandoverInput, MigrationChecks, MigrationPhase, MigrationState, VmErrorKind, VmEvent,
 };
-use peerage_vm::capabilities::QemuUser;
-use peerage_vm::migration::{
-    Arrival, ArrivalHost as _, Offer, advance, plan_arrival, sanitize_cookie,
-};
-use peerage_vm::plan::Fill;
-use peerage_vm::spec::{Disk, VmSpec};
+use peerage_vm::migration::{ArrivalHost as _, advance, plan_arrival};
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
 use super::link::{Link, Message};
 use super::side::Side;
-use super::source::idle_disks;
 use super::target_host::TargetHost;
-use crate::image_tool::{CacheMode, Layer};
+use super::target_transfer::{Transfer, write_record};
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::operations::create::{NAMES_TIMEOUT, check_room};
 use crate::sockets::Sockets;
-use crate::state::{LOCK_TIMEOUT, LockMode, Record};
-use crate::state_files::{self, StateFiles};
-use crate::storage::qemu_img::QemuImg;
-use crate::storage::volumes;
-use crate::transaction::define;
+use crate::state::{LOCK_TIMEOUT, LockMode};
+use crate::state_files;
 use crate::worker::Worker;
 
 /// Takes the target's part in a migration from the node `peer`.
@@ -152,11 +142,6 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     storages.filter(|storage| host.sees_probe(storage)).map(str::to_owned).collect()
 }
 
-fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
-    let record = Record { qemu_user, spec: Some(spec.clone()), other: None };
-    worker.state.write(&spec.id, &record)
-}
-
 /// Checks that this host has nothing of the VM, and no other VM with its name.
 fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let domains = worker.hypervisor.list()?;
@@ -185,141 +170,4 @@ fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
         );
     }
     check_room(worker, name, &domains)
-}
-
-/// The target's work in the phase `Receiving`.
-struct Transfer<'a> {
-    worker: &'a Worker,
-    link: &'a Link,
-    offer: &'a Offer,
-    arrival: Arrival,
-    sockets: &'a Sockets,
-    qemu_user: QemuUser,
-    /// The arguments for libvirt's Finish, while its QEMU waits for that.
-    prepared: Option<MigrationParameters>,
-}
-
-impl Transfer<'_> {
-    /// Receives the VM, and returns once all of it is on this host's disks.
-    fn run(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
-        // The marks come first, because a disk file without its mark would not be cleaned up.
-        side.write_marks(&self.arrival.spec)?;
-        self.create_vm(initial_files)?;
-        self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
-
-        let Arrival { spec, running, copied, .. } = &self.arrival;
-        self.sockets.create_dir()?;
-        for disk in idle_disks(spec, running.as_ref(), copied) {
-            self.receive_disk(disk)?;
-        }
-
-        let mut mirrored_layers: Vec<Layer> = Vec::new();
-        if let Some(running) = running {
-            self.prepared = Some(self.prepare_qemu(running)?);
-            for disk in running.attached_disks().filter(|disk| copied.contains(&disk.index)) {
-                mirrored_layers.extend(volumes::open(self.worker, &disk.chain)?);
-            }
-        }
-
-        // A live migration must end with a cookie, and any other without one.
-        let (cookie, changed_files) = match self.link.receive()? {
-            Message::Complete { cookie, files } if cookie.is_some() == running.is_some() => {
-                (cookie, files)
-            }
-            message => return Err(stopped_by(message)),
-        };
-        if let Some(parameters) = self.prepared.take()
-            && let Some(cookie) = cookie
-        {
-            let cookie = sanitize_cookie(&cookie, spec, &self.offer.id)?;
-            self.worker.hypervisor.migration().finish_migration(&parameters, Some(&cookie))?;
-        }
-
-        // The source's QEMU has flushed each mirror before it closed it.
-        for layer in &mirrored_layers {
-            layer.sync()?;
-        }
-        changed_files.write(self.worker, spec)
-    }
-
-    /// Receives an idle disk through qemu-nbd, and syncs it.
-    fn receive_disk(&self, disk: &Disk) -> Result<()> {
-        self.link.send(&Message::Listening);
-        let layers = volumes::open(self.worker, &disk.chain)?;
-        let socket = self.sockets.path(DataChannel::Copy);
-        let server = QemuImg::new(&self.worker.channel, &disk.path())?;
-        server.receive(&layers, &socket, &disk.name(), CacheMode::of(disk))?;
-        layers[0].sync()
-    }
-
-    /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the
-    /// arguments for the Finish phase.
-    fn prepare_qemu(&self, running: &VmSpec) -> Result<MigrationParameters> {
-        let worker = self.worker;
-        let Arrival { spec, copied, .. } = &self.arrival;
-        let begin_cookie = sanitize_cookie(&self.expect_cookie()?, spec, &self.offer.id)?;
-        let parameters =
-            self.sockets.parameters(&worker.state, running, |index| copied.contains(&index));
-        self.sockets.give_to_qemu(self.qemu_user)?;
-
-        let prepare_cookie =
-            worker.hypervisor.migration().prepare_migration(&parameters, &begin_cookie)?;
-        self.link.send(&Message::Cookie(prepare_cookie));
-        Ok(parameters)
-    }
-
-    fn expect_cookie(&self) -> Result<String> {
-        match self.link.receive()? {
-            Message::Cookie(cookie) => Ok(cookie),
-            message => Err(stopped_by(message)),
-        }
-    }
-
-    /// Creates the volumes and the files, and defines the domain. libvirt would delete the TPM's
-    /// state if the QEMU of a transient domain ended.
-    fn create_vm(&mut self, files: &StateFiles) -> Result<()> {
-        let worker = self.worker;
-        let Arrival { spec, running, copied, .. } = &mut self.arrival;
-        worker.hypervisor.disconnect();
-        for disk in spec.disks.iter_mut().filter(|disk| copied.contains(&disk.index)) {
-            volumes::create(worker, disk, &Fill::Empty, self.qemu_user)?;
-        }
-
-        // Creating a volume has shown whether its storage allows direct I/O.
-        if let Some(running) = running {
-            for (running_disk, disk) in running.disks.iter_mut().zip(&spec.disks) {
-                running_disk.is_direct = disk.is_direct;
-            }
-        }
-
-        write_record(worker, spec, self.qemu_user)?;
-        files.write(worker, spec)?;
-        define(worker, &VmSpec { onboot: false, ..spec.clone() })
-    }
-
-    /// Ends a QEMU that waits for the migration. If QEMU has exited by itself, its error goes into
-    /// the output, since the source sees only a broken connection.
-    fn end_qemu(&mut self) {
-        let Some(parameters) = self.prepared.take() else { return };
-        let hypervisor = &self.worker.hypervisor;
-        let run_state = hypervisor.run_state(&parameters.id);
-        let has_exited = run_state == Ok(RunState::Off);
-
-        let finished = hypervisor.migration().finish_migration(&parameters, None);
-        if let Err(error) = &finished {
-            warn!(vm = %parameters.id, %error, "the incoming migration ended with an error");
-        }
-        if has_exited && let Err(why) = finished {
-            self.worker.channel.report(format_args!("the target's QEMU has exited: {why}"));
-        }
-    }
-}
-
-/// Returns the error for a message that ends the transfer. A report means that the source has
-/// aborted and knows why, so it becomes a cancellation, which is not sent back.
-fn stopped_by(message: Message) -> VmError {
-    match message {
-        Message::Report(_) => VmErrorKind::Cancelled.error(message.into_error()),
-        _ => message.into_error(),
-    }
 }

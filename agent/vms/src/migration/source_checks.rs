@@ -1,0 +1,105 @@
+//! The checks that the source makes before a migration, and in a dry run. They change nothing.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use peerage_engines::RunState;
+use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind};
+use peerage_vm::spec::{VmSpec, Volume};
+use peerage_vm::{Result, fail};
+
+use crate::libvirt::qemu_pid;
+use crate::storage::{dependents, spec_copies};
+use crate::vm::{ExternalEdits, Vm};
+use crate::worker::Worker;
+
+/// Returns the checks whose results do not depend on the target.
+pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
+    let name = &vm.spec.name;
+    let state_check = match check_state(worker, vm) {
+        Ok(check) => check,
+        Err(why) => CheckKind::State.failed_with(&why),
+    };
+    let snapshots_check = if vm.has_snapshots {
+        CheckKind::Snapshots.failed(format!(
+            "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
+        ))
+    } else {
+        CheckKind::Snapshots.ok("the VM has no snapshots")
+    };
+    vec![state_check.for_any_target(), snapshots_check.for_any_target()]
+}
+
+/// Checks that the VM matches its spec, and that it is stopped, running or safely paused.
+fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
+    let spec = &vm.spec;
+    let name = &spec.name;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
+    let Some(live) = &vm.live else {
+        return Ok(CheckKind::State.ok("the VM is stopped, so only its disks and settings move"));
+    };
+
+    let changes = live.differences(&live.running_spec(spec))?;
+    let changed_items: Vec<_> = changes.into_iter().map(|change| change.item.to_string()).collect();
+    let differences = changed_items.join(", ");
+    if !differences.is_empty() {
+        fail!(
+            Refused,
+            "{name} runs with hardware that its spec does not have ({differences}): stop and \
+             start it"
+        );
+    }
+
+    match worker.hypervisor.run_state(&spec.id)? {
+        RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
+        RunState::PausedByUser | RunState::PausedByMigration => {
+            check_disks_are_active(name)?;
+            Ok(CheckKind::State
+                .warning("the VM stays paused, and cannot be migrated again until it is resumed"))
+        }
+        _ => fail!(
+            Refused,
+            "{name} is halted, asleep or changing its state: resume it or stop it first"
+        ),
+    }
+}
+
+/// Refuses a paused VM that may not have run since it arrived. Its disks are then still inactive,
+/// and QEMU 7.2 crashes at the end of another migration.
+fn check_disks_are_active(name: &str) -> Result<()> {
+    if may_have_arrived_by_migration(name) {
+        fail!(
+            Refused,
+            "{name} is paused after an earlier migration, and its QEMU could crash in another \
+             one: resume it first"
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether a VM's QEMU was started to receive a migration, or `true` if that is unknown.
+fn may_have_arrived_by_migration(name: &str) -> bool {
+    let Some(pid) = qemu_pid(name) else { return true };
+    let path = format!("/proc/{}/cmdline", pid.as_raw_nonzero());
+    let Ok(command_line) = fs::read(path) else { return true };
+    command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
+}
+
+/// Checks that the disks which are copied can be deleted afterwards.
+pub(super) fn check_copied(worker: &Worker, spec: &VmSpec, copied: &BTreeSet<u8>) -> Result<()> {
+    let disks = spec.disks.iter().filter(|disk| copied.contains(&disk.index));
+    let volumes: Vec<&Volume> = disks.map(|disk| &disk.chain.volume).collect();
+    match dependents::check_unused(worker, &volumes, Some(&spec.id)) {
+        Err(why) if why.kind == VmErrorKind::Refused && spec.template => fail!(
+            Refused,
+            "{} has linked clones, so it can move only if its disks stay on a shared storage",
+            spec.name
+        ),
+        result => result?,
+    }
+
+    for disk in &spec.disks {
+        spec_copies::check_owner(worker, &spec.id, &disk.chain.volume)?;
+    }
+    Ok(())
+}
