@@ -5,7 +5,7 @@
 //! worker repeats a deletion that was interrupted.
 
 use peerage_vm::Result;
-use peerage_vm::spec::VmSpec;
+use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
@@ -15,12 +15,12 @@ use crate::state_files;
 use crate::storage::{dependents, spec_copies};
 
 impl Side<'_> {
-    /// Deletes this side's copy: its QEMU, its definition, its files, and last its record.
+    /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.
     pub(super) fn delete(&mut self) -> Result<()> {
-        // A target writes the record before anything else, and both sides remove it last.
+        // A target writes the spec first, and both sides remove it last. Without it, nothing is left.
         let Some(spec) = self.read_spec()? else { return Ok(()) };
 
-        // libvirt ends an incoming QEMU that is between its phases when their connection closes.
+        // If QEMU still waits for the migration, closing our connection makes libvirt end it.
         self.worker.hypervisor.disconnect();
         // That can race with `stop`, which therefore gets a second attempt.
         if let Err(error) = self.stop() {
@@ -34,7 +34,10 @@ impl Side<'_> {
 
         match self.delete_files(&spec) {
             Ok(()) => {}
-            Err(why) if self.is_forced => worker.channel.warn_of_error(self.vm(), &why),
+            // An operator must be able to discard a copy whose storage keeps failing.
+            Err(why) if self.is_decided_by_operator => {
+                worker.channel.warn_of_error(self.vm(), &why)
+            }
             Err(why) => return Err(why),
         }
 
@@ -42,27 +45,40 @@ impl Side<'_> {
         worker.state.remove(&spec.id)
     }
 
-    /// Deletes this side's volumes, its records and marks on the storages, and the state files.
+    /// Deletes this side's volumes, its metadata on the storages, and the firmware and TPM state.
     fn delete_files(&self, spec: &VmSpec) -> Result<()> {
         let worker = self.worker;
-        let Journal { shared, state, .. } = &self.journal;
-        let is_shared = |storage: Option<&str>| storage.is_some_and(|id| shared.contains(id));
+        let unmarked_disks = self.delete_marked_volumes(spec)?;
 
-        // `remaining` gets the disks and the CD that the owner still uses on this host's storages.
-        // The spec copies and claims for those must stay.
-        let mut remaining = spec.clone();
-        remaining.disks.retain(|disk| is_shared(disk.chain.volume.storage()));
-        if let Some(cd) = &spec.cd
-            && !is_shared(cd.dir.storage.as_deref())
-        {
-            remaining.cd = None;
+        if self.journal.state.phase.is_of_source() {
+            // A storage has a copy of the spec beside the disks, and a claim for the images that
+            // the VM uses. Both must stay wherever the new owner uses the same storage.
+            let mut still_used = self.shared_part(spec);
+            still_used.disks.extend(unmarked_disks);
+            spec_copies::remove_stale(worker, spec, Some(&still_used))?;
+            dependents::release(spec, Some(&still_used))?;
+        } else {
+            // The spec copies and claims are still the source's, so only empty directories go.
+            for disk in &spec.disks {
+                worker.driver(&disk.chain.volume).remove_empty_parent();
+            }
         }
 
         for disk in self.copied_disks(spec) {
-            remaining.disks.retain(|other| other.index != disk.index);
-            if !self.mark(spec, disk).permits_deletion()? {
-                // The copy was deleted before, or never created. A file there now is the owner's.
-                remaining.disks.push(disk.clone());
+            self.cleanup_mark(spec, disk).remove()?;
+        }
+        state_files::remove(worker, spec)
+    }
+
+    /// Deletes the volumes of the copied disks. Skips and returns those whose cleanup mark is
+    /// missing: this side's volume was deleted before or never created, so a file at its path is
+    /// the owner's.
+    fn delete_marked_volumes(&self, spec: &VmSpec) -> Result<Vec<Disk>> {
+        let worker = self.worker;
+        let mut unmarked_disks = Vec::new();
+        for disk in self.copied_disks(spec) {
+            if !self.cleanup_mark(spec, disk).permits_deletion()? {
+                unmarked_disks.push(disk.clone());
                 continue;
             }
             worker.channel.report(format_args!(
@@ -73,20 +89,22 @@ impl Side<'_> {
             info!(vm = %spec.id, volume = disk.path(), "deleting a volume");
             worker.driver(&disk.chain.volume).remove()?;
         }
+        Ok(unmarked_disks)
+    }
 
-        if state.phase.is_of_source() {
-            spec_copies::remove_stale(worker, spec, Some(&remaining))?;
-            dependents::release(spec, Some(&remaining))?;
-        } else {
-            // The records on the storages are still the source's, so only empty directories go.
-            for disk in &spec.disks {
-                worker.driver(&disk.chain.volume).remove_empty_parent();
-            }
-        }
+    /// Returns `spec` with only the disks and the CD that stay in place on a shared storage.
+    fn shared_part(&self, spec: &VmSpec) -> VmSpec {
+        let Journal { shared, copied, .. } = &self.journal;
+        let is_shared = |storage: Option<&str>| storage.is_some_and(|id| shared.contains(id));
 
-        for disk in self.copied_disks(spec) {
-            self.mark(spec, disk).remove()?;
+        let mut part = spec.clone();
+        part.disks
+            .retain(|disk| is_shared(disk.chain.volume.storage()) && !copied.contains(&disk.index));
+        if let Some(cd) = &spec.cd
+            && !is_shared(cd.dir.storage.as_deref())
+        {
+            part.cd = None;
         }
-        state_files::remove(worker, spec)
+        part
     }
 }

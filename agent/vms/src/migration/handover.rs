@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use peerage_guest::vm::{HandoverInput, MigrationPhase, VmError, VmErrorKind, VmEvent};
+use peerage_guest::vm::{HandoverInput, MigrationPhase, VmError, VmEvent};
 use peerage_vm::Result;
 use peerage_vm::migration::{Action, Participant, advance};
 use tracing::{info, warn};
 
 use super::link::{Link, Message};
 use super::side::Side;
+use crate::error::interrupted;
 
 /// How long a side waits for the other's next report, before it leaves the rest to the agents.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,22 +25,56 @@ impl Side<'_> {
         link: &Link,
         mut on_message: impl FnMut(Message),
     ) -> Result<()> {
-        while self.is_stored {
+        while self.has_journal {
             match link.receive_within(REPORT_TIMEOUT)? {
-                Message::Report(phase) => {
-                    let result = advance(self, HandoverInput::Peer(phase));
-                    // The target's QEMU can hold the lock on a shared disk until it is discarded.
-                    // So a source that fails to restore its VM tries again at the next report.
-                    let can_retry =
-                        phase.is_some() && self.phase() == Some(MigrationPhase::Aborting);
-                    if !can_retry {
-                        result?;
-                    }
-                }
+                Message::Report(peer_phase) => self.on_report(peer_phase)?,
                 message => on_message(message),
             }
         }
         Ok(())
+    }
+
+    /// Advances by the other side's phase. `None` is its last report: it has removed its journal.
+    fn on_report(&mut self, peer_phase: Option<MigrationPhase>) -> Result<()> {
+        let Err(error) = advance(self, HandoverInput::Peer(peer_phase)) else { return Ok(()) };
+        // The target's QEMU can hold the lock on a shared disk until it is discarded. So a source
+        // that fails to restore its VM tries again at the next report.
+        let can_retry = peer_phase.is_some() && self.phase() == Some(MigrationPhase::Aborting);
+        if can_retry { Ok(()) } else { Err(error) }
+    }
+
+    /// Writes a phase to the journal durably, or removes the journal for `None`.
+    fn update_journal(&mut self, phase: Option<MigrationPhase>) -> Result<()> {
+        match phase {
+            Some(phase) => {
+                let mut updated = self.journal.clone();
+                updated.state.phase = phase;
+                updated.write(&self.worker.state)?;
+                self.journal = updated;
+            }
+            None => self.journal.remove(&self.worker.state)?,
+        }
+        self.has_journal = phase.is_some();
+        Ok(())
+    }
+
+    /// Ends this worker after a failed update of the journal. The disk may have the old phase or
+    /// the new one, so no further action is safe. The agent starts a new worker, which reads it.
+    fn exit_for_recovery(&self, why: VmError) -> ! {
+        warn!(vm = %self.vm(), error = %why, "cannot store the phase of the handover");
+        self.worker.channel.send(&VmEvent::Done(Err(interrupted(why))));
+        std::process::exit(0)
+    }
+
+    /// Sends the current phase to the other side, and then to this host's agent.
+    fn report_phase(&self) {
+        self.send_to_peer(&Message::Report(self.phase()));
+        let event = if self.has_journal {
+            VmEvent::Phase(self.journal.state.clone())
+        } else {
+            VmEvent::Settled(self.journal.state.id.clone())
+        };
+        self.worker.channel.send(&event);
     }
 
     fn carry_out(&mut self, action: Action) -> Result<()> {
@@ -64,37 +99,16 @@ impl Participant for Side<'_> {
     type Error = VmError;
 
     fn phase(&self) -> Option<MigrationPhase> {
-        if self.is_stored { Some(self.journal.state.phase) } else { None }
+        if self.has_journal { Some(self.journal.state.phase) } else { None }
     }
 
+    /// Stores and reports a phase. `None` removes the journal. Exits the process if that fails.
     fn store(&mut self, phase: Option<MigrationPhase>) -> Result<()> {
-        let state = &self.worker.state;
-        let channel = &self.worker.channel;
-        let mut next = self.journal.clone();
-        let stored = match phase {
-            Some(phase) => {
-                next.state.phase = phase;
-                next.write(state)
-            }
-            None => next.remove(state),
-        };
-        if let Err(why) = stored {
-            warn!(vm = %self.vm(), error = %why, "cannot store the phase of the handover");
-            // The new phase may be on disk all the same, so only a worker that reads it may go on.
-            channel.send(&VmEvent::Done(Err(VmErrorKind::Interrupted.error(why))));
-            std::process::exit(0);
+        if let Err(why) = self.update_journal(phase) {
+            self.exit_for_recovery(why);
         }
-        self.journal = next;
-        self.is_stored = phase.is_some();
-
         // The other side may learn of the phase only now that it is durable.
-        self.send_to_peer(&Message::Report(phase));
-        let event = if self.is_stored {
-            VmEvent::Phase(self.journal.state.clone())
-        } else {
-            VmEvent::Settled(self.journal.state.id.clone())
-        };
-        channel.send(&event);
+        self.report_phase();
 
         // Logging can block, and the guest may be paused until the other side has the report.
         match phase {

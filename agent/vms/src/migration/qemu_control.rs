@@ -39,8 +39,8 @@ impl Side<'_> {
     fn end_job(&mut self) -> Result<()> {
         let hypervisor = &self.worker.hypervisor;
         let id = &self.journal.state.vm;
-        // libvirt ends a job between its phases when their connection closes.
-        self.performed = None;
+        // If the job is waiting for its next phase, closing our connection makes libvirt end it.
+        self.pending_confirm = None;
         hypervisor.disconnect();
 
         let deadline = Instant::now() + JOB_END_TIMEOUT;
@@ -76,9 +76,11 @@ impl Side<'_> {
                     warn!(vm = %id, %error, "cannot announce the MAC addresses");
                 }
             }
-            // The source has ended its QEMU when it released the VM.
-            RunState::Off if self.is_forced && self.journal.was_running => self.start()?,
-            // The host has rebooted, and the hook has refused to start the VM at boot.
+            // An operator takes back a VM that the source had released, and so had stopped.
+            RunState::Off if self.is_decided_by_operator && self.journal.was_running => {
+                self.start()?
+            }
+            // The host has rebooted, and the journal has made libvirt's hook refuse the autostart.
             RunState::Off if self.journal.boot != boot_id() => {
                 let starts_at_boot = hypervisor.state(id)?.is_some_and(|domain| domain.autostart);
                 if starts_at_boot {
@@ -118,7 +120,7 @@ impl Side<'_> {
     /// Ends this side's QEMU. Fails if its guest is running.
     pub(super) fn stop(&mut self) -> Result<()> {
         let hypervisor = &self.worker.hypervisor;
-        if let Some(parameters) = self.performed.take() {
+        if let Some(parameters) = self.pending_confirm.take() {
             // If Confirm fails to end QEMU, it is destroyed below.
             if let Err(error) = hypervisor.migration().confirm_migration(&parameters) {
                 warn!(vm = %self.vm(), %error, "cannot confirm the migration");

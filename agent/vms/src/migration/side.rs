@@ -22,37 +22,43 @@ pub(super) struct Side<'a> {
     pub(super) worker: &'a Worker,
     pub(super) journal: Journal,
     /// Whether the journal is still on disk. It is removed when this side has finished.
-    pub(super) is_stored: bool,
-    /// The other worker, while there is one.
-    pub(super) link: Option<&'a Link>,
+    pub(super) has_journal: bool,
+    /// The link to the other side's worker. A worker that continues after an interruption has none.
+    link: Option<&'a Link>,
     /// The arguments for libvirt's Confirm, once the source has performed the migration.
-    pub(super) performed: Option<MigrationParameters>,
-    /// Whether an operator has decided.
-    pub(super) is_forced: bool,
+    pub(super) pending_confirm: Option<MigrationParameters>,
+    /// Whether an operator has told this worker to keep or to discard its copy of the VM.
+    pub(super) is_decided_by_operator: bool,
 }
 
 impl<'a> Side<'a> {
-    /// Stores the first phase, which locks the VM.
+    /// Stores the first phase, which keeps other operations off the VM, and notifies the agent.
     pub(super) fn begin(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Self> {
         // A write that fails at its last sync leaves the journal in place.
         journal.write(&worker.state).map_err(interrupted)?;
         let state = &journal.state;
         info!(vm = %state.vm, migration = %state.id, phase = ?state.phase, "handover begun");
         worker.channel.send(&VmEvent::Phase(journal.state.clone()));
-        Ok(Self {
-            worker,
-            journal,
-            is_stored: true,
-            link: Some(link),
-            performed: None,
-            is_forced: false,
-        })
+        Ok(Self { link: Some(link), ..Self::from_stored(worker, journal) })
     }
 
-    /// Marks this side's copies of the disks as its own to delete.
+    /// Returns the side for a journal that is on disk, without a link to the other worker.
+    pub(super) fn from_stored(worker: &'a Worker, journal: Journal) -> Self {
+        Self {
+            worker,
+            journal,
+            has_journal: true,
+            link: None,
+            pending_confirm: None,
+            is_decided_by_operator: false,
+        }
+    }
+
+    /// Writes a cleanup mark for each copied disk: a marker on its storage that allows this
+    /// migration to delete the volume later.
     pub(super) fn write_marks(&self, spec: &VmSpec) -> Result<()> {
         for disk in self.copied_disks(spec) {
-            self.mark(spec, disk).write()?;
+            self.cleanup_mark(spec, disk).write()?;
         }
         Ok(())
     }
@@ -70,7 +76,7 @@ impl<'a> Side<'a> {
         for disk in self.copied_disks(&spec) {
             // A leftover mark only blocks a new disk at its path, with an error that says what
             // to do.
-            if let Err(error) = self.mark(&spec, disk).remove() {
+            if let Err(error) = self.cleanup_mark(&spec, disk).remove() {
                 warn!(vm = %self.vm(), %error, "cannot remove a cleanup mark");
             }
         }
@@ -81,7 +87,7 @@ impl<'a> Side<'a> {
         spec.disks.iter().filter(|disk| self.journal.copied.contains(&disk.index)).collect()
     }
 
-    pub(super) fn mark(&self, spec: &VmSpec, disk: &Disk) -> CleanupMark {
+    pub(super) fn cleanup_mark(&self, spec: &VmSpec, disk: &Disk) -> CleanupMark {
         CleanupMark::new(self.worker, &spec.id, disk, &self.journal.state.id)
     }
 
@@ -102,7 +108,8 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// Makes this node the owner of the VM's files and of the records beside them.
+    /// Makes this node the owner of the VM's disks, and of its claims and spec copies on the
+    /// storages. Returns the VM's spec, or does nothing if this host has none.
     pub(super) fn record_ownership(&self) -> Result<Option<VmSpec>> {
         let record = self.worker.state.read(self.vm())?;
         let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };

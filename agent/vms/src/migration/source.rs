@@ -1,6 +1,9 @@
 //! The source's part of a migration: it offers the VM, sends it, and decides whether to commit.
+//!
+//! The source's agent starts one worker for this. The target votes by reporting that it has the
+//! whole VM. The parent module explains the phases, the journal that stores them, and the locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
@@ -35,7 +38,8 @@ pub(crate) fn send(
     frames: Receiver<Vec<u8>>,
 ) -> Result<MigrationChecks> {
     let _worker_lock = journal::lock_as_worker(&worker.state)?;
-    let link = Link::start(&worker.channel, frames, |_| {});
+    // Only the target's agent asks its worker for data connections.
+    let link = Link::start(&worker.channel, frames, |_data_channel| {});
     let (vm, vm_lock) = lock_vm(worker, &departure.vm, LockMode::Shared)?;
     // The lock keeps the VM from starting, which a dry run must not do for long.
     let vm_lock = if worker.context.is_dry_run {
@@ -45,7 +49,8 @@ pub(crate) fn send(
         Some(vm_lock)
     };
 
-    // Both sides check the migration. The probes must exist until the target has answered.
+    // Both sides check the migration. Probes are markers on the storages, by which the target
+    // recognizes those that it shares. They are removed when dropped, after its answer.
     let mut source_checks = check_vm(worker, &vm);
     let offer = build_offer(worker, &vm, departure)?;
     let probes = Probes::write(worker, &offer.spec, &offer.id);
@@ -58,6 +63,7 @@ pub(crate) fn send(
     if let Err(why) = check_copied(worker, &offer.spec, &copied) {
         source_checks.push(CheckKind::LinkedClones.failed_with(&why));
     }
+    // The source's checks are listed first.
     checks.checks.splice(..0, source_checks);
     if worker.context.is_dry_run || checks.failure().is_some() {
         link.send(&Message::Decline);
@@ -73,17 +79,7 @@ pub(crate) fn send(
     // Store the journal, which then protects the VM in place of its lock.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let state = MigrationState {
-        id: offer.id.clone(),
-        vm: offer.spec.id.clone(),
-        name: offer.spec.name.clone(),
-        peer: departure.peer.clone(),
-        phase: MigrationPhase::Sending,
-        is_active: false,
-        problem: None,
-    };
-    let was_running = offer.running.is_some() && !offer.is_paused;
-    let journal = Journal { state, copied, shared, was_running, boot: boot_id() };
+    let journal = first_journal(departure, &offer, copied, shared);
     let mut side = begin_exclusively(worker, &link, journal)?;
     drop(vm_lock);
 
@@ -97,6 +93,25 @@ pub(crate) fn send(
         }
         Err(cause) => Err(abort(&link, &mut side, cause)),
     }
+}
+
+fn first_journal(
+    departure: &Departure,
+    offer: &Offer,
+    copied: BTreeSet<u8>,
+    shared: BTreeSet<String>,
+) -> Journal {
+    let state = MigrationState {
+        id: offer.id.clone(),
+        vm: offer.spec.id.clone(),
+        name: offer.spec.name.clone(),
+        peer: departure.peer.clone(),
+        phase: MigrationPhase::Sending,
+        is_active: false,
+        problem: None,
+    };
+    let was_running = offer.running.is_some() && !offer.is_paused;
+    Journal { state, copied, shared, was_running, boot: boot_id() }
 }
 
 /// Aborts the migration after a failed transfer. Returns the target's error if it sends one, and

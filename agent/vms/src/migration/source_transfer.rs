@@ -59,7 +59,7 @@ pub(super) fn transfer(
         let outcome = migrate_live(worker, link, offer, &parameters)?;
         cookie = Some(outcome.cookie);
         paused_at = outcome.paused_at;
-        side.performed = Some(parameters);
+        side.pending_confirm = Some(parameters);
     }
 
     let files = sent_files.read_changes(worker, spec)?;

@@ -1,15 +1,21 @@
 //! The target's part of a migration: it checks the VM, receives it, votes, and obeys the source.
+//!
+//! The target's agent starts one worker for this. The target votes by reporting that it has the
+//! whole VM. The parent module explains the phases, the journal that stores them, and the locks.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use peerage_guest::vm::{
-    CheckKind, HandoverInput, MigrationChecks, MigrationPhase, MigrationState, VmErrorKind, VmEvent,
+    CheckKind, HandoverInput, MigrationChecks, MigrationPhase, MigrationState, VmError,
+    VmErrorKind, VmEvent,
 };
-use peerage_vm::migration::{ArrivalHost as _, advance, plan_arrival};
+use peerage_vm::capabilities::QemuUser;
+use peerage_vm::migration::{Arrival, ArrivalHost as _, Offer, advance, plan_arrival};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::warn;
@@ -25,7 +31,8 @@ use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
 use crate::worker::Worker;
 
-/// Takes the target's part in a migration from the node `peer`.
+/// Takes the target's part in a migration from the node `peer`. `frames` is the agent's input.
+/// Returns the results of the checks, also if the source declines because one has failed.
 pub(crate) fn receive(
     worker: &Worker,
     peer: &str,
@@ -41,82 +48,113 @@ pub(crate) fn receive(
         message => return Err(message.into_error()),
     };
     let host = TargetHost::new(worker, &offer)?;
-    let mut arrival = plan_arrival(&host, &offer);
-    if let Err(why) = check_vacancy(worker, &arrival.spec) {
-        arrival.checks.checks.push(CheckKind::State.failed_with(&why));
-    }
+    let arrival = check_offer(worker, &host, &offer);
     let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
-    let copied = arrival.copied.clone();
     link.send(&Message::Answer {
         checks: checks.clone(),
-        copied: copied.clone(),
+        copied: arrival.copied.clone(),
         shared: shared.clone(),
     });
+    let may_start = checks.failure().is_none() && !worker.context.is_dry_run;
     let files = match link.receive()? {
-        Message::Start(files) if checks.failure().is_none() && !worker.context.is_dry_run => files,
+        Message::Start(files) if may_start => files,
         Message::Decline => return Ok(checks),
         message => return Err(message.into_error()),
     };
 
-    // Reserve the VM's name and UUID. The first check of them was made without the locks.
+    // Store the journal and the spec. Once the journal exists, a failure needs an `abort`.
     worker.system.install_hook(&worker.state)?;
-    let spec = &arrival.spec;
-    let qemu_user = host.qemu_user();
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
-    let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-    check_vacancy(worker, spec)?;
-    if Journal::read(&worker.state, &offer.id)?.is_some() {
-        fail!(Refused, "the other node has reused the ID of a migration");
+    let reservation = Reservation::take(worker, &offer, &arrival.spec)?;
+    let mut side = Side::begin(worker, &link, first_journal(peer, &offer, &arrival, shared))?;
+    let qemu_user = host.qemu_user();
+    if let Err(cause) = reservation.commit(worker, &arrival.spec, qemu_user) {
+        abort(&link, &mut side, &cause)?;
+        return Err(cause);
     }
 
-    let state = MigrationState {
-        id: offer.id.clone(),
-        vm: spec.id.clone(),
-        name: spec.name.clone(),
-        peer: peer.to_owned(),
-        phase: MigrationPhase::Receiving,
-        is_active: false,
-        problem: None,
-    };
-    let was_running = offer.running.is_some() && !offer.is_paused;
-    let journal = Journal { state, copied, shared, was_running, boot: boot_id() };
-    let mut side = Side::begin(worker, &link, journal)?;
-
-    // Now that the journal exists, an error must lead to the cleanup below, and not return early.
-    let mut result = write_record(worker, spec, qemu_user);
-    drop(names_lock);
-    drop(vm_lock);
-
-    let sockets = sockets.get_or_init(|| Sockets::new(worker, &offer.id, &spec.name));
-    let mut transfer = Transfer {
+    // Receive the disks and the memory.
+    let sockets = sockets.get_or_init(|| Sockets::new(worker, &offer.id, &arrival.spec.name));
+    let transfer = Transfer {
         worker,
         link: &link,
         offer: &offer,
         arrival,
         sockets,
         qemu_user,
-        prepared: None,
+        pending_finish: None,
     };
-    if result.is_ok() {
-        result = transfer.run(&side, &files);
-    }
-    transfer.end_qemu();
-    sockets.remove_dir();
-    if let Err(cause) = result {
-        warn!(vm = %side.vm(), error = %cause, "transfer failed");
-        if cause.kind != VmErrorKind::Cancelled {
-            link.send(&Message::Failed(cause.clone()));
-        }
-        advance(&mut side, HandoverInput::Interrupted)?;
+    if let Err(cause) = transfer.run(&side, &files) {
+        abort(&link, &mut side, &cause)?;
         return Err(cause);
     }
 
-    // Vote, and carry out the source's decision.
+    // Vote, and carry out the source's decision. Only its reports matter from here on.
     advance(&mut side, HandoverInput::Transferred)?;
-    side.follow_reports(&link, drop)?;
+    side.follow_reports(&link, |_other_message| {})?;
     Ok(checks)
+}
+
+/// Plans the VM's place on this host. The plan's checks say whether the VM can move here.
+fn check_offer(worker: &Worker, host: &TargetHost<'_>, offer: &Offer) -> Arrival {
+    let mut arrival = plan_arrival(host, offer);
+    if let Err(why) = check_vacancy(worker, &arrival.spec) {
+        arrival.checks.checks.push(CheckKind::State.failed_with(&why));
+    }
+    arrival
+}
+
+/// The locks that keep other workers from taking the VM's name or UUID until its spec is stored.
+struct Reservation {
+    _names_lock: File,
+    _vm_lock: File,
+}
+
+impl Reservation {
+    /// Takes the locks, and repeats the check that `check_offer` made without them.
+    fn take(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<Self> {
+        let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+        let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+        check_vacancy(worker, spec)?;
+        if Journal::read(&worker.state, &offer.id)?.is_some() {
+            fail!(Refused, "the other node has reused the ID of a migration");
+        }
+        Ok(Self { _names_lock: names_lock, _vm_lock: vm_lock })
+    }
+
+    /// Stores the VM's spec, and then releases the locks, even if that has failed.
+    fn commit(self, worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
+        write_record(worker, spec, qemu_user)
+    }
+}
+
+fn first_journal(
+    peer: &str,
+    offer: &Offer,
+    arrival: &Arrival,
+    shared: BTreeSet<String>,
+) -> Journal {
+    let state = MigrationState {
+        id: offer.id.clone(),
+        vm: arrival.spec.id.clone(),
+        name: arrival.spec.name.clone(),
+        peer: peer.to_owned(),
+        phase: MigrationPhase::Receiving,
+        is_active: false,
+        problem: None,
+    };
+    let was_running = offer.running.is_some() && !offer.is_paused;
+    Journal { state, copied: arrival.copied.clone(), shared, was_running, boot: boot_id() }
+}
+
+/// Discards the partial copy. First sends `cause` to the source, unless it is a cancellation.
+fn abort(link: &Link, side: &mut Side<'_>, cause: &VmError) -> Result<()> {
+    warn!(vm = %side.vm(), error = %cause, "transfer failed");
+    if cause.kind != VmErrorKind::Cancelled {
+        link.send(&Message::Failed(cause.clone()));
+    }
+    advance(side, HandoverInput::Interrupted)
 }
 
 /// Starts the link to the source. The agent's requests for data connections are answered without a
@@ -134,7 +172,8 @@ fn start_link(worker: &Worker, frames: Receiver<Vec<u8>>, sockets: Arc<OnceLock<
     })
 }
 
-/// Returns the storages of a VM's disks and CD on which this host sees the source's probe.
+/// Returns the storages of a VM's disks and CD on which this host sees the source's probe, a
+/// marker that the source has just written to each of them.
 fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     let disk_storages = spec.disks.iter().filter_map(|disk| disk.chain.volume.storage());
     let cd_storage = spec.cd.iter().filter_map(|cd| cd.dir.storage.as_deref());

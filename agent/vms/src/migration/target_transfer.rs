@@ -34,13 +34,21 @@ pub(super) struct Transfer<'a> {
     pub(super) sockets: &'a Sockets,
     pub(super) qemu_user: QemuUser,
     /// The arguments for libvirt's Finish, while its QEMU waits for that.
-    pub(super) prepared: Option<MigrationParameters>,
+    pub(super) pending_finish: Option<MigrationParameters>,
 }
 
 impl Transfer<'_> {
+    /// Receives the VM. Even after a failure, removes the sockets and ends a QEMU that still waits.
+    pub(super) fn run(mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
+        let result = self.receive_vm(side, initial_files);
+        self.end_qemu();
+        self.sockets.remove_dir();
+        result
+    }
+
     /// Receives the VM, and returns once all of it is on this host's disks.
-    pub(super) fn run(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
-        // The marks come first, because a disk file without its mark would not be cleaned up.
+    fn receive_vm(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
+        // The cleanup marks come first, because a disk file without its mark would not be cleaned up.
         side.write_marks(&self.arrival.spec)?;
         self.create_vm(initial_files)?;
         self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
@@ -53,7 +61,7 @@ impl Transfer<'_> {
 
         let mut mirrored_layers: Vec<Layer> = Vec::new();
         if let Some(running) = running {
-            self.prepared = Some(self.prepare_qemu(running)?);
+            self.pending_finish = Some(self.prepare_qemu(running)?);
             for disk in running.attached_disks().filter(|disk| copied.contains(&disk.index)) {
                 mirrored_layers.extend(volumes::open(self.worker, &disk.chain)?);
             }
@@ -66,7 +74,7 @@ impl Transfer<'_> {
             }
             message => return Err(stopped_by(message)),
         };
-        if let Some(parameters) = self.prepared.take()
+        if let Some(parameters) = self.pending_finish.take()
             && let Some(cookie) = cookie
         {
             let cookie = sanitize_cookie(&cookie, spec, &self.offer.id)?;
@@ -137,12 +145,13 @@ impl Transfer<'_> {
 
     /// Ends a QEMU that waits for the migration. If QEMU has exited by itself, its error goes into
     /// the output, since the source sees only a broken connection.
-    pub(super) fn end_qemu(&mut self) {
-        let Some(parameters) = self.prepared.take() else { return };
+    fn end_qemu(&mut self) {
+        let Some(parameters) = self.pending_finish.take() else { return };
         let hypervisor = &self.worker.hypervisor;
         let run_state = hypervisor.run_state(&parameters.id);
         let has_exited = run_state == Ok(RunState::Off);
 
+        // Without a cookie, Finish cancels the migration.
         let finished = hypervisor.migration().finish_migration(&parameters, None);
         if let Err(error) = &finished {
             warn!(vm = %parameters.id, %error, "the incoming migration ended with an error");
