@@ -1,5 +1,8 @@
-//! The Unix sockets for the data of a migration or a backup. In a migration, a worker passes each
-//! connection to its agent, which has no access to the directory.
+//! The Unix sockets for the data of a migration or a backup.
+//!
+//! In a migration, the source's worker listens for its QEMU, and the target's worker connects to
+//! its QEMU or qemu-nbd. Each worker passes the connection to its agent, which has no access to the
+//! sockets. The two agents relay the data between the hosts.
 
 use std::fs::{self, DirBuilder};
 use std::os::fd::AsFd as _;
@@ -16,6 +19,7 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::render::incoming_xml;
 use peerage_vm::spec::VmSpec;
 use rustix::net::sockopt::socket_peercred;
+use rustix::process::Pid;
 
 use crate::channel::Channel;
 use crate::error::AtPath as _;
@@ -84,22 +88,17 @@ impl Sockets {
         }
     }
 
-    /// Listens on the source, for libvirt and the VM's own QEMU, until the process ends.
+    /// Listens on the source's sockets for memory and disks. A thread for each socket passes its
+    /// connections to the agent, until the process ends.
     pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: QemuUser) -> Result<()> {
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
             let path = self.path(kind);
-            let channel = channel.clone();
-            let qemu = qemu_pid(&self.vm_name);
+            let vm_pid = qemu_pid(&self.vm_name);
             let listener = UnixListener::bind(&path).at(&path)?;
             chown(&path, Some(qemu_user.uid), Some(qemu_user.gid)).at(&path)?;
-            thread::spawn(move || {
-                for stream in listener.incoming().map_while(std::result::Result::ok) {
-                    let Ok(client) = socket_peercred(&stream) else { continue };
-                    if client.uid.is_root() || Some(client.pid) == qemu {
-                        channel.send_socket(&VmEvent::Stream(kind), stream.as_fd());
-                    }
-                }
-            });
+
+            let channel = channel.clone();
+            thread::spawn(move || pass_connections(&listener, &channel, kind, vm_pid));
         }
         Ok(())
     }
@@ -109,29 +108,57 @@ impl Sockets {
         chown(&self.dir, Some(qemu_user.uid), Some(qemu_user.gid)).at(&self.dir)
     }
 
-    /// Connects to a server, and checks which process that is. QEMU could have put a link to
-    /// another socket there, such as libvirt's.
+    /// Connects to a socket. Returns `None` if that fails, or if the wrong process serves it: QEMU
+    /// owns the directory, and could have put a link to another socket there, such as libvirt's.
     pub(crate) fn connect(&self, kind: DataChannel) -> Option<UnixStream> {
+        let stream = self.connect_unchecked(kind)?;
+        let server_pid = socket_peercred(&stream).ok()?.pid;
+        let is_expected = match kind {
+            DataChannel::Copy => is_qemu_nbd(server_pid),
+            DataChannel::Memory | DataChannel::Mirror => {
+                Some(server_pid) == qemu_pid(&self.vm_name)
+            }
+        };
+        if is_expected { Some(stream) } else { None }
+    }
+
+    fn connect_unchecked(&self, kind: DataChannel) -> Option<UnixStream> {
         let deadline = Instant::now() + LISTEN_TIMEOUT;
-        let stream = loop {
+        loop {
             match UnixStream::connect(self.path(kind)) {
-                Ok(stream) => break stream,
+                Ok(stream) => return Some(stream),
                 // qemu-nbd may not be listening yet.
                 Err(_) if kind == DataChannel::Copy && Instant::now() < deadline => {
                     thread::sleep(CONNECT_INTERVAL)
                 }
                 Err(_) => return None,
             }
-        };
-
-        let pid = socket_peercred(&stream).ok()?.pid;
-        let is_expected = match kind {
-            DataChannel::Copy => {
-                let name_path = format!("/proc/{}/comm", pid.as_raw_nonzero());
-                fs::read_to_string(name_path).ok()? == "qemu-nbd\n"
-            }
-            DataChannel::Memory | DataChannel::Mirror => Some(pid) == qemu_pid(&self.vm_name),
-        };
-        if is_expected { Some(stream) } else { None }
+        }
     }
+}
+
+/// Passes the connections of trusted clients to the agent and closes all others, until `accept`
+/// fails.
+fn pass_connections(
+    listener: &UnixListener,
+    channel: &Channel,
+    kind: DataChannel,
+    vm_pid: Option<Pid>,
+) {
+    while let Ok((stream, _address)) = listener.accept() {
+        if is_trusted_client(&stream, vm_pid) {
+            channel.send_socket(&VmEvent::Stream(kind), stream.as_fd());
+        }
+    }
+}
+
+/// Returns whether the client is known to be root, as libvirt is, or this VM's QEMU. The socket's
+/// permissions are not enough, because the QEMUs of other VMs run as the same user.
+fn is_trusted_client(stream: &UnixStream, vm_pid: Option<Pid>) -> bool {
+    socket_peercred(stream).is_ok_and(|client| client.uid.is_root() || Some(client.pid) == vm_pid)
+}
+
+fn is_qemu_nbd(pid: Pid) -> bool {
+    let name_path = format!("/proc/{}/comm", pid.as_raw_nonzero());
+    fs::read_to_string(name_path).is_ok_and(|name| name == "qemu-nbd\n")
 }
