@@ -1,7 +1,7 @@
-//! One side's durable record of a migration, in the state directory.
+//! The journal of a migration: a file in the state directory of each side, with that side's phase.
 //!
-//! The record outlives its worker. It shows the hook whether the VM may start on this host, and
-//! lets a later worker settle the migration.
+//! The journal outlives its worker. It shows libvirt's hook whether the VM may start on this host,
+//! and lets a later worker finish or undo the migration. `migration` explains the phases.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use crate::state::{LOCK, LOCK_TIMEOUT, LockMode, StateDir};
 
 const WORKERS_LOCK: &str = "migration-workers";
 
-/// The record of one migration. Its JSON is a stored format. The VM's own record has the spec.
+/// The journal of one migration. Its JSON is a stored format. The VM's own record has the spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Journal {
     #[serde(flatten)]
@@ -49,8 +49,8 @@ impl Journal {
         state.write_json(&self.state.id, MIGRATION_EXTENSION, self)
     }
 
-    /// Deletes the record durably, since the other side deletes its record once it learns that this
-    /// record is gone.
+    /// Deletes the journal and its lock file. That must be durable, since the other side deletes
+    /// its own journal once it learns of it.
     pub(crate) fn remove(&self, state: &StateDir) -> Result<()> {
         let id = &self.state.id;
         for path in [state.path(id, MIGRATION_EXTENSION), state.path(lock_name(id), LOCK)] {
@@ -65,8 +65,8 @@ pub(crate) fn lock(state: &StateDir, id: &MigrationId, wait: Duration) -> Result
     state.lock(lock_name(id), LockMode::Exclusive, wait)
 }
 
-/// Takes the lock that a worker holds while it may still begin a record. It can do so after its
-/// agent has died, so the next agent must not look for records only once.
+/// Takes the shared lock that every sending or receiving worker holds. A worker can outlive its
+/// agent and write its journal late, so the next agent's recovery checks this lock too.
 pub(crate) fn lock_as_worker(state: &StateDir) -> Result<File> {
     state.lock(WORKERS_LOCK, LockMode::Shared, LOCK_TIMEOUT)
 }
@@ -90,7 +90,7 @@ pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Journal>> {
     Ok(journals)
 }
 
-/// Returns the migrations of which this host has a record, after making their phases durable.
+/// Returns the migrations of which this host has a journal, after making their phases durable.
 pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
     let mut migrations = Vec::new();
     for journal in read_all(state)? {

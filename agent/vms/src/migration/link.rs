@@ -30,7 +30,7 @@ pub(super) enum Message {
     Offer(Box<Offer>),
     /// The target has checked the VM. It names the disks to copy, and the shared storages.
     Answer { checks: MigrationChecks, copied: BTreeSet<u8>, shared: BTreeSet<String> },
-    /// The source has stored its record.
+    /// The source has stored its journal.
     Start(StateFiles),
     /// The target waits for the next disk that is not in use.
     Listening,
@@ -41,7 +41,7 @@ pub(super) enum Message {
     Complete { cookie: Option<String>, files: StateFiles },
     /// The target's VM runs. The time is that at which this message was read.
     Resumed(#[serde(skip, default = "Instant::now")] Instant),
-    /// A side has stored a phase, or has deleted its record.
+    /// A side has stored a phase, or has deleted its journal.
     Report(Option<MigrationPhase>),
     /// Why the target gives up.
     Failed(VmError),

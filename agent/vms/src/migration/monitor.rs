@@ -1,5 +1,8 @@
 //! Watches libvirt's Perform phase from a second connection: reports its progress, lets it
 //! converge, and aborts it.
+//!
+//! Perform is the call on the source that copies a running VM, and it blocks the worker's own
+//! connection. A migration converges once the rest can be copied within the allowed downtime.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
