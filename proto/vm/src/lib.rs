@@ -36,7 +36,7 @@ macro_rules! fail {
 /// Like [`fail!`], for an error about one field of the request. A form shows it at that field.
 #[macro_export]
 macro_rules! fail_at {
-    ($field:literal, $kind:ident, $($message:tt)*) => {
+    ($field:expr, $kind:ident, $($message:tt)*) => {
         return Err(
             ::peerage_guest::vm::VmErrorKind::$kind.error(format_args!($($message)*)).at($field)
         )

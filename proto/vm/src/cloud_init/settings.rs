@@ -264,7 +264,9 @@ fn check_user_data(text: &str) -> Result<String> {
 /// Checks the fixed addresses and their gateways, and returns the normalized addresses.
 fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
     if options.addresses.len().max(options.dns.len()) > ADDRESSES_MAX {
-        fail!(
+        let field = if options.addresses.len() > ADDRESSES_MAX { "addresses" } else { "dns" };
+        fail_at!(
+            field,
             Invalid,
             "a VM can have at most {ADDRESSES_MAX} fixed addresses, and as many DNS servers"
         );

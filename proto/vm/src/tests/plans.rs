@@ -179,6 +179,8 @@ fn refusal_names_the_field_to_correct() {
         ("tag", json!({"nets": [{"network": "lan", "tag": 5}]})),
         ("mac", json!({"nets": [{"network": "lan", "mac": "x"}]})),
         ("ssh_keys", json!({"cloud_init": {"ssh_keys": ["x"]}})),
+        ("addresses", json!({"cloud_init": {"addresses": vec!["10.0.0.5/24"; 17]}})),
+        ("dns", json!({"cloud_init": {"dns": vec!["10.0.0.1"; 17]}})),
         ("gateways", json!({"cloud_init": {"gateways": ["10.0.0.1"]}})),
     ] {
         assert_eq!(host.create(options).unwrap_err().field.as_deref(), Some(field));
