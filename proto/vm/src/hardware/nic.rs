@@ -33,15 +33,11 @@ impl Nic {
     }
 
     /// Applies the options. A clone and a restore give only the network and the tag, so any other
-    /// field must keep its value if it is not given.
+    /// field must keep its value if it is not given. The caller runs [`check_tag`] first.
     pub(crate) fn change(&mut self, options: &NicOptions) -> Result<()> {
         let NicOptions { network, tag, mac } = options;
         self.network.clone_from(network);
         self.is_libvirt_network = false;
-
-        if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
-            fail_at!("tag", Invalid, "a VLAN tag must be between 1 and 4094");
-        }
         self.tag = *tag;
 
         let text = mac.as_ref().unwrap_or(&self.mac);
@@ -87,6 +83,23 @@ impl Nic {
         let mtu = self.mtu.map(|mtu| format!(",mtu={mtu}")).unwrap_or_default();
         format!("{}{tag}{mtu},{}={}", self.network, self.model, self.mac)
     }
+}
+
+/// Checks that the requested VLAN tag is valid, and that the card's bridge would apply it.
+pub(crate) fn check_tag(options: &NicOptions, is_vlan_aware: bool) -> Result<()> {
+    let NicOptions { network, tag, .. } = options;
+    if tag.is_some_and(|tag| !VLAN_TAGS.contains(&tag)) {
+        fail_at!("tag", Invalid, "a VLAN tag must be between 1 and 4094");
+    }
+    if tag.is_some() && !is_vlan_aware {
+        fail_at!(
+            "tag",
+            Refused,
+            "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
+                 use a vnet in a VLAN zone"
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether a MAC address or prefix is unicast, and does not start with `fe`. libvirt gives

@@ -8,7 +8,7 @@ use peerage_guest::vm::{
 
 use crate::capabilities::{Capabilities, Limits};
 use crate::cloud_init::CloudInit;
-use crate::hardware::nic::is_usable_prefix;
+use crate::hardware::nic::{check_tag, is_usable_prefix};
 use crate::models::{DiskBus, NicModel};
 use crate::spec::{
     Base, Chain, DEFAULT_MTU, Disk, FileRef, FirmwareFile, Nic, PciAddress, VmSpec, Volume,
@@ -329,17 +329,9 @@ impl<'h> Draft<'h> {
 
     /// Connects a card that is not in the spec, and adds it.
     pub(super) fn connect_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
-        let network = &options.network;
-        let Bridge { mtu, is_vlan_aware } = self.host.bridge(network)?;
+        let Bridge { mtu, is_vlan_aware } = self.host.bridge(&options.network)?;
+        check_tag(options, is_vlan_aware)?;
         nic.change(options)?;
-        if nic.tag.is_some() && !is_vlan_aware {
-            fail_at!(
-                "tag",
-                Refused,
-                "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
-                 use a vnet in a VLAN zone"
-            );
-        }
 
         if mtu < DEFAULT_MTU && nic.model != NicModel::Virtio {
             self.warnings.push(format!(

@@ -22,6 +22,8 @@ fn wrong_options_are_refused() {
         (json!({"disks": vec![json!({"storage": "nas"}); 11]}), "at most 10"),
         (json!({"nets": vec![json!({"network": "lan"}); 9]}), "at most 8"),
         (json!({"nets": [{"network": "lan", "tag": 5}]}), "not VLAN-aware"),
+        (json!({"nets": [{"network": "lan", "tag": 5, "mac": "x"}]}), "not VLAN-aware"),
+        (json!({"nets": [{"network": "lan", "tag": 4095}]}), "1 and 4094"),
         (json!({"nets": [{"network": "trunk", "tag": 4095}]}), "1 and 4094"),
         (json!({"nets": [mac("01:00:5e:00:00:01")]}), "unicast"),
         (
