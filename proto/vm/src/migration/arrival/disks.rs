@@ -1,0 +1,160 @@
+//! Decides, on the target of a migration, where each disk of the offered VM goes.
+//!
+//! A disk is *shared* if both nodes reach the same volume, and is otherwise *copied* to a new one.
+//! To find out, the source writes a probe file to the disk's storage, and the target looks for it.
+//! The copy of a disk that the running VM has open is a *mirror*, which QEMU makes.
+
+use peerage_guest::vm::{ByteSize, CheckKind};
+
+use super::inputs::{Capacity, Offer};
+use super::{Planner, has_attached_disk};
+use crate::paths::is_plain_path;
+use crate::plan::DISKS_MAX;
+use crate::spec::{Chain, Disk};
+use crate::storage::Allocation;
+use crate::{Result, fail};
+
+impl Planner<'_> {
+    pub(super) fn place_disks(&mut self, disks: &mut [Disk]) -> Result<()> {
+        for disk in disks {
+            self.place_disk(disk)?;
+        }
+        Ok(())
+    }
+
+    /// Decides whether a disk is shared or copied, and gives it its volume on the target.
+    fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
+        let Offer { spec, .. } = self.offer;
+        let name = disk.name();
+        let is_valid = disk.index < DISKS_MAX
+            && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
+            && disk.has_valid_settings();
+        if !is_valid {
+            fail!(Refused, "{name} has settings that the target does not accept");
+        }
+        let size = disk.chain.size;
+        let limit = self.host.plan_host().limits().disk;
+        if size > limit {
+            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
+        }
+
+        let source_storage = disk.chain.volume.storage();
+        let Some(storage) = self.offer.storage.as_deref().or(source_storage).map(str::to_owned)
+        else {
+            fail!(Refused, "{name} is on no storage: choose one with --storage");
+        };
+        let volume = self.host.disk_volume(&storage, &spec.id, disk.index)?;
+        if source_storage == Some(&storage) && self.host.sees_probe(&storage) {
+            // An adopted disk has another name, and is copied to the usual one.
+            let shared = volume.alternatives().find_map(|usual| usual.shared_chain(&disk.chain));
+            if let Some(chain) = shared {
+                return self.share_disk(disk, chain, &storage);
+            }
+        } else if self.offer.storage.is_none() && self.host.is_marked_shared(&storage) {
+            fail!(
+                Refused,
+                "the storage {storage} should be shared, but the target does not see a file that \
+                 the source has just written to it: check its mounts, or copy the disks with \
+                 --storage"
+            );
+        }
+        self.copy_disk(disk, &storage)
+    }
+
+    /// Keeps a disk on a storage that both nodes share. `chain` is its chain on the target.
+    fn share_disk(&mut self, disk: &mut Disk, chain: Chain, storage: &str) -> Result<()> {
+        let name = disk.name();
+        if !disk.chain.bases.iter().all(|base| is_plain_path(&base.file.file)) {
+            fail!(Refused, "{name} has settings that the target does not accept");
+        }
+
+        disk.chain = chain;
+        self.host.verify(&disk.chain)?;
+
+        let source_user = self.offer.qemu_user;
+        let target_user = self.host.plan_host().capabilities().qemu_user.uid;
+        if self.is_live() && source_user != target_user {
+            fail!(
+                Refused,
+                "QEMU runs as the user {there} on the source and as {here} on the target, so only \
+                 one can open {name}: migrate the VM while it is stopped",
+                there = source_user,
+                here = target_user
+            );
+        }
+        if self.is_live() && !disk.is_direct {
+            fail!(
+                Refused,
+                "the storage {storage} has no direct I/O, so the target could read stale data of \
+                 {name}: migrate the VM while it is stopped"
+            );
+        }
+        self.push(
+            CheckKind::Storage
+                .ok(format!("{name} stays on {storage}, which both nodes were seen to share")),
+        );
+        if !disk.chain.bases.is_empty() {
+            self.push(CheckKind::LinkedClones.ok(format!("{name} stays linked to its base")));
+        }
+        Ok(())
+    }
+
+    /// Plans a full copy of a disk to a new volume, and counts the space that the copy needs.
+    fn copy_disk(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
+        let Offer { spec, running, allocated, .. } = self.offer;
+        let name = disk.name();
+        let volume = self.host.plan_host().new_volume(storage, &spec.id, disk.index)?;
+        let size = disk.chain.size;
+        let Capacity { free, granularity } = self.host.capacity(&volume)?;
+
+        let is_mirrored =
+            running.as_ref().is_some_and(|running| has_attached_disk(running, disk.index));
+        if is_mirrored && !size.0.is_multiple_of(granularity) {
+            let rounded = size.0.next_multiple_of(granularity);
+            let granularity = ByteSize(granularity);
+            fail!(
+                Refused,
+                "{storage} rounds volumes up to {granularity}, and a running VM's disk cannot \
+                 change its size: grow {name} to {}, or migrate the VM while it is stopped",
+                ByteSize(rounded)
+            );
+        }
+
+        let is_fully_allocated = match volume.capabilities().allocation {
+            Allocation::Sparse => false,
+            // A mirror writes the zeros too.
+            Allocation::Thin => is_mirrored,
+            Allocation::Thick => true,
+        };
+        let bytes = match allocated.get(&disk.index) {
+            Some(&allocated_bytes) if !is_fully_allocated => size.0.min(allocated_bytes),
+            _ => size.0,
+        };
+        let total = self.needed.entry(storage.to_owned()).or_default();
+        *total = total.saturating_add(bytes);
+        let needed = ByteSize(*total);
+        let bytes = ByteSize(bytes);
+        let free = ByteSize(free);
+        if needed > free {
+            fail!(
+                Refused,
+                "the storage {storage} is too full: it has {free} free, and this needs {needed}"
+            );
+        }
+
+        self.push(CheckKind::Storage.ok(format!(
+            "{name} is copied to {storage}, and takes {bytes} of the {free} that are free"
+        )));
+        if !disk.chain.bases.is_empty() {
+            self.push(
+                CheckKind::LinkedClones
+                    .warning(format!("{name} is linked to a base, and becomes a full copy")),
+            );
+        }
+
+        let format = volume.capabilities().format;
+        disk.chain = Chain { volume, format, size, bases: Vec::new() };
+        self.copied.insert(disk.index);
+        Ok(())
+    }
+}

@@ -1,0 +1,238 @@
+//! Checks, on the target of a migration, the CPU, machine, memory, network cards and CD of the
+//! offered VM.
+//!
+//! To *localize* a part is to check it, and to replace the source's paths in it with the target's.
+
+use peerage_guest::vm::options::VLAN_TAGS;
+use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, VmId};
+use peerage_model::guests::mac;
+
+use super::Planner;
+use crate::paths::is_firmware_path;
+use crate::plan::{ImageFile, NICS_MAX};
+use crate::spec::{DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
+use crate::{Result, fail};
+
+/// Which hardware of a VM a spec describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hardware {
+    /// The hardware that the VM has when it arrives.
+    OnArrival,
+    /// The hardware that a running VM gets at its next start, which includes the pending changes.
+    AtNextStart,
+}
+
+impl Planner<'_> {
+    /// Checks all but the disks, and replaces the source's paths with the target's.
+    pub(super) fn localize(&mut self, spec: &mut VmSpec, hardware: Hardware) {
+        let earlier_checks = self.checks.len();
+        let results = [
+            (CheckKind::Cpu, self.check_cpu(&spec.platform)),
+            (CheckKind::Machine, self.localize_machine(&spec.id, &mut spec.platform)),
+            (CheckKind::Memory, self.check_memory(spec.platform.memory, hardware)),
+            (CheckKind::Network, self.check_nics(&spec.nics)),
+            (CheckKind::Cd, self.localize_cd(&mut spec.cd)),
+        ];
+
+        // For the next start, only the failures are reported.
+        if hardware == Hardware::AtNextStart {
+            self.checks.truncate(earlier_checks);
+        }
+        for (kind, result) in results {
+            self.record_failure(kind, result);
+        }
+        self.check_portability(spec);
+    }
+
+    /// Refuses the hardware that ties a VM to its source.
+    fn check_portability(&mut self, spec: &VmSpec) {
+        if self.is_live() && spec.platform.cpu.depends_on_host() {
+            let check = CheckKind::Cpu.failed(
+                "the VM uses the source's own CPU, whose features the target may lack: migrate it \
+                 while it is stopped, or give it a named model with `peerage guest set --cpu`",
+            );
+            self.push(check.for_any_target());
+        }
+        for nic in spec.nics.iter().filter(|nic| nic.is_libvirt_network) {
+            let name = nic.name();
+            let network = &nic.network;
+            let check = CheckKind::Network.failed(format!(
+                "{name} is on libvirt's network {network}, which exists only on its host: move it \
+                 to a vnet or a bridge with `peerage guest set --set-net`"
+            ));
+            self.push(check.for_any_target());
+        }
+    }
+
+    fn check_cpu(&mut self, platform: &Platform) -> Result<()> {
+        let Platform { cpu, cores, kvm, .. } = platform;
+        let capabilities = self.host.plan_host().capabilities();
+        let limit = self.host.plan_host().limits().cores;
+        if *kvm && !capabilities.kvm {
+            fail!(
+                Refused,
+                "the VM uses KVM, which the target does not have: enable virtualization in its \
+                 firmware, or choose another node"
+            );
+        }
+        if !(1..=limit).contains(cores) {
+            fail!(
+                Refused,
+                "the VM has {cores} cores, and the target allows {limit}: give it fewer, or choose \
+                 another node"
+            );
+        }
+
+        let is_host_cpu = cpu.depends_on_host();
+        if is_host_cpu && self.is_live() {
+            // `check_portability` reports it.
+            return Ok(());
+        }
+        if !is_host_cpu && !capabilities.can_run(cpu) {
+            fail!(
+                Refused,
+                "the target cannot run the CPU model {cpu}: choose an older one with `peerage \
+                 guest set --cpu`"
+            );
+        }
+        self.push(CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")));
+        Ok(())
+    }
+
+    /// Checks the machine type, the TPM and the firmware, and sets the path of the UEFI variables.
+    fn localize_machine(&mut self, id: &VmId, platform: &mut Platform) -> Result<()> {
+        let capabilities = self.host.plan_host().capabilities();
+        let machine = platform.machine.clone();
+        platform.check_migration_target(capabilities)?;
+
+        if platform.firmware == Firmware::Bios {
+            platform.clear_firmware_files();
+        } else {
+            if !capabilities.uefi {
+                fail!(
+                    Refused,
+                    "the target has no UEFI firmware: install the package ovmf (edk2-ovmf)"
+                );
+            }
+            for path in platform.firmware_paths() {
+                if !is_firmware_path(path) || !self.host.has_file(path) {
+                    fail!(
+                        Refused,
+                        "the target does not have the firmware {path}, to which the VM's UEFI \
+                         variables belong: install the same ovmf package there"
+                    );
+                }
+            }
+            let format = platform.nvram.take().and_then(|nvram| nvram.format);
+            let path = format!("{}/{id}_VARS.fd", self.host.plan_host().nvram_dir());
+            platform.nvram = Some(FirmwareFile { path, format });
+        }
+        if let Some(format) = platform.unsupported_firmware_format() {
+            fail!(Refused, "the VM's firmware has the unsupported format {format:?}");
+        }
+        self.push(CheckKind::Machine.ok(format!("the target has the machine type {machine}")));
+        Ok(())
+    }
+
+    fn check_memory(&mut self, memory: ByteSize, hardware: Hardware) -> Result<()> {
+        let free = self.host.free_memory();
+        let limit = self.host.plan_host().limits().memory;
+        if memory > limit {
+            fail!(
+                Refused,
+                "the VM has {memory} of memory, and the target allows {limit}: give it less, or \
+                 choose another node"
+            );
+        }
+
+        let message = format!("the VM has {memory} of memory, and the target has {free} free");
+        let is_needed_now = hardware == Hardware::OnArrival && self.is_live();
+        let check = if memory <= free {
+            CheckKind::Memory.ok(message)
+        } else if is_needed_now {
+            CheckKind::Memory.failed(message)
+        } else {
+            CheckKind::Memory.warning(message)
+        };
+        self.push(check);
+        Ok(())
+    }
+
+    /// Checks the cards on bridges. `check_portability` reports the cards on libvirt's networks.
+    fn check_nics(&mut self, nics: &[Nic]) -> Result<()> {
+        for nic in nics.iter().filter(|nic| !nic.is_libvirt_network) {
+            self.check_nic(nic)?;
+        }
+        Ok(())
+    }
+
+    fn check_nic(&mut self, nic: &Nic) -> Result<()> {
+        let name = nic.name();
+        let network = &nic.network;
+        let is_valid = nic.index < NICS_MAX
+            && mac(&nic.mac).is_some()
+            && nic.tag.is_none_or(|tag| VLAN_TAGS.contains(&tag))
+            && nic.has_valid_settings();
+        if !is_valid {
+            fail!(Refused, "{name} has settings that the target does not accept");
+        }
+
+        let bridge = self.host.plan_host().bridge(network)?;
+        if nic.tag.is_some() && !bridge.is_vlan_aware {
+            fail!(
+                Refused,
+                "{name} has a VLAN tag, but {network} is not VLAN-aware on the target: make it \
+                 VLAN-aware there, or choose another node"
+            );
+        }
+        let mtu = nic.mtu.unwrap_or(DEFAULT_MTU);
+        let available = bridge.mtu;
+        if mtu > available {
+            fail!(
+                Refused,
+                "{name} has an MTU of {mtu}, but {network} has only {available} on the target: \
+                 raise it there, or connect the card again with `peerage guest set --set-net`, \
+                 then stop and start the VM"
+            );
+        }
+
+        let check = if self.host.has_uplink(network) {
+            CheckKind::Network.ok(format!("the target has {network}, with an MTU of {available}"))
+        } else {
+            CheckKind::Network.warning(format!(
+                "{network} has no uplink on the target, so {name} will not reach the guests that \
+                 it leaves behind, and its connections will end"
+            ))
+        };
+        self.push(check);
+        Ok(())
+    }
+
+    fn localize_cd(&mut self, cd: &mut Option<FileRef>) -> Result<()> {
+        let Some(label) = cd.take().map(|file| file.label()) else {
+            self.push(CheckKind::Cd.ok("the CD drive is empty"));
+            return Ok(());
+        };
+        let Some(image) = self.find_cd_image(&label) else {
+            fail!(
+                Refused,
+                "the source and the target do not have the same CD image {label}: add it, or eject \
+                 it with `peerage guest set --iso none`"
+            );
+        };
+        *cd = Some(image.file);
+        self.push(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
+        Ok(())
+    }
+
+    /// Returns the target's CD image with this label, if it has the same size as the source's.
+    fn find_cd_image(&self, label: &str) -> Option<ImageFile> {
+        let reference: ImageRef = label.parse().ok()?;
+        if !reference.name().is_iso() {
+            return None;
+        }
+        let image = self.host.plan_host().image(&reference).ok()?;
+        let source_size = *self.offer.cd_sizes.get(label)?;
+        if image.size == source_size { Some(image) } else { None }
+    }
+}

@@ -1,0 +1,67 @@
+//! What the target of a migration bases its checks on: the source's description of the VM, and the
+//! facts about its own host.
+
+use std::collections::BTreeMap;
+
+use peerage_guest::vm::{ByteSize, MigrationId, VmId};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::plan::PlanHost;
+use crate::spec::{Chain, VmSpec, Volume};
+
+/// A VM, as its source describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// The ID of the migration.
+    pub id: MigrationId,
+    /// The spec for its next start, with the current sizes of its disks.
+    pub spec: VmSpec,
+    /// The hardware with which it runs now, which lacks the pending changes.
+    pub running: Option<VmSpec>,
+    /// Whether a user has paused it.
+    pub is_paused: bool,
+    /// The storage for all disks.
+    pub storage: Option<String>,
+    /// The bytes that a copy of each disk takes, by index.
+    pub allocated: BTreeMap<u8, u64>,
+    /// The sizes of its CD images, by label.
+    pub cd_sizes: BTreeMap<String, ByteSize>,
+    /// The user that runs QEMU on the source.
+    pub qemu_user: u32,
+    /// The version of the source's QEMU: major, minor and micro, with three digits each.
+    pub qemu_version: u64,
+}
+
+/// The free space of a storage.
+#[derive(Debug, Clone, Copy)]
+pub struct Capacity {
+    /// The free bytes.
+    pub free: u64,
+    /// The size of a new volume is rounded up to a multiple of this.
+    pub granularity: u64,
+}
+
+/// What the checks need to know of the target.
+pub trait ArrivalHost {
+    /// Returns what the plan of a new VM would know of the target.
+    fn plan_host(&self) -> &dyn PlanHost;
+    /// Returns the memory that is free, and not promised to another incoming VM.
+    fn free_memory(&self) -> ByteSize;
+    /// Returns the version of QEMU, as in [`Offer::qemu_version`].
+    fn qemu_version(&self) -> u64;
+    /// Returns whether the file that the source has just put on its storage is on this host's too.
+    fn sees_probe(&self, storage: &str) -> bool;
+    /// Returns whether the settings say that a storage is shared.
+    fn is_marked_shared(&self, storage: &str) -> bool;
+    /// Returns where a disk of a VM is on a storage, whether or not it exists.
+    fn disk_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
+    /// Checks that a chain exists as described, and that its locks reach other hosts.
+    fn verify(&self, chain: &Chain) -> Result<()>;
+    /// Returns the free space of a volume's storage.
+    fn capacity(&self, volume: &Volume) -> Result<Capacity>;
+    /// Returns whether a file exists.
+    fn has_file(&self, path: &str) -> bool;
+    /// Returns whether a bridge has a port that is not a guest's.
+    fn has_uplink(&self, bridge: &str) -> bool;
+}
