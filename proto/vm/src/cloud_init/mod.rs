@@ -2,5 +2,6 @@
 
 mod seed;
 mod settings;
+mod validation;
 
 pub use settings::CloudInit;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use peerage_guest::vm::{ByteSize, DiskGrowth, VmChanges};
 
-use super::draft::{DiskContent, Draft, Plan, PlanHost};
+use super::disks::DiskContent;
+use super::draft::{Draft, Plan};
+use super::host::PlanHost;
 use crate::domain::Domain;
 use crate::spec::{CDROM, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};

@@ -2,7 +2,9 @@
 
 use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
 
-use super::draft::{DiskContent, Draft, Plan, PlanHost};
+use super::disks::DiskContent;
+use super::draft::{Draft, Plan};
+use super::host::PlanHost;
 use crate::cloud_init::CloudInit;
 use crate::spec::{Disk, Nic, VmSpec};
 use crate::{Result, fail};

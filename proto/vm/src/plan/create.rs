@@ -2,7 +2,9 @@
 
 use peerage_guest::vm::{CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
-use super::draft::{DiskContent, Draft, EMULATION_WARNING, Plan, PlanHost};
+use super::disks::DiskContent;
+use super::draft::{Draft, EMULATION_WARNING, Plan};
+use super::host::PlanHost;
 use crate::spec::{CDROM, Platform, VmSpec};
 use crate::{Result, fail};
 

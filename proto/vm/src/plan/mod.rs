@@ -4,11 +4,15 @@
 mod change;
 mod clone;
 mod create;
+mod disks;
 mod draft;
+mod host;
+mod nics;
 mod restore;
 
 pub use change::plan_change;
 pub use clone::plan_clone;
 pub use create::plan_creation;
-pub use draft::{Bridge, DISKS_MAX, EMULATION_WARNING, Fill, ImageFile, NICS_MAX, Plan, PlanHost};
+pub use draft::{DISKS_MAX, EMULATION_WARNING, Fill, NICS_MAX, Plan};
+pub use host::{Bridge, ImageFile, PlanHost};
 pub use restore::{RestoreSource, plan_restore};

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
 
-use super::draft::{DISKS_MAX, DiskContent, Draft, NICS_MAX, Plan, PlanHost};
+use super::disks::DiskContent;
+use super::draft::{DISKS_MAX, Draft, NICS_MAX, Plan};
+use super::host::PlanHost;
 use crate::cloud_init::CloudInit;
 use crate::paths::is_firmware_path;
 use crate::spec::{Chain, Disk, Nic, VmSpec};

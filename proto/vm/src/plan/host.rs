@@ -1,0 +1,59 @@
+//! What a plan needs to know of the host on which the VM will be.
+//!
+//! The worker implements [`PlanHost`] with real lookups, so that planning itself needs no I/O. The
+//! allowlist is root's configuration of the storages, bridges and sizes that VMs may use.
+
+use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
+
+use crate::Result;
+use crate::capabilities::{Capabilities, Limits};
+use crate::spec::{Chain, FileRef, Volume};
+
+/// What planning needs to know of a host. Each lookup applies the allowlist.
+pub trait PlanHost {
+    /// Returns what libvirt can run.
+    fn capabilities(&self) -> &Capabilities;
+    /// Returns root's limits.
+    fn limits(&self) -> Limits;
+    /// Returns random bits.
+    fn random(&self) -> u128;
+    /// Returns the start of new MAC addresses.
+    fn mac_prefix(&self) -> Option<&str>;
+    /// Returns the directory of UEFI variables.
+    fn nvram_dir(&self) -> &str;
+    /// Looks up a bridge.
+    fn bridge(&self, name: &str) -> Result<Bridge>;
+    /// Returns the volume that a new disk would get. It does not exist yet.
+    fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
+    /// Looks up an image, and inspects it.
+    fn image(&self, image: &ImageRef) -> Result<ImageFile>;
+    /// Returns the [fingerprint](crate::spec::Base::fingerprint) of a file.
+    fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64>;
+}
+
+/// A bridge that VMs may use.
+#[derive(Debug, Clone, Copy)]
+pub struct Bridge {
+    /// Its MTU.
+    pub mtu: u32,
+    /// Whether it filters VLANs.
+    pub is_vlan_aware: bool,
+}
+
+/// A disk image or a CD image.
+#[derive(Debug, Clone)]
+pub struct ImageFile {
+    /// Its file.
+    pub file: FileRef,
+    /// Its format.
+    pub format: ImageFormat,
+    /// The size that a guest sees.
+    pub size: ByteSize,
+}
+
+impl ImageFile {
+    pub(super) fn into_chain(self) -> Chain {
+        let Self { file, format, size } = self;
+        Chain { volume: Volume::File(file), format, size, bases: Vec::new() }
+    }
+}
