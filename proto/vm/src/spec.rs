@@ -348,6 +348,10 @@ impl VmSpec {
         self.disks.iter().filter(|disk| !disk.is_detached)
     }
 
+    pub(crate) fn has_attached_disk(&self, index: u8) -> bool {
+        self.attached_disks().any(|disk| disk.index == index)
+    }
+
     /// Returns the backing files of its disks.
     pub fn bases(&self) -> impl Iterator<Item = &FileRef> {
         self.disks.iter().flat_map(|disk| &disk.chain.bases).map(|base| &base.file)

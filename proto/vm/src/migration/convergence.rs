@@ -4,6 +4,8 @@
 //! the strongest throttle is not enough, the allowed downtime is doubled, as Proxmox VE does, but
 //! only up to a limit. Nothing throttles the writes to a disk that is copied, so its backlog must
 //! shrink by itself.
+//!
+//! The source's worker passes QEMU's statistics to [`Convergence::on_sample`] during the transfer.
 
 use std::time::Duration;
 
@@ -90,7 +92,7 @@ impl Convergence {
         self.downtime
     }
 
-    /// Takes a sample, at a time since the migration began.
+    /// Takes a sample, at a time since the migration began. This can raise [`Self::downtime`].
     ///
     /// # Errors
     /// The migration must be aborted.

@@ -6,6 +6,13 @@
 //! a missing record never has to be interpreted as a decision.
 //!
 //! Every action is idempotent, since a crash can fall between it and the next phase.
+//!
+//! The worker on each node calls [`advance`]. Its *record* is the stored phase, which goes through:
+//!
+//! | side | the VM moves | the VM stays |
+//! | --- | --- | --- |
+//! | source | Sending, Released, Deleting | Sending, Aborting, Aborted |
+//! | target | Receiving, Ready, Activating, Committed | Receiving, possibly Ready, Discarding |
 
 use peerage_guest::vm::MigrationPhase::{
     self, Aborted, Aborting, Activating, Committed, Deleting, Discarding, Ready, Receiving,
@@ -50,7 +57,7 @@ pub trait Participant {
 /// repeated.
 pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result<(), P::Error> {
     while let Some(phase) = side.phase() {
-        let (action, next) = transition(phase, input);
+        let Step { action, next } = transition(phase, input);
         if let Some(action) = action {
             side.perform(action)?;
         }
@@ -58,7 +65,8 @@ pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result
             break;
         }
         side.store(next)?;
-        // An operator decides one step. The record then stays, in case the other node returns.
+        // An operator's decision applies to one step only. A repeated `Keep` would skip the next
+        // action and delete the record, which the other node needs if it returns.
         if matches!(input, HandoverInput::Operator(_)) {
             input = HandoverInput::Interrupted;
         }
@@ -66,40 +74,67 @@ pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result
     Ok(())
 }
 
-/// Returns the action to take in a phase, and the phase to store after the action. The same phase
-/// means that the side waits, and `None` that it deletes its record.
-fn transition(
-    phase: MigrationPhase,
-    input: HandoverInput,
-) -> (Option<Action>, Option<MigrationPhase>) {
+/// One transition of a side: an action, and then a change of its record.
+struct Step {
+    action: Option<Action>,
+    /// The phase after the action. `None` deletes the record.
+    next: Option<MigrationPhase>,
+}
+
+impl Step {
+    fn enter(phase: MigrationPhase) -> Self {
+        Self { action: None, next: Some(phase) }
+    }
+
+    /// Stays in the current phase until the next input.
+    fn wait_in(current: MigrationPhase) -> Self {
+        Self::enter(current)
+    }
+
+    /// Deletes the record, which ends the migration on this side.
+    fn finish() -> Self {
+        Self { action: None, next: None }
+    }
+
+    /// Performs `action` first.
+    fn after(self, action: Action) -> Self {
+        Self { action: Some(action), ..self }
+    }
+}
+
+/// Returns what a side does in a phase. `Peer` has the phase that the other side reports, or `None`
+/// if that side has no record.
+fn transition(phase: MigrationPhase, input: HandoverInput) -> Step {
     use HandoverInput::{Operator, Peer, Transferred};
     use Resolution::{Discard, Keep};
     match (phase, input) {
         // The source.
-        (Sending, Peer(Some(Receiving))) => (None, Some(Sending)),
-        (Sending, Peer(Some(Ready))) => (None, Some(Released)),
-        (Sending, _) | (Released, Operator(Keep)) => (None, Some(Aborting)),
+        (Sending, Peer(Some(Receiving))) => Step::wait_in(Sending),
+        (Sending, Peer(Some(Ready))) => Step::enter(Released),
+        (Sending, _) | (Released, Operator(Keep)) => Step::enter(Aborting),
         // An operator gives up on an action that keeps failing.
-        (Aborting, Operator(Keep)) => (None, Some(Aborted)),
-        (Aborting, _) => (Some(Action::Restore), Some(Aborted)),
-        (Released, Peer(Some(Committed)) | Operator(Discard)) => (None, Some(Deleting)),
-        (Released, _) => (Some(Action::Stop), Some(Released)),
+        (Aborting, Operator(Keep)) => Step::enter(Aborted),
+        (Aborting, _) => Step::enter(Aborted).after(Action::Restore),
+        (Released, Peer(Some(Committed)) | Operator(Discard)) => Step::enter(Deleting),
+        (Released, _) => Step::wait_in(Released).after(Action::Stop),
 
         // The target.
-        (Receiving, Peer(Some(Sending))) => (None, Some(Receiving)),
-        (Receiving, Transferred) => (None, Some(Ready)),
+        (Receiving, Peer(Some(Sending))) => Step::wait_in(Receiving),
+        (Receiving, Transferred) => Step::enter(Ready),
         (Receiving, _) | (Ready, Peer(Some(Aborting | Aborted)) | Operator(Discard)) => {
-            (None, Some(Discarding))
+            Step::enter(Discarding)
         }
         // The source's decision is durable, so the VM need not wait for a write here.
-        (Ready, Peer(Some(Released)) | Operator(Keep)) => (Some(Action::Resume), Some(Activating)),
+        (Ready, Peer(Some(Released)) | Operator(Keep)) => {
+            Step::enter(Activating).after(Action::Resume)
+        }
         // An operator gives up on an activation that keeps failing.
-        (Activating, Operator(Keep)) => (None, Some(Committed)),
-        (Activating, _) => (Some(Action::Activate), Some(Committed)),
+        (Activating, Operator(Keep)) => Step::enter(Committed),
+        (Activating, _) => Step::enter(Committed).after(Action::Activate),
 
         // Either side.
-        (Deleting | Discarding, _) => (Some(Action::Delete), None),
-        (Aborted | Committed, Peer(None) | Operator(Keep)) => (None, None),
-        (Ready | Aborted | Committed, _) => (None, Some(phase)),
+        (Deleting | Discarding, _) => Step::finish().after(Action::Delete),
+        (Aborted | Committed, Peer(None) | Operator(Keep)) => Step::finish(),
+        (Ready | Aborted | Committed, _) => Step::wait_in(phase),
     }
 }

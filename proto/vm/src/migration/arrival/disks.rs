@@ -4,48 +4,62 @@
 //! To find out, the source writes a probe file to the disk's storage, and the target looks for it.
 //! The copy of a disk that the running VM has open is a *mirror*, which QEMU makes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use peerage_guest::vm::{ByteSize, CheckKind};
 
-use super::inputs::{Capacity, Offer};
-use super::{Planner, has_attached_disk};
+use super::checklist::Checklist;
+use super::inputs::{ArrivalHost, Capacity, Offer};
 use crate::paths::is_plain_path;
 use crate::plan::DISKS_MAX;
-use crate::spec::{Chain, Disk};
+use crate::spec::{Chain, Disk, Volume};
 use crate::storage::Allocation;
 use crate::{Result, fail};
 
-impl Planner<'_> {
-    pub(super) fn place_disks(&mut self, disks: &mut [Disk]) -> Result<()> {
-        for disk in disks {
-            self.place_disk(disk)?;
+/// Gives each disk its volume on the target, and adds the results to `checks`. Stops at the first
+/// disk that fails. Returns the indexes of the disks that must be copied.
+pub(super) fn place_disks(
+    host: &dyn ArrivalHost,
+    offer: &Offer,
+    disks: &mut [Disk],
+    checks: &mut Checklist,
+) -> BTreeSet<u8> {
+    let mut planner =
+        DiskPlanner { host, offer, checks, copied: BTreeSet::new(), needed: BTreeMap::new() };
+    for disk in disks {
+        if let Err(why) = planner.place_disk(disk) {
+            planner.checks.push(CheckKind::Storage.failed_with(&why));
+            break;
         }
-        Ok(())
     }
+    planner.copied
+}
 
+struct DiskPlanner<'a> {
+    host: &'a dyn ArrivalHost,
+    offer: &'a Offer,
+    checks: &'a mut Checklist,
+    /// The indexes of the disks that must be copied.
+    copied: BTreeSet<u8>,
+    /// The bytes that the copies take so far, by storage.
+    needed: BTreeMap<String, u64>,
+}
+
+impl DiskPlanner<'_> {
     /// Decides whether a disk is shared or copied, and gives it its volume on the target.
     fn place_disk(&mut self, disk: &mut Disk) -> Result<()> {
-        let Offer { spec, .. } = self.offer;
-        let name = disk.name();
-        let is_valid = disk.index < DISKS_MAX
-            && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
-            && disk.has_valid_settings();
-        if !is_valid {
-            fail!(Refused, "{name} has settings that the target does not accept");
-        }
-        let size = disk.chain.size;
-        let limit = self.host.plan_host().limits().disk;
-        if size > limit {
-            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
-        }
+        self.check_settings(disk)?;
 
+        let name = disk.name();
         let source_storage = disk.chain.volume.storage();
         let Some(storage) = self.offer.storage.as_deref().or(source_storage).map(str::to_owned)
         else {
             fail!(Refused, "{name} is on no storage: choose one with --storage");
         };
-        let volume = self.host.disk_volume(&storage, &spec.id, disk.index)?;
+        let volume = self.host.disk_volume(&storage, &self.offer.spec.id, disk.index)?;
         if source_storage == Some(&storage) && self.host.sees_probe(&storage) {
-            // An adopted disk has another name, and is copied to the usual one.
+            // Only a volume with one of the names that peerage gives this disk is shared. Any
+            // other, such as that of an adopted VM, is copied below.
             let shared = volume.alternatives().find_map(|usual| usual.shared_chain(&disk.chain));
             if let Some(chain) = shared {
                 return self.share_disk(disk, chain, &storage);
@@ -61,6 +75,24 @@ impl Planner<'_> {
         self.copy_disk(disk, &storage)
     }
 
+    /// Checks a disk's index, bus and size, since the source is not trusted.
+    fn check_settings(&self, disk: &Disk) -> Result<()> {
+        let Offer { spec, .. } = self.offer;
+        let name = disk.name();
+        let is_valid = disk.index < DISKS_MAX
+            && spec.disks.iter().filter(|other| other.index == disk.index).count() == 1
+            && disk.has_valid_settings();
+        if !is_valid {
+            fail!(Refused, "{name} has settings that the target does not accept");
+        }
+        let size = disk.chain.size;
+        let limit = self.host.plan_host().limits().disk;
+        if size > limit {
+            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
+        }
+        Ok(())
+    }
+
     /// Keeps a disk on a storage that both nodes share. `chain` is its chain on the target.
     fn share_disk(&mut self, disk: &mut Disk, chain: Chain, storage: &str) -> Result<()> {
         let name = disk.name();
@@ -71,9 +103,27 @@ impl Planner<'_> {
         disk.chain = chain;
         self.host.verify(&disk.chain)?;
 
+        if self.offer.is_live() {
+            self.check_live_sharing(disk, storage)?;
+        }
+
+        self.checks.push(
+            CheckKind::Storage
+                .ok(format!("{name} stays on {storage}, which both nodes were seen to share")),
+        );
+        if !disk.chain.bases.is_empty() {
+            self.checks
+                .push(CheckKind::LinkedClones.ok(format!("{name} stays linked to its base")));
+        }
+        Ok(())
+    }
+
+    /// Checks that the QEMU processes of both nodes can have a shared disk open at once.
+    fn check_live_sharing(&self, disk: &Disk, storage: &str) -> Result<()> {
+        let name = disk.name();
         let source_user = self.offer.qemu_user;
         let target_user = self.host.plan_host().capabilities().qemu_user.uid;
-        if self.is_live() && source_user != target_user {
+        if source_user != target_user {
             fail!(
                 Refused,
                 "QEMU runs as the user {there} on the source and as {here} on the target, so only \
@@ -82,34 +132,24 @@ impl Planner<'_> {
                 here = target_user
             );
         }
-        if self.is_live() && !disk.is_direct {
+        if !disk.is_direct {
             fail!(
                 Refused,
                 "the storage {storage} has no direct I/O, so the target could read stale data of \
                  {name}: migrate the VM while it is stopped"
             );
         }
-        self.push(
-            CheckKind::Storage
-                .ok(format!("{name} stays on {storage}, which both nodes were seen to share")),
-        );
-        if !disk.chain.bases.is_empty() {
-            self.push(CheckKind::LinkedClones.ok(format!("{name} stays linked to its base")));
-        }
         Ok(())
     }
 
     /// Plans a full copy of a disk to a new volume, and counts the space that the copy needs.
     fn copy_disk(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
-        let Offer { spec, running, allocated, .. } = self.offer;
         let name = disk.name();
-        let volume = self.host.plan_host().new_volume(storage, &spec.id, disk.index)?;
+        let volume = self.host.plan_host().new_volume(storage, &self.offer.spec.id, disk.index)?;
         let size = disk.chain.size;
         let Capacity { free, granularity } = self.host.capacity(&volume)?;
 
-        let is_mirrored =
-            running.as_ref().is_some_and(|running| has_attached_disk(running, disk.index));
-        if is_mirrored && !size.0.is_multiple_of(granularity) {
+        if self.is_mirrored(disk) && !size.0.is_multiple_of(granularity) {
             let rounded = size.0.next_multiple_of(granularity);
             let granularity = ByteSize(granularity);
             fail!(
@@ -120,20 +160,8 @@ impl Planner<'_> {
             );
         }
 
-        let is_fully_allocated = match volume.capabilities().allocation {
-            Allocation::Sparse => false,
-            // A mirror writes the zeros too.
-            Allocation::Thin => is_mirrored,
-            Allocation::Thick => true,
-        };
-        let bytes = match allocated.get(&disk.index) {
-            Some(&allocated_bytes) if !is_fully_allocated => size.0.min(allocated_bytes),
-            _ => size.0,
-        };
-        let total = self.needed.entry(storage.to_owned()).or_default();
-        *total = total.saturating_add(bytes);
-        let needed = ByteSize(*total);
-        let bytes = ByteSize(bytes);
+        let bytes = self.space_for_copy(disk, &volume);
+        let needed = self.add_needed_space(storage, bytes);
         let free = ByteSize(free);
         if needed > free {
             fail!(
@@ -142,11 +170,11 @@ impl Planner<'_> {
             );
         }
 
-        self.push(CheckKind::Storage.ok(format!(
+        self.checks.push(CheckKind::Storage.ok(format!(
             "{name} is copied to {storage}, and takes {bytes} of the {free} that are free"
         )));
         if !disk.chain.bases.is_empty() {
-            self.push(
+            self.checks.push(
                 CheckKind::LinkedClones
                     .warning(format!("{name} is linked to a base, and becomes a full copy")),
             );
@@ -156,5 +184,30 @@ impl Planner<'_> {
         disk.chain = Chain { volume, format, size, bases: Vec::new() };
         self.copied.insert(disk.index);
         Ok(())
+    }
+
+    fn is_mirrored(&self, disk: &Disk) -> bool {
+        self.offer.running.as_ref().is_some_and(|running| running.has_attached_disk(disk.index))
+    }
+
+    /// Returns the space that a copy of `disk` takes in `volume`.
+    fn space_for_copy(&self, disk: &Disk, volume: &Volume) -> ByteSize {
+        let is_fully_allocated = match volume.capabilities().allocation {
+            Allocation::Sparse => false,
+            // A mirror writes the zeros too.
+            Allocation::Thin => self.is_mirrored(disk),
+            Allocation::Thick => true,
+        };
+        match self.offer.allocated.get(&disk.index) {
+            Some(&allocated) if !is_fully_allocated => disk.chain.size.min(ByteSize(allocated)),
+            _ => disk.chain.size,
+        }
+    }
+
+    /// Adds to the space that the copies need on a storage, and returns the new total.
+    fn add_needed_space(&mut self, storage: &str, ByteSize(bytes): ByteSize) -> ByteSize {
+        let total = self.needed.entry(storage.to_owned()).or_default();
+        *total = total.saturating_add(bytes);
+        ByteSize(*total)
     }
 }

@@ -4,10 +4,11 @@
 //! To *localize* a part is to check it, and to replace the source's paths in it with the target's.
 
 use peerage_guest::vm::options::VLAN_TAGS;
-use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, VmId};
+use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck, VmId};
 use peerage_model::guests::mac;
 
-use super::Planner;
+use super::checklist::Checklist;
+use super::inputs::{ArrivalHost, Offer};
 use crate::paths::is_firmware_path;
 use crate::plan::{ImageFile, NICS_MAX};
 use crate::spec::{DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
@@ -22,36 +23,55 @@ pub(super) enum Hardware {
     AtNextStart,
 }
 
-impl Planner<'_> {
-    /// Checks all but the disks, and replaces the source's paths with the target's.
-    pub(super) fn localize(&mut self, spec: &mut VmSpec, hardware: Hardware) {
-        let earlier_checks = self.checks.len();
-        let results = [
-            (CheckKind::Cpu, self.check_cpu(&spec.platform)),
-            (CheckKind::Machine, self.localize_machine(&spec.id, &mut spec.platform)),
-            (CheckKind::Memory, self.check_memory(spec.platform.memory, hardware)),
-            (CheckKind::Network, self.check_nics(&spec.nics)),
-            (CheckKind::Cd, self.localize_cd(&mut spec.cd)),
-        ];
+/// Localizes all of `spec` but its disks, and adds the results to `checks`.
+pub(super) fn localize_hardware(
+    host: &dyn ArrivalHost,
+    offer: &Offer,
+    spec: &mut VmSpec,
+    hardware: Hardware,
+    checks: &mut Checklist,
+) {
+    let mut checker = HardwareChecker { host, offer, hardware, checks };
 
-        // For the next start, only the failures are reported.
-        if hardware == Hardware::AtNextStart {
-            self.checks.truncate(earlier_checks);
+    // Every check runs, even after an error. The errors are listed after the other findings.
+    let results = [
+        (CheckKind::Cpu, checker.check_cpu(&spec.platform)),
+        (CheckKind::Machine, checker.localize_machine(&spec.id, &mut spec.platform)),
+        (CheckKind::Memory, checker.check_memory(spec.platform.memory)),
+        (CheckKind::Network, checker.check_nics(&spec.nics)),
+        (CheckKind::Cd, checker.localize_cd(&mut spec.cd)),
+    ];
+    for (kind, result) in results {
+        checker.checks.push_if_failed(kind, result);
+    }
+    checker.check_portability(spec);
+}
+
+/// Checks one spec. A check returns an error if the target cannot provide the part at all, and
+/// otherwise passes its finding to [`Self::report`].
+struct HardwareChecker<'a> {
+    host: &'a dyn ArrivalHost,
+    offer: &'a Offer,
+    hardware: Hardware,
+    checks: &'a mut Checklist,
+}
+
+impl HardwareChecker<'_> {
+    /// Lists a finding about the hardware on arrival. For the next start, users see only errors.
+    fn report(&mut self, check: MigrationCheck) {
+        if self.hardware == Hardware::OnArrival {
+            self.checks.push(check);
         }
-        for (kind, result) in results {
-            self.record_failure(kind, result);
-        }
-        self.check_portability(spec);
     }
 
     /// Refuses the hardware that ties a VM to its source.
     fn check_portability(&mut self, spec: &VmSpec) {
-        if self.is_live() && spec.platform.cpu.depends_on_host() {
+        if self.offer.is_live() && spec.platform.cpu.depends_on_host() {
             let check = CheckKind::Cpu.failed(
                 "the VM uses the source's own CPU, whose features the target may lack: migrate it \
                  while it is stopped, or give it a named model with `peerage guest set --cpu`",
             );
-            self.push(check.for_any_target());
+            self.checks.push(check.for_any_target());
         }
         for nic in spec.nics.iter().filter(|nic| nic.is_libvirt_network) {
             let name = nic.name();
@@ -60,7 +80,7 @@ impl Planner<'_> {
                 "{name} is on libvirt's network {network}, which exists only on its host: move it \
                  to a vnet or a bridge with `peerage guest set --set-net`"
             ));
-            self.push(check.for_any_target());
+            self.checks.push(check.for_any_target());
         }
     }
 
@@ -84,7 +104,7 @@ impl Planner<'_> {
         }
 
         let is_host_cpu = cpu.depends_on_host();
-        if is_host_cpu && self.is_live() {
+        if is_host_cpu && self.offer.is_live() {
             // `check_portability` reports it.
             return Ok(());
         }
@@ -95,7 +115,7 @@ impl Planner<'_> {
                  guest set --cpu`"
             );
         }
-        self.push(CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")));
+        self.report(CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")));
         Ok(())
     }
 
@@ -108,33 +128,36 @@ impl Planner<'_> {
         if platform.firmware == Firmware::Bios {
             platform.clear_firmware_files();
         } else {
-            if !capabilities.uefi {
-                fail!(
-                    Refused,
-                    "the target has no UEFI firmware: install the package ovmf (edk2-ovmf)"
-                );
-            }
-            for path in platform.firmware_paths() {
-                if !is_firmware_path(path) || !self.host.has_file(path) {
-                    fail!(
-                        Refused,
-                        "the target does not have the firmware {path}, to which the VM's UEFI \
-                         variables belong: install the same ovmf package there"
-                    );
-                }
-            }
-            let format = platform.nvram.take().and_then(|nvram| nvram.format);
-            let path = format!("{}/{id}_VARS.fd", self.host.plan_host().nvram_dir());
-            platform.nvram = Some(FirmwareFile { path, format });
+            self.localize_uefi(id, platform)?;
         }
         if let Some(format) = platform.unsupported_firmware_format() {
             fail!(Refused, "the VM's firmware has the unsupported format {format:?}");
         }
-        self.push(CheckKind::Machine.ok(format!("the target has the machine type {machine}")));
+        self.report(CheckKind::Machine.ok(format!("the target has the machine type {machine}")));
         Ok(())
     }
 
-    fn check_memory(&mut self, memory: ByteSize, hardware: Hardware) -> Result<()> {
+    /// Checks that the target has the VM's UEFI build, and sets the path of the UEFI variables.
+    fn localize_uefi(&self, id: &VmId, platform: &mut Platform) -> Result<()> {
+        if !self.host.plan_host().capabilities().uefi {
+            fail!(Refused, "the target has no UEFI firmware: install the package ovmf (edk2-ovmf)");
+        }
+        for path in platform.firmware_paths() {
+            if !is_firmware_path(path) || !self.host.has_file(path) {
+                fail!(
+                    Refused,
+                    "the target does not have the firmware {path}, to which the VM's UEFI \
+                     variables belong: install the same ovmf package there"
+                );
+            }
+        }
+        let format = platform.nvram.take().and_then(|nvram| nvram.format);
+        let path = format!("{}/{id}_VARS.fd", self.host.plan_host().nvram_dir());
+        platform.nvram = Some(FirmwareFile { path, format });
+        Ok(())
+    }
+
+    fn check_memory(&mut self, memory: ByteSize) -> Result<()> {
         let free = self.host.free_memory();
         let limit = self.host.plan_host().limits().memory;
         if memory > limit {
@@ -146,7 +169,7 @@ impl Planner<'_> {
         }
 
         let message = format!("the VM has {memory} of memory, and the target has {free} free");
-        let is_needed_now = hardware == Hardware::OnArrival && self.is_live();
+        let is_needed_now = self.hardware == Hardware::OnArrival && self.offer.is_live();
         let check = if memory <= free {
             CheckKind::Memory.ok(message)
         } else if is_needed_now {
@@ -154,7 +177,7 @@ impl Planner<'_> {
         } else {
             CheckKind::Memory.warning(message)
         };
-        self.push(check);
+        self.report(check);
         Ok(())
     }
 
@@ -204,13 +227,13 @@ impl Planner<'_> {
                  it leaves behind, and its connections will end"
             ))
         };
-        self.push(check);
+        self.report(check);
         Ok(())
     }
 
     fn localize_cd(&mut self, cd: &mut Option<FileRef>) -> Result<()> {
         let Some(label) = cd.take().map(|file| file.label()) else {
-            self.push(CheckKind::Cd.ok("the CD drive is empty"));
+            self.report(CheckKind::Cd.ok("the CD drive is empty"));
             return Ok(());
         };
         let Some(image) = self.find_cd_image(&label) else {
@@ -221,7 +244,7 @@ impl Planner<'_> {
             );
         };
         *cd = Some(image.file);
-        self.push(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
+        self.report(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
         Ok(())
     }
 

@@ -33,6 +33,13 @@ pub struct Offer {
     pub qemu_version: u64,
 }
 
+impl Offer {
+    /// Returns whether the VM runs while it is migrated.
+    pub(super) fn is_live(&self) -> bool {
+        self.running.is_some()
+    }
+}
+
 /// The free space of a storage.
 #[derive(Debug, Clone, Copy)]
 pub struct Capacity {

@@ -1,19 +1,22 @@
-//! The target's checks of a VM that is offered to it, and the spec that the VM gets there.
+//! Runs on the target of a migration: checks the VM that the source node offers, and derives the
+//! spec that the VM gets here.
 //!
 //! The source is not trusted. Every path is derived on the target, and the allowlist applies as it
 //! does to a new VM.
 
+mod checklist;
 mod disks;
 mod hardware;
 mod inputs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use peerage_guest::vm::{CheckKind, MigrationCheck, MigrationChecks};
 
-use self::hardware::Hardware;
+use self::checklist::Checklist;
+use self::disks::place_disks;
+use self::hardware::{Hardware, localize_hardware};
 pub use self::inputs::{ArrivalHost, Capacity, Offer};
-use crate::Result;
 use crate::spec::VmSpec;
 
 /// What a VM becomes on the target. It is valid only if no check has failed.
@@ -31,33 +34,29 @@ pub struct Arrival {
 
 /// Checks an offer, and derives the spec that the VM gets on the target.
 pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
-    let mut planner = Planner {
-        host,
-        offer,
-        checks: Vec::new(),
-        copied: BTreeSet::new(),
-        needed: BTreeMap::new(),
-    };
-    let mut spec = offer.spec.clone();
-    planner.check_versions();
-    let placement = planner.place_disks(&mut spec.disks);
-    planner.record_failure(CheckKind::Storage, placement);
+    let mut checks = Checklist::default();
+    checks.push(check_versions(host, offer));
 
+    let mut spec = offer.spec.clone();
+    let copied = place_disks(host, offer, &mut spec.disks, &mut checks);
+
+    // A running VM can have pending changes, so both of its sets of hardware must fit the target.
     let running = match &offer.running {
         Some(offered) => {
-            planner.localize(&mut spec, Hardware::AtNextStart);
+            localize_hardware(host, offer, &mut spec, Hardware::AtNextStart, &mut checks);
             let mut running = running_spec(offered, &spec);
-            planner.localize(&mut running, Hardware::OnArrival);
+            localize_hardware(host, offer, &mut running, Hardware::OnArrival, &mut checks);
             Some(running)
         }
         None => {
-            planner.localize(&mut spec, Hardware::OnArrival);
+            localize_hardware(host, offer, &mut spec, Hardware::OnArrival, &mut checks);
             None
         }
     };
 
-    let checks = MigrationChecks { checks: planner.checks, free_memory: Some(host.free_memory()) };
-    Arrival { checks, spec, running, copied: planner.copied }
+    let checks =
+        MigrationChecks { checks: checks.into_vec(), free_memory: Some(host.free_memory()) };
+    Arrival { checks, spec, running, copied }
 }
 
 /// Returns the `offered` running hardware with the identity and the disks of the `checked` spec.
@@ -65,66 +64,30 @@ pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
 fn running_spec(offered: &VmSpec, checked: &VmSpec) -> VmSpec {
     let mut disks = checked.disks.clone();
     for disk in &mut disks {
-        disk.is_detached = !has_attached_disk(offered, disk.index);
+        disk.is_detached = !offered.has_attached_disk(disk.index);
     }
     VmSpec { id: checked.id.clone(), name: checked.name.clone(), disks, ..offered.clone() }
 }
 
-fn has_attached_disk(spec: &VmSpec, index: u8) -> bool {
-    spec.attached_disks().any(|disk| disk.index == index)
+fn check_versions(host: &dyn ArrivalHost, offer: &Offer) -> MigrationCheck {
+    let source_version = offer.qemu_version;
+    let target_version = host.qemu_version();
+    // The division drops the micro version.
+    let is_older = target_version / 1000 < source_version / 1000;
+
+    let source = format_version(source_version);
+    let target = format_version(target_version);
+    if offer.is_live() && is_older {
+        CheckKind::Versions.warning(format!(
+            "the target has QEMU {target}, which is older than {source}: if it rejects the \
+                 VM's state, the VM stays where it is"
+        ))
+    } else {
+        CheckKind::Versions.ok(format!("the source has QEMU {source}, and the target has {target}"))
+    }
 }
 
 /// Formats an [`Offer::qemu_version`].
 fn format_version(version: u64) -> String {
     format!("{}.{}.{}", version / 1_000_000, version / 1000 % 1000, version % 1000)
-}
-
-/// Collects the results of the checks. A check pushes its successes and warnings itself. Most
-/// checks return their failure, which the caller records.
-struct Planner<'a> {
-    host: &'a dyn ArrivalHost,
-    offer: &'a Offer,
-    checks: Vec<MigrationCheck>,
-    copied: BTreeSet<u8>,
-    /// The bytes that the copies take so far, by storage.
-    needed: BTreeMap<String, u64>,
-}
-
-impl Planner<'_> {
-    /// Adds a result once, although both specs of a running VM are checked.
-    fn push(&mut self, check: MigrationCheck) {
-        if !self.checks.contains(&check) {
-            self.checks.push(check);
-        }
-    }
-
-    fn record_failure(&mut self, kind: CheckKind, result: Result<()>) {
-        if let Err(why) = result {
-            self.push(kind.failed_with(&why));
-        }
-    }
-
-    fn is_live(&self) -> bool {
-        self.offer.running.is_some()
-    }
-
-    fn check_versions(&mut self) {
-        let source_version = self.offer.qemu_version;
-        let target_version = self.host.qemu_version();
-        // The division drops the micro version.
-        let is_older = target_version / 1000 < source_version / 1000;
-
-        let source = format_version(source_version);
-        let target = format_version(target_version);
-        let check = if self.is_live() && is_older {
-            CheckKind::Versions.warning(format!(
-                "the target has QEMU {target}, which is older than {source}: if it rejects the \
-                 VM's state, the VM stays where it is"
-            ))
-        } else {
-            CheckKind::Versions
-                .ok(format!("the source has QEMU {source}, and the target has {target}"))
-        };
-        self.push(check);
-    }
 }

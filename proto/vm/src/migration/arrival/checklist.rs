@@ -1,0 +1,32 @@
+//! Collects the results of the checks that the target of a migration makes.
+
+use peerage_guest::vm::{CheckKind, MigrationCheck};
+
+use crate::Result;
+
+/// The results so far, in the order in which they were added.
+#[derive(Default)]
+pub(super) struct Checklist {
+    checks: Vec<MigrationCheck>,
+}
+
+impl Checklist {
+    /// Adds a result, unless it is already listed. The hardware of a running VM is checked twice:
+    /// with and without its pending changes.
+    pub(super) fn push(&mut self, check: MigrationCheck) {
+        if !self.checks.contains(&check) {
+            self.checks.push(check);
+        }
+    }
+
+    /// Adds a failed check if `result` is an error.
+    pub(super) fn push_if_failed(&mut self, kind: CheckKind, result: Result<()>) {
+        if let Err(why) = result {
+            self.push(kind.failed_with(&why));
+        }
+    }
+
+    pub(super) fn into_vec(self) -> Vec<MigrationCheck> {
+        self.checks
+    }
+}
