@@ -1,4 +1,7 @@
 //! Reads the XML that libvirt prints for a domain, to compare it with a spec or to adopt it.
+//!
+//! A *domain* is libvirt's view of a VM, and a *spec* is peerage's own description of it. To adopt
+//! a domain is to derive a spec for a VM that was defined outside peerage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,6 +95,22 @@ impl Domain {
 
     /// Returns its boot order, with the names that the disks have in `spec`.
     pub fn boot(&self, spec: &VmSpec) -> Vec<String> {
+        let mut devices = self.boot_devices(spec);
+        devices.sort_by_key(|device| device.order);
+
+        // The order is given by a number on each device, or by a list of kinds. A kind stands for
+        // the first device of that kind.
+        let numbered = devices.iter().filter(|device| device.order.is_some());
+        let mut names: Vec<String> = numbered.map(|device| device.name.clone()).collect();
+        for kind in &self.boot_kinds {
+            if let Some(device) = devices.iter().find(|device| device.kind == kind) {
+                names.push(device.name.clone());
+            }
+        }
+        names
+    }
+
+    fn boot_devices(&self, spec: &VmSpec) -> Vec<BootDevice> {
         let mut devices = Vec::new();
         for disk in &self.disks {
             devices.push(BootDevice {
@@ -114,18 +133,7 @@ impl Domain {
                 order: port.boot_order,
             });
         }
-        devices.sort_by_key(|device| device.order);
-
-        // The order is given by a number on each device, or by a list of kinds. A kind stands for
-        // the first device of that kind.
-        let numbered = devices.iter().filter(|device| device.order.is_some());
-        let mut names: Vec<String> = numbered.map(|device| device.name.clone()).collect();
-        for kind in &self.boot_kinds {
-            if let Some(device) = devices.iter().find(|device| device.kind == kind) {
-                names.push(device.name.clone());
-            }
-        }
-        names
+        devices
     }
 
     /// Returns what would change if the domain were defined from `spec`.
@@ -134,7 +142,11 @@ impl Domain {
     /// The spec has text that XML cannot hold.
     pub fn differences(&self, spec: &VmSpec) -> Result<Vec<PendingChange>> {
         let current = self.summary(spec);
-        let next = Self::parse(&domain_xml(spec, ""))?.summary(spec);
+        // The spec is rendered and parsed again, so that both sides are summarized alike. A summary
+        // omits the cloud-init disk, whose path therefore does not matter.
+        let seed_path = "";
+        let next = Self::parse(&domain_xml(spec, seed_path))?.summary(spec);
+
         let mut items: Vec<&HardwareItem> = current.keys().chain(next.keys()).collect();
         items.sort_by_key(|item| item.as_str());
         items.dedup();

@@ -38,25 +38,33 @@ const CORRUPT: u64 = 1 << 1;
 const DATA_FILE: u64 = 1 << 2;
 const HARMLESS: u64 = 1 | 1 << 3 | 1 << 4;
 
-/// Signatures, each with its offset and name.
-type Signatures = &'static [(usize, &'static [u8], &'static str)];
-const ARCHIVES: Signatures = &[
-    (0, b"\x1f\x8b\x08", "gzip"),
-    (0, b"\xfd7zXZ\0", "xz"),
-    (0, b"\x28\xb5\x2f\xfd", "zstd"),
-    (0, b"BZh", "bzip2"),
-    (0, b"PK\x03\x04", "zip"),
-    (0, b"7z\xbc\xaf", "7z"),
-    (257, b"ustar", "tar"),
+/// The bytes by which a file format is recognized.
+struct Signature {
+    offset: usize,
+    magic: &'static [u8],
+    name: &'static str,
+}
+
+const ARCHIVES: &[Signature] = &[
+    Signature { offset: 0, magic: b"\x1f\x8b\x08", name: "gzip" },
+    Signature { offset: 0, magic: b"\xfd7zXZ\0", name: "xz" },
+    Signature { offset: 0, magic: b"\x28\xb5\x2f\xfd", name: "zstd" },
+    Signature { offset: 0, magic: b"BZh", name: "bzip2" },
+    Signature { offset: 0, magic: b"PK\x03\x04", name: "zip" },
+    Signature { offset: 0, magic: b"7z\xbc\xaf", name: "7z" },
+    Signature { offset: 257, magic: b"ustar", name: "tar" },
 ];
-const OTHER_FORMATS: Signatures = &[
-    (0, b"KDMV", "VMDK"),
-    (0, b"vhdxfile", "VHDX"),
-    (0, b"conectix", "VHD"),
-    (0, b"QED\0", "QED"),
-    (64, b"\x7f\x10\xda\xbe", "VDI"),
+const OTHER_FORMATS: &[Signature] = &[
+    Signature { offset: 0, magic: b"KDMV", name: "VMDK" },
+    Signature { offset: 0, magic: b"vhdxfile", name: "VHDX" },
+    Signature { offset: 0, magic: b"conectix", name: "VHD" },
+    Signature { offset: 0, magic: b"QED\0", name: "QED" },
+    Signature { offset: 64, magic: b"\x7f\x10\xda\xbe", name: "VDI" },
 ];
-const DISCS: Signatures = &[(0x8001, b"CD001", "ISO9660"), (0x8001, b"BEA01", "UDF")];
+const DISCS: &[Signature] = &[
+    Signature { offset: 0x8001, magic: b"CD001", name: "ISO9660" },
+    Signature { offset: 0x8001, magic: b"BEA01", name: "UDF" },
+];
 
 /// Why a file cannot be an image or a disk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -185,8 +193,8 @@ pub fn inspect(
 }
 
 /// Returns the name of the first signature that the header has.
-fn find_signature(header: &[u8], signatures: Signatures) -> Option<&'static str> {
-    for &(offset, magic, name) in signatures {
+fn find_signature(header: &[u8], signatures: &[Signature]) -> Option<&'static str> {
+    for &Signature { offset, magic, name } in signatures {
         if header.get(offset..).is_some_and(|bytes| bytes.starts_with(magic)) {
             return Some(name);
         }

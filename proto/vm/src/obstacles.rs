@@ -1,4 +1,8 @@
 //! Finds what a spec cannot express in a domain's definition, and would therefore discard.
+//!
+//! peerage rebuilds a VM's libvirt XML from its spec. An *obstacle* is a part of the XML that would
+//! be lost that way, such as a passed-through device in a VM that peerage is asked to adopt. The
+//! tables list what is accepted, as comma-separated words.
 
 use roxmltree::Node;
 
@@ -34,34 +38,50 @@ const CHILDREN: &[(&str, &str)] = &[
 const REPLACEABLE: &str = "libosinfo,resource,firmware,hyperv,clock,pm,controller,serial,console,\
     channel,input,graphics,video,watchdog,memballoon,rng";
 
-/// For an element, a path below it and the values that it may have if it is present.
-const VALUES: &[(&str, &str, &str)] = &[
-    ("domain", "@type", "kvm,qemu"),
-    ("os", "type@arch", "x86_64"),
-    ("loader", "@type", "pflash"),
-    ("vcpu", "@cpuset", ""),
-    ("vcpu", "@current", ""),
-    ("cpu", "@mode", "custom,host-model,host-passthrough"),
-    ("clock", "@offset", "utc,localtime"),
-    ("on_poweroff", "", "destroy"),
-    ("on_reboot", "", "restart"),
-    ("emulator", "", "/usr/bin/qemu-system-x86_64,/usr/bin/kvm,/usr/libexec/qemu-kvm"),
-    ("seclabel", "@type", "dynamic"),
-    ("disk", "@type", "file,block"),
-    ("disk", "@device", "disk,cdrom"),
-    ("disk", "driver@type", "raw,qcow2"),
-    ("interface", "@type", "bridge,network"),
-    ("interface", "source@portgroup", ""),
-    ("serial", "@type", "pty"),
-    ("serial", "target@port", "0"),
-    ("console", "target@type", "serial"),
-    ("channel", "target@name", "org.qemu.guest_agent.0"),
-    ("input", "@type", "tablet,mouse,keyboard"),
-    ("tpm", "backend@type", "emulator"),
-    ("tpm", "backend@version", "2.0"),
-    ("graphics", "@type", "vnc"),
-    ("audio", "@type", "none"),
-    ("watchdog", "@model", "itco"),
+/// The values that a text or an attribute may have, if it is present.
+struct ValueRule {
+    element: &'static str,
+    /// Where the value is below the element, such as `@attribute` or `child@attribute`.
+    path: &'static str,
+    allowed: &'static str,
+}
+
+/// The path of an element's own text.
+const OWN_TEXT: &str = "";
+/// The list for an attribute that must not be set.
+const NO_VALUE: &str = "";
+
+const VALUES: &[ValueRule] = &[
+    ValueRule { element: "domain", path: "@type", allowed: "kvm,qemu" },
+    ValueRule { element: "os", path: "type@arch", allowed: "x86_64" },
+    ValueRule { element: "loader", path: "@type", allowed: "pflash" },
+    ValueRule { element: "vcpu", path: "@cpuset", allowed: NO_VALUE },
+    ValueRule { element: "vcpu", path: "@current", allowed: NO_VALUE },
+    ValueRule { element: "cpu", path: "@mode", allowed: "custom,host-model,host-passthrough" },
+    ValueRule { element: "clock", path: "@offset", allowed: "utc,localtime" },
+    ValueRule { element: "on_poweroff", path: OWN_TEXT, allowed: "destroy" },
+    ValueRule { element: "on_reboot", path: OWN_TEXT, allowed: "restart" },
+    ValueRule {
+        element: "emulator",
+        path: OWN_TEXT,
+        allowed: "/usr/bin/qemu-system-x86_64,/usr/bin/kvm,/usr/libexec/qemu-kvm",
+    },
+    ValueRule { element: "seclabel", path: "@type", allowed: "dynamic" },
+    ValueRule { element: "disk", path: "@type", allowed: "file,block" },
+    ValueRule { element: "disk", path: "@device", allowed: "disk,cdrom" },
+    ValueRule { element: "disk", path: "driver@type", allowed: "raw,qcow2" },
+    ValueRule { element: "interface", path: "@type", allowed: "bridge,network" },
+    ValueRule { element: "interface", path: "source@portgroup", allowed: NO_VALUE },
+    ValueRule { element: "serial", path: "@type", allowed: "pty" },
+    ValueRule { element: "serial", path: "target@port", allowed: "0" },
+    ValueRule { element: "console", path: "target@type", allowed: "serial" },
+    ValueRule { element: "channel", path: "target@name", allowed: "org.qemu.guest_agent.0" },
+    ValueRule { element: "input", path: "@type", allowed: "tablet,mouse,keyboard" },
+    ValueRule { element: "tpm", path: "backend@type", allowed: "emulator" },
+    ValueRule { element: "tpm", path: "backend@version", allowed: "2.0" },
+    ValueRule { element: "graphics", path: "@type", allowed: "vnc" },
+    ValueRule { element: "audio", path: "@type", allowed: "none" },
+    ValueRule { element: "watchdog", path: "@model", allowed: "itco" },
 ];
 
 /// Returns the obstacles, each as an element's name with the value that is in the way.
@@ -90,10 +110,10 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
 /// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
 fn check_element(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
-    for &(element, path, allowed_values) in VALUES {
-        if element == name
-            && let Some(value) = value(node, path)
-            && !list_contains(allowed_values, value)
+    for rule in VALUES {
+        if rule.element == name
+            && let Some(value) = value(node, rule.path)
+            && !list_contains(rule.allowed, value)
         {
             obstacles.push(format!("<{name}>[{value}]"));
         }

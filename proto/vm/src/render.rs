@@ -1,4 +1,7 @@
 //! Builds the domain XML of a spec (libvirt's `formatdomain.rst`).
+//!
+//! The *hook* is peerage's program that libvirt runs when a VM starts. The *seed* is the small disk
+//! from which cloud-init reads its settings.
 
 use peerage_guest::vm::{Firmware, OsType};
 

@@ -1,4 +1,7 @@
 //! libvirt's records of snapshots (its `formatsnapshot.rst`), and the spec after a rollback.
+//!
+//! A *record* is the `<domainsnapshot>` XML that libvirt keeps about a snapshot. The data of an
+//! *internal* snapshot is in the VM's qcow2 disks, while an *external* one has files of its own.
 
 use peerage_guest::vm::snapshot::Snapshot;
 

@@ -1,4 +1,7 @@
 //! The spec: everything from which a VM's definition is built. Its JSON is a stored format.
+//!
+//! The worker, a root process on the VM's host, stores the spec and renders libvirt's XML from it.
+//! An *adopted* VM was defined outside peerage, and its spec was derived from its XML.
 
 use peerage_guest::vm::{
     ByteSize, DiskDetails, Firmware, ImageFormat, NicDetails, OsType, VmDetails, VmId,

@@ -170,8 +170,9 @@ impl Volume {
         }
     }
 
-    /// Returns another host's chain on a shared storage as this host sees it, if this volume is on
-    /// top of it. The hosts may mount the storage at different paths.
+    /// Translates the chain that a migration's source has `offered` to this host's paths, since the
+    /// hosts may mount a shared storage in different places. Returns `None` unless this volume and
+    /// the chain's top volume are the same file within the storage.
     pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
         let bases = match (self, &offered.volume) {
             (Self::File(here), Self::File(there)) if here.file == there.file => {

@@ -31,9 +31,15 @@ pub struct Catalog(pub BTreeMap<BackupName, CatalogEntry>);
 
 impl Catalog {
     /// Returns the name of a backup, and then those of its ancestors, whether or not they exist.
+    /// It ends one name beyond the longest valid chain, so that a cycle of parents ends too.
     pub fn lineage<'c>(&'c self, name: &'c BackupName) -> impl Iterator<Item = &'c BackupName> {
         std::iter::successors(Some(name), |child| self.manifest(child)?.origin.parent.as_ref())
             .take(CHAIN_LENGTH_MAX + 1)
+    }
+
+    /// Returns the names of all backups, the oldest first.
+    pub(super) fn names(&self) -> impl Iterator<Item = &BackupName> {
+        self.0.keys()
     }
 
     /// Returns the manifest of a backup, if that can be read.
@@ -46,17 +52,17 @@ impl Catalog {
     /// # Errors
     /// Why it cannot be restored.
     pub fn check(&self, name: &BackupName) -> Result<&Manifest> {
-        for (depth, link) in self.lineage(name).enumerate() {
-            let is_ancestor = depth > 0;
+        if let Some(entry) = self.0.get(name)
+            && let Some(why) = &entry.damage
+        {
+            fail!(Refused, "{why}");
+        }
+
+        let ancestors = self.lineage(name).enumerate().skip(1);
+        for (depth, link) in ancestors {
             let Some(entry) = self.0.get(link) else {
-                if is_ancestor {
-                    fail!(Refused, "the backup is based on {link}, which is missing");
-                }
-                break;
+                fail!(Refused, "the backup is based on {link}, which is missing");
             };
-            if !is_ancestor && let Some(why) = &entry.damage {
-                fail!(Refused, "{why}");
-            }
             if entry.damage.is_some() || depth >= CHAIN_LENGTH_MAX {
                 fail!(Refused, "the backup is based on {link}, which is damaged");
             }

@@ -18,6 +18,7 @@ impl Catalog {
     /// Only the job's own backups in its own cluster expire. A backup that is dated after `new`
     /// shows a wrong clock: it stays, and does not count towards the retention.
     pub fn expired(&self, job: &JobOrder, new: &BackupName) -> Vec<BackupName> {
+        // Nothing is deleted in favour of a backup that cannot be restored.
         let Ok(Manifest { origin, .. }) = self.check(new) else { return Vec::new() };
         let mut job_backups = Vec::new();
         for (name, manifest) in self.of_cluster(&origin.cluster) {
@@ -26,28 +27,45 @@ impl Catalog {
             }
         }
 
-        // Only good backups count as kept.
-        let zone = Zone::named(&job.zone).unwrap_or_default();
-        let mut good_backups = job_backups.clone();
-        good_backups.retain(|(name, _)| self.check(name).is_ok());
-        let mut expired = beyond_retention(&good_backups, job, &zone);
-
-        // A damaged backup may only have met an I/O error. It stays until it would expire as a good
-        // backup, and all kept backups are newer.
-        let expired_if_all_good = beyond_retention(&job_backups, job, &zone);
-        let good_names = good_backups.iter().map(|(name, _)| *name);
-        if !expired.is_empty()
-            && let Some(oldest_kept) = good_names.filter(|name| !expired.contains(name)).min()
-        {
-            expired.extend(expired_if_all_good.into_iter().filter(|name| *name < oldest_kept));
-        }
-
-        // Spare the new backup, and every backup that a remaining one is or may be based on.
+        let mut expired = self.apply_retention(&job_backups, job);
         expired.remove(&new);
         if let Some(unreadable) = self.newest_unreadable() {
+            // Its parent is unknown, so it could be based on any older backup.
             expired.retain(|name| *name > unreadable);
         }
-        let kept = self.0.keys().filter(|name| !expired.contains(name));
+        self.deletable(&expired)
+    }
+
+    /// Returns the job's backups that its retention gives up, without regard to their chains.
+    fn apply_retention<'c>(
+        &self,
+        job_backups: &[(&'c BackupName, &Manifest)],
+        job: &JobOrder,
+    ) -> BTreeSet<&'c BackupName> {
+        // Only a good backup, which can be restored, counts towards the retention.
+        let zone = Zone::named(&job.zone).unwrap_or_default();
+        let good_backups: Vec<_> =
+            job_backups.iter().copied().filter(|(name, _)| self.check(name).is_ok()).collect();
+        let mut expired = beyond_retention(&good_backups, job, &zone);
+        if expired.is_empty() {
+            // Damaged backups are deleted only together with a good one.
+            return expired;
+        }
+
+        // A backup may seem damaged because of a passing I/O error. So it is deleted only if it
+        // would also expire as a good backup, and is older than every good backup that stays.
+        let good_names = good_backups.iter().map(|(name, _)| *name);
+        let oldest_kept = good_names.filter(|name| !expired.contains(name)).min();
+        if let Some(oldest_kept) = oldest_kept {
+            let expired_if_all_good = beyond_retention(job_backups, job, &zone);
+            expired.extend(expired_if_all_good.into_iter().filter(|name| *name < oldest_kept));
+        }
+        expired
+    }
+
+    /// Returns the `expired` backups that no remaining backup is based on, children first.
+    fn deletable<'c>(&'c self, expired: &BTreeSet<&'c BackupName>) -> Vec<BackupName> {
+        let kept = self.names().filter(|name| !expired.contains(name));
         let needed: BTreeSet<_> = kept.flat_map(|name| self.lineage(name)).collect();
 
         let mut deletable: Vec<BackupName> =

@@ -3,6 +3,13 @@
 //! qemu-img can neither copy just the clusters of a dirty bitmap, nor produce a checksum as it
 //! writes. Here each L2 table follows its data, the other tables come last, and only the header is
 //! written out of order.
+//!
+//! A *cluster* is the unit of allocation. The L1 table points to L2 tables, whose entries map the
+//! clusters of the disk to those of the file. Refcounts mark the clusters of the file as used.
+//!
+//! ```text
+//! header | data | L2 | data | L2 | ... | L1 | refcount blocks | refcount table
+//! ```
 
 use crate::image_header::field;
 
@@ -89,6 +96,7 @@ impl Qcow2Builder {
         length: u64,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        // Without a backing file, a cluster that has no entry already reads as zeros.
         if self.backing.is_none() {
             return Ok(());
         }

@@ -73,6 +73,7 @@ pub fn open_disks(live_xml: &str) -> Result<BTreeMap<String, OpenDisk>> {
     let document = parse(live_xml)?;
     let mut disks = BTreeMap::new();
     for disk in select(document.root_element(), "devices/disk") {
+        // A drive without a file or a device, such as an empty CD drive, has nothing to back up.
         let Some(path) = value(disk, "source@file").or(value(disk, "source@dev")) else { continue };
         let Some(target) = value(disk, "target@dev") else { continue };
         let node = format!("libvirt-{}-format", value(disk, "source@index").unwrap_or_default());

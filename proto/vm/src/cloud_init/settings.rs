@@ -36,32 +36,15 @@ impl CloudInit {
         source: Option<&Self>,
         salt: u128,
     ) -> Result<Self> {
-        let has_login =
-            options.user.is_some() || options.password.is_some() || !options.ssh_keys.is_empty();
-        if has_login && options.user_data.is_some() {
-            fail_at!(
-                "user_data",
-                Invalid,
-                "a user-data file replaces the user, the SSH keys and the password: put them into \
-                 the file, or leave it out"
-            );
-        }
-
         let source = source.cloned().unwrap_or_default();
+        check_login_conflicts(options, &source)?;
+
         let is_other_user = options.user.is_some() && options.user != source.user;
         let inherited = if options.user_data.is_some() || is_other_user {
             Self::default()
         } else {
             source.clone()
         };
-        if has_login && source.user_data.is_some() {
-            fail_at!(
-                "user_data",
-                Invalid,
-                "the source has a user-data file, so a user, SSH keys or a password would have no \
-                 effect: give the clone a file of its own"
-            );
-        }
 
         let user = match &options.user {
             Some(user) => Some(check_user(user)?),
@@ -122,4 +105,28 @@ impl CloudInit {
             addresses: self.addresses.clone(),
         }
     }
+}
+
+/// Refuses a user, SSH keys or a password that a user-data file would override.
+fn check_login_conflicts(options: &CloudInitOptions, source: &CloudInit) -> Result<()> {
+    let has_login =
+        options.user.is_some() || options.password.is_some() || !options.ssh_keys.is_empty();
+    if has_login && options.user_data.is_some() {
+        fail_at!(
+            "user_data",
+            Invalid,
+            "a user-data file replaces the user, the SSH keys and the password: put them into \
+             the file, or leave it out"
+        );
+    }
+
+    if has_login && source.user_data.is_some() {
+        fail_at!(
+            "user_data",
+            Invalid,
+            "the source has a user-data file, so a user, SSH keys or a password would have no \
+             effect: give the clone a file of its own"
+        );
+    }
+    Ok(())
 }

@@ -170,7 +170,13 @@ pub(super) fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>>
         }
     }
 
-    for gateway in &options.gateways {
+    check_gateways(&options.gateways, &nets)?;
+    Ok(nets.iter().map(IpNet::to_string).collect())
+}
+
+/// Checks that each gateway is the only one of its IP version, and has a fixed address to serve.
+fn check_gateways(gateways: &[IpAddr], nets: &[IpNet]) -> Result<()> {
+    for gateway in gateways {
         let is_of_family = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
         if !nets.iter().any(|net| is_of_family(&net.addr()) && net.addr() != *gateway) {
             fail_at!(
@@ -180,11 +186,11 @@ pub(super) fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>>
                  its own"
             );
         }
-        if options.gateways.iter().filter(|other| is_of_family(other)).count() > 1 {
+        if gateways.iter().filter(|other| is_of_family(other)).count() > 1 {
             fail_at!("gateways", Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
         }
     }
-    Ok(nets.iter().map(IpNet::to_string).collect())
+    Ok(())
 }
 
 /// Returns whether a network card can have this address.

@@ -73,12 +73,13 @@ impl Drive {
         }
     }
 
-    /// Returns the text by which pending changes and edits with virsh are found.
+    /// Returns its settings as text. Comparing the text for libvirt's domain with that for the spec
+    /// reveals pending changes, and edits with virsh.
     pub(crate) fn summary(&self) -> String {
         format!("{},bus={}", self.path, self.bus)
     }
 
-    /// Returns the disk that it becomes by adoption, without an instance or direct I/O.
+    /// Returns the disk for the spec when peerage adopts a VM that was defined outside it.
     pub fn to_disk(&self, index: u8, chain: Chain) -> Disk {
         Disk {
             index,

@@ -77,7 +77,8 @@ impl Nic {
         }
     }
 
-    /// Returns the text by which pending changes and edits with virsh are found.
+    /// Returns its settings as text. Comparing the text for libvirt's domain with that for the spec
+    /// reveals pending changes, and edits with virsh.
     pub(crate) fn summary(&self) -> String {
         let tag = self.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
         let mtu = self.mtu.map(|mtu| format!(",mtu={mtu}")).unwrap_or_default();

@@ -1,4 +1,7 @@
 //! The rules for the fields of a [`Platform`], with one function for each operation.
+//!
+//! A platform is a VM's memory, processor, machine type and firmware. The plans call these
+//! functions with the capabilities and the limits of the host on which the VM will run.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +28,22 @@ struct Preset {
     tpm: bool,
 }
 
+impl Preset {
+    fn for_os(os: OsType) -> Self {
+        match os {
+            OsType::Linux => {
+                Self { memory: ByteSize::gib(2), cores: 1, firmware: Firmware::Bios, tpm: false }
+            }
+            OsType::Windows => Self {
+                memory: ByteSize::gib(4),
+                cores: 2,
+                firmware: Firmware::UefiSecure,
+                tpm: true,
+            },
+        }
+    }
+}
+
 impl Platform {
     /// Returns the platform of a new VM.
     pub(crate) fn new(
@@ -32,18 +51,7 @@ impl Platform {
         capabilities: &Capabilities,
         limits: Limits,
     ) -> Result<Self> {
-        let preset = match options.os {
-            OsType::Linux => {
-                Preset { memory: ByteSize::gib(2), cores: 1, firmware: Firmware::Bios, tpm: false }
-            }
-            OsType::Windows => Preset {
-                memory: ByteSize::gib(4),
-                cores: 2,
-                firmware: Firmware::UefiSecure,
-                tpm: true,
-            },
-        };
-
+        let preset = Preset::for_os(options.os);
         let firmware = options.firmware.unwrap_or(preset.firmware);
         if firmware != Firmware::Bios && !capabilities.uefi {
             fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
@@ -136,6 +144,11 @@ impl Platform {
             self.machine.clone_from(&capabilities.machine);
         }
 
+        Ok(self.replacement_warnings(saved))
+    }
+
+    /// Returns a warning for each item that differs from the platform in the backup.
+    fn replacement_warnings(&self, saved: Self) -> Vec<String> {
         let items = [
             (HardwareItem::Memory, saved.memory.aligned().to_string(), self.memory.to_string()),
             (HardwareItem::Cores, saved.cores.to_string(), self.cores.to_string()),
@@ -151,7 +164,7 @@ impl Platform {
                 ));
             }
         }
-        Ok(warnings)
+        warnings
     }
 
     /// Checks that the target of a migration can emulate the machine and its built-in devices.
@@ -171,21 +184,11 @@ impl Platform {
 
     /// Reads the platform of a `<domain>`.
     pub(crate) fn parse(root: Node<'_, '_>) -> Self {
-        let has_value = |path, expected| value(root, path) == Some(expected);
-
         let loader = parse_firmware_file(root, "os/loader");
-        let is_uefi = has_value("os@firmware", "efi") || loader.is_some();
-        // Without a choice, libvirt selects a firmware with Secure Boot.
-        let is_secure = has_value("os/loader@secure", "yes")
-            || (loader.is_none() && !has_value("os/firmware/feature@enabled", "no"));
-        let firmware = if !is_uefi {
-            Firmware::Bios
-        } else if is_secure {
-            Firmware::UefiSecure
-        } else {
-            Firmware::Uefi
-        };
+        let firmware = parse_firmware_kind(root, loader.as_ref());
 
+        // Only Windows gets a clock in local time, so the clock identifies the operating system.
+        let has_local_time = value(root, "clock@offset") == Some("localtime");
         let memory_kib: u64 = number(root, "memory").unwrap_or(0);
         let cpu = match value(root, "cpu@mode") {
             Some("host-passthrough") => CpuModel::Host,
@@ -197,12 +200,8 @@ impl Platform {
             cores: number(root, "vcpu").unwrap_or(1),
             cpu,
             machine: text(root, "os/type@machine").unwrap_or_default(),
-            kvm: has_value("@type", "kvm"),
-            os: if has_value("clock@offset", "localtime") {
-                OsType::Windows
-            } else {
-                OsType::Linux
-            },
+            kvm: value(root, "@type") == Some("kvm"),
+            os: if has_local_time { OsType::Windows } else { OsType::Linux },
             firmware,
             nvram: parse_firmware_file(root, "os/nvram"),
             loader,
@@ -298,7 +297,21 @@ fn default_cpu(capabilities: &Capabilities) -> CpuModel {
     CpuModel::from("qemu64")
 }
 
+/// Reads the kind of firmware. A UEFI domain names its `loader`, or lets libvirt select one.
+fn parse_firmware_kind(root: Node<'_, '_>, loader: Option<&FirmwareFile>) -> Firmware {
+    let is_uefi = value(root, "os@firmware") == Some("efi") || loader.is_some();
+    if !is_uefi {
+        return Firmware::Bios;
+    }
+
+    let has_secure_loader = value(root, "os/loader@secure") == Some("yes");
+    // libvirt selects a firmware with Secure Boot, unless that feature is turned off.
+    let selects_secure_loader =
+        loader.is_none() && value(root, "os/firmware/feature@enabled") != Some("no");
+    if has_secure_loader || selects_secure_loader { Firmware::UefiSecure } else { Firmware::Uefi }
+}
+
 fn parse_firmware_file(root: Node<'_, '_>, path: &str) -> Option<FirmwareFile> {
     let node = *select(root, path).first()?;
-    Some(FirmwareFile { path: text(node, "")?, format: text(node, "@format") })
+    Some(FirmwareFile { path: node.text()?.to_owned(), format: text(node, "@format") })
 }

@@ -25,14 +25,7 @@ pub fn plan_change(
     draft.spec.platform.change(changes, host.capabilities(), host.limits())?;
     change_disks(&mut draft, spec, live, changes)?;
     change_nics(&mut draft, changes)?;
-    if let Some(iso) = &changes.iso {
-        if changes.eject {
-            fail!(Invalid, "a change cannot both insert and eject a CD");
-        }
-        draft.insert_cd(iso)?;
-    } else if changes.eject {
-        draft.spec.cd = None;
-    }
+    change_cd(&mut draft, changes)?;
 
     // The boot order comes after the devices, since it may name new devices.
     match &changes.boot {
@@ -53,6 +46,18 @@ pub fn plan_change(
     draft.finish()
 }
 
+fn change_cd(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
+    if let Some(iso) = &changes.iso {
+        if changes.eject {
+            fail!(Invalid, "a change cannot both insert and eject a CD");
+        }
+        draft.insert_cd(iso)?;
+    } else if changes.eject {
+        draft.spec.cd = None;
+    }
+    Ok(())
+}
+
 fn change_disks(
     draft: &mut Draft<'_>,
     old: &VmSpec,
@@ -71,24 +76,11 @@ fn change_disks(
         fail!(Refused, "{name} is protected: turn its protection off first");
     }
 
-    // Until the removals, a disk has the same position in the draft as in the old spec.
-    for DiskGrowth { disk, size, relative } in &changes.grow_disks {
-        let position = disk_position(old, disk)?;
-        let current = draft.spec.disks[position].chain.size;
-        let bytes = if *relative { size.0.saturating_add(current.0) } else { size.0 };
-        let size = ByteSize(bytes).aligned();
-        if size < current {
-            fail_at!(
-                "size",
-                Refused,
-                "{disk} has {current}, and shrinking it to {size} would destroy data: give a \
-                 larger size, or one that starts with +"
-            );
-        }
-        draft.check_disk_size(size)?;
-        draft.spec.disks[position].chain.size = size;
+    for growth in &changes.grow_disks {
+        grow_disk(draft, growth)?;
     }
 
+    // Until the removals, a disk has the same position in the draft as in the old spec.
     for disk in &changes.attach_disks {
         if changes.remove_disks.contains(disk) {
             fail!(Invalid, "a change cannot both attach and remove {disk}");
@@ -102,21 +94,47 @@ fn change_disks(
     }
     for disk in &changes.remove_disks {
         let removed = &old.disks[disk_position(old, disk)?];
-        draft.spec.disks.retain(|other| other.index != removed.index);
-        if live.is_some_and(|live| live.uses(removed)) {
-            draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
-            draft.warnings.push(format!(
-                "{disk} is in use, so it is detached and keeps its data: \
-                to delete it, stop the VM and remove it again"
-            ));
-        }
+        remove_disk(draft, removed, live);
     }
     Ok(())
+}
+
+fn grow_disk(draft: &mut Draft<'_>, growth: &DiskGrowth) -> Result<()> {
+    let DiskGrowth { disk, size, relative } = growth;
+    let position = disk_position(&draft.spec, disk)?;
+    let current = draft.spec.disks[position].chain.size;
+    let bytes = if *relative { size.0.saturating_add(current.0) } else { size.0 };
+    let size = ByteSize(bytes).aligned();
+    if size < current {
+        fail_at!(
+            "size",
+            Refused,
+            "{disk} has {current}, and shrinking it to {size} would destroy data: give a \
+             larger size, or one that starts with +"
+        );
+    }
+    draft.check_disk_size(size)?;
+    draft.spec.disks[position].chain.size = size;
+    Ok(())
+}
+
+/// Removes a disk from the spec, or only detaches it if the running VM has it open.
+fn remove_disk(draft: &mut Draft<'_>, removed: &Disk, live: Option<&Domain>) {
+    draft.spec.disks.retain(|other| other.index != removed.index);
+    if live.is_some_and(|live| live.uses(removed)) {
+        draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
+        let disk = removed.name();
+        draft.warnings.push(format!(
+            "{disk} is in use, so it is detached and keeps its data: \
+            to delete it, stop the VM and remove it again"
+        ));
+    }
 }
 
 fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
     let old_macs: Vec<String> = draft.spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     for change in &changes.set_nets {
+        // `connect_nic` puts the changed card back.
         let nic = remove_nic(&mut draft.spec, change.net.as_str())?;
         draft.connect_nic(nic, &change.to)?;
     }

@@ -22,7 +22,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         disks: Vec::new(),
         nics: Vec::new(),
         cd: None,
-        // An empty disk falls through to the installer, and an installed one does not.
+        // The firmware skips an empty disk, so the CD boots only until a system is installed.
         boot: vec!["disk0".to_owned(), CDROM.to_owned()],
         onboot: options.onboot,
         protection: false,

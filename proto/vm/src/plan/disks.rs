@@ -7,7 +7,7 @@ use peerage_guest::vm::{ByteSize, DiskOptions};
 
 use super::draft::{DISKS_MAX, Draft, Fill, NICS_MAX};
 use crate::models::DiskBus;
-use crate::spec::{Base, Chain, Disk, Volume};
+use crate::spec::{Base, Chain, Disk, PciAddress, Volume};
 use crate::storage::CloneLink;
 use crate::{Result, fail, fail_at};
 
@@ -43,6 +43,7 @@ impl Draft<'_> {
         content: DiskContent<'_>,
     ) -> Result<()> {
         let index = self.free_disk_index()?;
+        // The spec is copied, because the closure borrows the whole draft.
         let vm = self.spec.clone();
         let mut disk = Disk::new(&vm, index, options, |storage, size| {
             let size = self.new_disk_size(size, content)?;
@@ -51,7 +52,7 @@ impl Draft<'_> {
 
         disk.instance = Some(self.host.random() as u32);
         if disk.bus == DiskBus::Virtio {
-            disk.address = self.free_address(NICS_MAX + index);
+            disk.address = self.free_disk_address(index);
         }
         self.spec.disks.push(disk);
         Ok(())
@@ -88,12 +89,17 @@ impl Draft<'_> {
         if self.has_disk(disk.index) {
             disk.index = self.free_disk_index()?;
             if disk.address.is_some() {
-                disk.address = self.free_address(NICS_MAX + disk.index);
+                disk.address = self.free_disk_address(disk.index);
             }
         }
         let name = disk.name();
         self.spec.disks.push(disk);
         Ok(name)
+    }
+
+    /// Returns a PCI address for a disk. The slots of disks follow those of the network cards.
+    fn free_disk_address(&self, index: u8) -> Option<PciAddress> {
+        self.free_address(NICS_MAX + index)
     }
 
     fn has_disk(&self, index: u8) -> bool {
@@ -107,7 +113,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Plans the volume of the disk `index`.
+    /// Returns the chain for the disk `index`, and adds its volume to those that the plan creates.
     pub(super) fn new_chain(
         &mut self,
         index: u8,

@@ -1,4 +1,7 @@
 //! A plan, and the steps that creating, changing and cloning have in common.
+//!
+//! Each operation starts a [`Draft`] from a spec, edits it step by step, and finishes it into a
+//! [`Plan`], which the worker carries out. `disks.rs` and `nics.rs` have the steps for devices.
 
 use std::ops::Range;
 
@@ -57,6 +60,7 @@ impl<'h> Draft<'h> {
         Self { host, spec, fills: Vec::new(), warnings: Vec::new() }
     }
 
+    /// Sorts the devices by index, and checks that the MAC addresses are distinct.
     pub(super) fn finish(self) -> Result<Plan> {
         let Self { mut spec, fills, warnings, .. } = self;
         spec.disks.sort_by_key(|disk| disk.index);
@@ -113,7 +117,8 @@ impl<'h> Draft<'h> {
         Ok(())
     }
 
-    /// Returns the slot at this position, or the next free one if an adopted device is there.
+    /// Returns the PCI address (bus 0, function 0) at this position in [`SLOTS`], or the next free
+    /// one. A VM that was defined outside peerage can have its devices in any slot.
     pub(super) fn free_address(&self, position: u8) -> Option<PciAddress> {
         let disk_addresses = self.spec.disks.iter().filter_map(|disk| disk.address);
         let nic_addresses = self.spec.nics.iter().filter_map(|nic| nic.address);

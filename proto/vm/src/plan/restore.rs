@@ -3,6 +3,10 @@
 //! Whoever can write to the storage can forge a backup's spec, so every path is derived again and
 //! the allowlist applies. Hardware that this host lacks is replaced, since the host may be the only
 //! one that is left.
+//!
+//! A restore makes a new VM, or is *in place*: it replaces the disks and the hardware of an
+//! existing VM. Throughout, `saved` is the spec in the backup, and `current` is the spec of the
+//! existing VM, or `None` for a new one.
 
 use std::collections::BTreeMap;
 
@@ -111,11 +115,12 @@ fn keep_other_disks(
 ) -> Result<()> {
     let is_in_backup =
         |disk: &Disk| source.spec.disks.iter().any(|saved| is_same_disk(saved, disk));
-    let mut others: Vec<&Disk> = current_disks.iter().filter(|disk| !is_in_backup(disk)).collect();
-    // The disks that can keep their names come first, so that no renamed disk takes such a name.
-    others.sort_by_key(|disk| source.chains.contains_key(&disk.index));
+    let other_disks = current_disks.iter().filter(|disk| !is_in_backup(disk));
+    let (to_rename, with_free_name): (Vec<&Disk>, Vec<&Disk>) =
+        other_disks.partition(|disk| source.chains.contains_key(&disk.index));
 
-    for disk in others {
+    // The disks that can keep their names come first, so that no renamed disk takes such a name.
+    for disk in with_free_name.into_iter().chain(to_rename) {
         let old = disk.name();
         let new = draft.keep_detached(disk)?;
         let warning = if old == new {
@@ -131,6 +136,7 @@ fn keep_other_disks(
     Ok(())
 }
 
+/// Compares the random `instance` too, because a new disk can reuse the index of a removed one.
 fn is_same_disk(a: &Disk, b: &Disk) -> bool {
     a.index == b.index && a.instance == b.instance
 }
@@ -236,7 +242,8 @@ fn connect_nic(
     current: Option<&VmSpec>,
     options: &RestoreOptions,
 ) -> Result<()> {
-    // An adopted VM may be on a network that no new card could get.
+    // A card that the VM already has is kept unchecked. A VM that was defined outside peerage may
+    // be on a network that the allowlist would refuse.
     if options.network.is_none() && current.is_some_and(|current| current.nics.contains(nic)) {
         draft.spec.nics.push(nic.clone());
         return Ok(());
