@@ -1,4 +1,7 @@
 //! The backups of VMs: what users are shown, and what the agent asks of a worker.
+//!
+//! A *worker* is the root process that carries out one request on the agent's host. A *job* makes
+//! backups on a schedule, and prunes its old ones.
 
 use std::fmt;
 

@@ -1,4 +1,8 @@
 //! What the agent and users see of a migration: its checks, and the phase of each side.
+//!
+//! The two *sides* are the source node and the target node. On each, the agent has a *worker*, a
+//! root process, move the VM. The workers exchange messages through their agents, and each stores
+//! its phase in a *record* that survives a crash. `peerage_vm::migration` has the transitions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -82,35 +82,43 @@ impl SnapshotList {
     /// The name is taken or unknown, the description is invalid, or the list has a reason to
     /// refuse the change.
     pub fn check(&self, change: &SnapshotChange) -> Result<(), VmError> {
-        let name = format!("{:.80}", change.name());
-        let existing = self.find(change.name());
-
-        if let SnapshotChange::Add { description, memory, .. } = change {
-            if existing.is_some() {
-                let message = format!("the snapshot {name} already exists: choose another name");
-                return Err(VmErrorKind::Exists.error(message));
+        match change {
+            SnapshotChange::Add { name, description, memory } => {
+                self.check_name_is_free(name)?;
+                check_description(description)?;
+                refuse_if_some(self.unavailable.as_deref())?;
+                if *memory {
+                    refuse_if_some(self.memory_unavailable.as_deref())?;
+                }
             }
-            check_description(description)?;
-            if let Some(why) = &self.unavailable {
-                return Err(VmErrorKind::Refused.error(why));
+            SnapshotChange::Rollback(name) => {
+                let snapshot = self.require(name)?;
+                refuse_if_some(snapshot.problem.as_deref())?;
             }
-            if *memory && let Some(why) = &self.memory_unavailable {
-                return Err(VmErrorKind::Refused.error(why));
+            SnapshotChange::Remove(name) => {
+                self.require(name)?;
             }
-            return Ok(());
-        }
-
-        // A rollback and a removal both need an existing snapshot.
-        let Some(snapshot) = existing else {
-            let message =
-                format!("the guest has no snapshot {name:?}: see `peerage guest snapshot list`");
-            return Err(VmErrorKind::NotFound.error(message));
-        };
-        let is_rollback = matches!(change, SnapshotChange::Rollback(_));
-        if is_rollback && let Some(why) = &snapshot.problem {
-            return Err(VmErrorKind::Refused.error(why));
         }
         Ok(())
+    }
+
+    fn check_name_is_free(&self, name: &SnapshotName) -> Result<(), VmError> {
+        if self.find(name.as_str()).is_some() {
+            let message = format!("the snapshot {name} already exists: choose another name");
+            return Err(VmErrorKind::Exists.error(message));
+        }
+        Ok(())
+    }
+
+    /// Returns the snapshot with this name, or an error that quotes the start of the name.
+    fn require(&self, name: &str) -> Result<&Snapshot, VmError> {
+        if let Some(snapshot) = self.find(name) {
+            return Ok(snapshot);
+        }
+        let name = format!("{name:.80}");
+        let message =
+            format!("the guest has no snapshot {name:?}: see `peerage guest snapshot list`");
+        Err(VmErrorKind::NotFound.error(message))
     }
 
     /// Returns each snapshot with its depth in the tree. The order is depth-first: a snapshot comes
@@ -131,6 +139,7 @@ impl SnapshotList {
                 // remaining snapshot then serves as a root.
                 None if ancestors.is_empty() => 0,
                 None => {
+                    // This parent has no more children, so go back up one level.
                     ancestors.pop();
                     continue;
                 }
@@ -141,6 +150,13 @@ impl SnapshotList {
             ancestors.push(&snapshot.name);
         }
         rows
+    }
+}
+
+fn refuse_if_some(reason: Option<&str>) -> Result<(), VmError> {
+    match reason {
+        Some(why) => Err(VmErrorKind::Refused.error(why)),
+        None => Ok(()),
     }
 }
 
