@@ -3,7 +3,7 @@
 //! The worker runs as root, and another host could plant a link to any file of this host.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{ErrorKind, Read as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 
@@ -51,6 +51,12 @@ pub(crate) fn mount_table() -> Result<String> {
 /// Opens a subdirectory. A storage that is unavailable is never reported as "not found", so that
 /// nobody concludes that its files are gone.
 pub(crate) fn open_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> Result<OwnedFd> {
+    let path_fd = resolve_dir(dir, below, if_missing)?;
+    reopen_readable(path_fd).at(dir.file(below).path())
+}
+
+/// Returns an `O_PATH` descriptor for a subdirectory, which needs no permission to read it.
+fn resolve_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> Result<OwnedFd> {
     let root = open_dir_path(dir.root.as_ref());
     // The open descriptor keeps the storage from being unmounted after this check.
     if let Some(at) = &dir.mount_point
@@ -65,8 +71,7 @@ pub(crate) fn open_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> 
 
     let path = dir.file(below).path();
     let creates = if_missing == IfMissing::Create;
-    let descendant = open_descendant_dir(root, below.as_ref(), creates).at(&path)?;
-    reopen_readable(descendant).at(&path)
+    open_descendant_dir(root, below.as_ref(), creates).at(&path)
 }
 
 /// Opens a regular file. With `O_CREAT`, its directory is created too.
@@ -134,19 +139,30 @@ pub(crate) fn remove_parent(file: &FileRef) {
 /// Syncs the directory that contains a file.
 pub(crate) fn sync_parent(file: &FileRef) -> Result<()> {
     let (below, _) = file.split();
-    sync_dir(&file.dir, below)
+    let parent = open_dir(&file.dir, below, IfMissing::Fail)?;
+    durable::sync_dir(parent, &file.dir.file(below).path())
 }
 
 /// Syncs the directories from a new file up to the root of its storage. Each may have a new entry.
+/// Skips those that this process may not read.
 pub(crate) fn sync_parents(file: &FileRef) -> Result<()> {
     for (end, _) in file.file.rmatch_indices('/') {
-        sync_dir(&file.dir, &file.file[..end])?;
+        sync_dir_if_readable(&file.dir, &file.file[..end])?;
     }
-    sync_dir(&file.dir, "")
+    let storage_root = "";
+    sync_dir_if_readable(&file.dir, storage_root)
 }
 
-fn sync_dir(dir: &StorageDir, below: &str) -> Result<()> {
-    durable::sync_dir(open_dir(dir, below, IfMissing::Fail)?, &dir.file(below).path())
+fn sync_dir_if_readable(dir: &StorageDir, below: &str) -> Result<()> {
+    let path = dir.file(below).path();
+    let path_fd = resolve_dir(dir, below, IfMissing::Fail)?;
+    match reopen_readable(path_fd) {
+        Ok(readable) => durable::sync_dir(readable, &path),
+        // fsync needs a readable descriptor. An export with root_squash may only let this host pass
+        // through its upper directories, as with the mode 0711.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        Err(error) => Err(error).at(&path),
+    }
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
@@ -253,3 +269,6 @@ pub(crate) fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> R
     let table = mount_table()?;
     Ok(Mount::containing(&table, &file.path()).is_some_and(|mount| mount.has("noperm")))
 }
+
+#[cfg(test)]
+mod tests;
