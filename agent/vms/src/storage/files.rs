@@ -2,39 +2,32 @@
 //!
 //! The worker runs as root, and another host could plant a link to any file of this host.
 
+mod locks;
+mod permissions;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::fs::{MetadataExt as _, fchown};
 
 use peerage_base::atomic_file::Replacement;
 use peerage_helper::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
-use peerage_vm::capabilities::QemuUser;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
-use rustix::fs::{AtFlags, OFlags, fchmod, fcntl_setfl, openat, unlinkat};
+use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, unlinkat};
 use rustix::io::Errno;
-use rustix::process::{FlockType, fcntl_getlk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::locks::{check_locks, is_locked};
+pub(crate) use self::permissions::{give_to_qemu, is_accessible};
 use crate::durable;
 use crate::error::{AtPath as _, optional};
-use crate::storage_driver::DiskAccess;
 
 /// Maximum size of peerage's own records on a storage, in bytes.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
-
-/// The permission bits of one class of users: the owner, the group, or the others.
-const READ: u32 = 0o4;
-const WRITE: u32 = 0o2;
-
-/// The positions of the owner's and the group's permission bits in a mode.
-const OWNER_SHIFT: u32 = 6;
-const GROUP_SHIFT: u32 = 3;
 
 /// What to do if a directory does not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,81 +186,6 @@ pub(crate) fn remove_json(file: &FileRef) -> Result<()> {
     let temporary = file.dir.file(format!("{}.new", file.file));
     unlink(&temporary)?;
     remove(file)
-}
-
-/// Returns whether another process has locked a file or a device. QEMU holds fcntl locks while it
-/// has an image open, and a share passes them between hosts.
-pub(crate) fn is_locked(file: &File) -> bool {
-    matches!(fcntl_getlk(file, &FlockType::WriteLock.into()), Ok(Some(_)))
-}
-
-/// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.
-pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
-    let table = mount_table()?;
-    let Some(mount) = Mount::containing(&table, &file.path()) else { return Ok(()) };
-    if mount.has_mandatory_locks() {
-        fail!(
-            Refused,
-            "the locks of SMB keep QEMU from writing to {}: use NFS, or add the mount option \
-             nobrl, with which no lock stops another host from writing to a disk",
-            mount.path
-        );
-    }
-    if let Some(option) = mount.local_lock_option() {
-        fail!(
-            Refused,
-            "{} is mounted with {option}, so nothing would stop two nodes from writing to one \
-             disk: mount it without that option",
-            mount.path
-        );
-    }
-    Ok(())
-}
-
-/// Gives a disk to QEMU's user. libvirt does so for the disks outside of storages.
-pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
-    if file.dir.storage.is_none() {
-        return Ok(());
-    }
-    let opened = open(file, OFlags::RDONLY)?;
-    let permissions = match access {
-        DiskAccess::ReadOnly => READ,
-        DiskAccess::ReadWrite => READ | WRITE,
-    };
-
-    // A share may ignore or refuse these calls, so only the check after them counts.
-    let _ = fchown(&opened, Some(qemu_user.uid), Some(qemu_user.gid));
-    let _ = fchmod(&opened, (permissions << OWNER_SHIFT).into());
-    if !is_accessible(file, qemu_user, permissions)? {
-        fail!(
-            Refused,
-            "QEMU runs as the user {user}, who cannot write to {}: export an NFS share with \
-             no_root_squash, or mount an SMB share with the option uid={user}",
-            file.dir.root,
-            user = qemu_user.uid
-        );
-    }
-    Ok(())
-}
-
-/// Returns whether the mode of a file gives a user these permission bits.
-pub(crate) fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> Result<bool> {
-    let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
-    let granted_bits = if metadata.uid() == qemu_user.uid {
-        metadata.mode() >> OWNER_SHIFT
-    } else if metadata.gid() == qemu_user.gid {
-        metadata.mode() >> GROUP_SHIFT
-    } else {
-        metadata.mode()
-    };
-    let is_root = qemu_user.uid == 0;
-    if is_root || granted_bits & bits == bits {
-        return Ok(true);
-    }
-
-    // On an SMB share with `noperm`, this host does not check the mode.
-    let table = mount_table()?;
-    Ok(Mount::containing(&table, &file.path()).is_some_and(|mount| mount.has("noperm")))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! no symbolic links, `chain` checks the headers of images, and `qemu_img` confines qemu-img.
 
 pub(crate) mod chain;
+mod claims;
 pub(crate) mod cleanup_marks;
 pub(crate) mod dependents;
 pub(crate) mod drivers;

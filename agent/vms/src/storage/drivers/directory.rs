@@ -17,8 +17,8 @@ use tracing::warn;
 use crate::error::{AtPath as _, optional};
 use crate::image_tool::Layer;
 use crate::storage::chain::open_verified;
-use crate::storage::dependents::DIR;
-use crate::storage::{dependents, files, space};
+use crate::storage::claims::DIR;
+use crate::storage::{claims, files, space};
 use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
 
 /// The type of a Btrfs file system (statfs(2)).
@@ -117,7 +117,7 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn check_unclaimed(&self) -> Result<()> {
-        dependents::check_unclaimed(self.file)
+        claims::check_unclaimed(self.file)
     }
 
     fn markers(&self) -> Option<Box<dyn MarkerStore>> {

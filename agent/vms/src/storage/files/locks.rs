@@ -1,0 +1,39 @@
+//! Checks QEMU's image locks, which keep two hosts from writing to one disk.
+
+use std::fs::File;
+
+use peerage_vm::mounts::Mount;
+use peerage_vm::spec::FileRef;
+use peerage_vm::{Result, fail};
+use rustix::process::{FlockType, fcntl_getlk};
+
+use super::mount_table;
+
+/// Returns whether another process has locked a file or a device. QEMU holds fcntl locks while it
+/// has an image open, and a share passes them between hosts.
+pub(crate) fn is_locked(file: &File) -> bool {
+    matches!(fcntl_getlk(file, &FlockType::WriteLock.into()), Ok(Some(_)))
+}
+
+/// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.
+pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
+    let table = mount_table()?;
+    let Some(mount) = Mount::containing(&table, &file.path()) else { return Ok(()) };
+    if mount.has_mandatory_locks() {
+        fail!(
+            Refused,
+            "the locks of SMB keep QEMU from writing to {}: use NFS, or add the mount option \
+             nobrl, with which no lock stops another host from writing to a disk",
+            mount.path
+        );
+    }
+    if let Some(option) = mount.local_lock_option() {
+        fail!(
+            Refused,
+            "{} is mounted with {option}, so nothing would stop two nodes from writing to one \
+             disk: mount it without that option",
+            mount.path
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Sets and checks the owner and the mode of a file, so that QEMU's user can open it.
+
+use std::os::unix::fs::{MetadataExt as _, fchown};
+
+use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::Mount;
+use peerage_vm::spec::FileRef;
+use peerage_vm::{Result, fail};
+use rustix::fs::{OFlags, fchmod};
+
+use super::{mount_table, open};
+use crate::error::AtPath as _;
+use crate::storage_driver::DiskAccess;
+
+/// The permission bits of one class of users: the owner, the group, or the others.
+const READ: u32 = 0o4;
+const WRITE: u32 = 0o2;
+
+/// The positions of the owner's and the group's permission bits in a mode.
+const OWNER_SHIFT: u32 = 6;
+const GROUP_SHIFT: u32 = 3;
+
+/// Gives a disk to QEMU's user. libvirt does so for the disks outside of storages.
+pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
+    if file.dir.storage.is_none() {
+        return Ok(());
+    }
+    let opened = open(file, OFlags::RDONLY)?;
+    let permissions = match access {
+        DiskAccess::ReadOnly => READ,
+        DiskAccess::ReadWrite => READ | WRITE,
+    };
+
+    // A share may ignore or refuse these calls, so only the check after them counts.
+    let _ = fchown(&opened, Some(qemu_user.uid), Some(qemu_user.gid));
+    let _ = fchmod(&opened, (permissions << OWNER_SHIFT).into());
+    if !is_accessible(file, qemu_user, permissions)? {
+        fail!(
+            Refused,
+            "QEMU runs as the user {user}, who cannot write to {}: export an NFS share with \
+             no_root_squash, or mount an SMB share with the option uid={user}",
+            file.dir.root,
+            user = qemu_user.uid
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether the mode of a file gives a user these permission bits.
+pub(crate) fn is_accessible(file: &FileRef, qemu_user: QemuUser, bits: u32) -> Result<bool> {
+    let metadata = open(file, OFlags::RDONLY)?.metadata().at(file.path())?;
+    let granted_bits = if metadata.uid() == qemu_user.uid {
+        metadata.mode() >> OWNER_SHIFT
+    } else if metadata.gid() == qemu_user.gid {
+        metadata.mode() >> GROUP_SHIFT
+    } else {
+        metadata.mode()
+    };
+    let is_root = qemu_user.uid == 0;
+    if is_root || granted_bits & bits == bits {
+        return Ok(true);
+    }
+
+    // On an SMB share with `noperm`, this host does not check the mode.
+    let table = mount_table()?;
+    Ok(Mount::containing(&table, &file.path()).is_some_and(|mount| mount.has("noperm")))
+}
