@@ -1,10 +1,8 @@
 //! Copies an NBD export to a qcow2 file. One thread reads while another hashes and writes, with a
 //! fixed number of buffers between them.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
@@ -12,12 +10,9 @@ use peerage_guest::vm::{VmError, VmErrorKind};
 use peerage_vm::Result;
 use peerage_vm::backup::{BackupFile, CLUSTER_BYTES, Qcow2Builder};
 use peerage_vm::spec::FileRef;
-use rustix::fs::{Advice, OFlags, fadvise};
 
-use super::checksum::TailHasher;
 use super::nbd::{ClusterState, NbdClient};
-use crate::error::AtPath as _;
-use crate::storage::{files, space};
+use super::output::Output;
 
 const BUFFERS: usize = 3;
 
@@ -25,12 +20,6 @@ const BUFFERS: usize = 3;
 const BUFFER_CLUSTERS: usize = 64;
 const READ_CLUSTERS: usize = 8;
 const STATUS_CLUSTERS: usize = 8192;
-
-/// How much is written between two checks of the free space.
-const SPACE_BYTES: u64 = 32 << 20;
-
-/// How much is written between two syncs. This bounds how long a slow storage shows no progress.
-const SYNC_BYTES: u64 = 128 << 20;
 
 static ZERO_CLUSTER: [u8; CLUSTER_BYTES] = [0; CLUSTER_BYTES];
 
@@ -196,61 +185,4 @@ fn data_ranges(mut offset: u64, states: &[ClusterState], disk_size: u64) -> Vec<
         }
     }
     ranges
-}
-
-/// The file being written. It leaves the storage's reserve free, since VMs may have disks there.
-struct Output<'a> {
-    target: &'a FileRef,
-    path: String,
-    file: File,
-    hasher: TailHasher,
-    length: u64,
-    /// The length up to which the file may grow before the free space is checked again.
-    reserved: u64,
-    /// The length at the last sync.
-    synced: u64,
-}
-
-impl<'a> Output<'a> {
-    fn create(target: &'a FileRef) -> Result<Self> {
-        let file = files::open(target, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-        Ok(Self {
-            target,
-            path: target.path(),
-            file,
-            hasher: TailHasher::new(),
-            // The first cluster is left for the header, which `finish` writes.
-            length: CLUSTER_BYTES as u64,
-            reserved: 0,
-            synced: 0,
-        })
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> Result<()> {
-        let end = self.length + bytes.len() as u64;
-        if end > self.reserved {
-            self.reserved = self.length + space::free_bytes(&self.target.dir)?.min(SPACE_BYTES);
-            // This starts the writeback, and keeps the backup from filling the page cache.
-            // It is only a hint: the syncs make the data durable.
-            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
-        }
-        if end > self.reserved {
-            return Err(ErrorKind::StorageFull).at(&self.path);
-        }
-
-        self.hasher.update(bytes);
-        self.file.write_all_at(bytes, self.length).at(&self.path)?;
-        self.length = end;
-        if end - self.synced >= SYNC_BYTES {
-            self.file.sync_data().at(&self.path)?;
-            self.synced = end;
-        }
-        Ok(())
-    }
-
-    fn finish(self, header: &[u8]) -> Result<BackupFile> {
-        self.file.write_all_at(header, 0).at(&self.path)?;
-        self.file.sync_all().at(&self.path)?;
-        Ok(BackupFile { bytes: self.length, blake3: self.hasher.finish(header) })
-    }
 }

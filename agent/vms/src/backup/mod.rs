@@ -45,16 +45,21 @@
 //! 6. **During a restore:** an unfinished transaction, which the recovery undoes or, after its
 //!    commit, finishes (see `transaction`).
 
+mod bitmaps;
+mod catalog;
 mod checksum;
 mod copy;
 mod create;
+mod maintenance;
 mod nbd;
+mod output;
 mod repository;
 mod requests;
 mod restore;
 mod storage_thread;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod verify;
 
 pub(crate) use requests::serve;

@@ -10,29 +10,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use peerage_guest::vm::{BackupName, StorageUse, VmError, VmErrorKind, VmId};
-use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, disk_file};
-use peerage_vm::format::{NEWEST_FORMAT, Stored as _};
+use peerage_vm::backup::{BackupFile, Manifest, disk_file};
+use peerage_vm::format::Stored as _;
 use peerage_vm::plan::DISKS_MAX;
 use peerage_vm::spec::{Disk, FileRef, StorageDir};
 use peerage_vm::{Result, fail};
 use rustix::fs::{OFlags, renameat};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tracing::{info, warn};
 
 use crate::channel::Channel;
 use crate::durable;
-use crate::error::{AtPath as _, optional};
+use crate::error::AtPath as _;
 use crate::image_tool::ImageTool;
 use crate::state_files::{FILE_BYTES_MAX, FIRMWARE_FILES};
 use crate::storage::files::IfMissing;
 use crate::storage::{files, locations};
 use crate::worker::Worker;
 
-const MANIFEST: &str = "manifest.json";
+pub(super) const MANIFEST: &str = "manifest.json";
 const MARK: &str = "incomplete";
 /// The checksums of the files and of the manifest, for `b3sum --check`.
-const CHECKSUMS: &str = "B3SUMS";
+pub(super) const CHECKSUMS: &str = "B3SUMS";
 pub(super) const VERDICT: &str = "verified.json";
 
 /// The result of the last verification of a backup's own files.
@@ -148,88 +147,6 @@ impl Repository {
         Ok(entries.iter().filter_map(|entry| entry.parse().ok()).collect())
     }
 
-    /// Reads the manifests, and checks that their files exist with the right lengths.
-    pub(super) fn catalog(&self) -> Result<Catalog> {
-        let mut catalog = Catalog::default();
-        for name in self.names()? {
-            self.note_progress()?;
-            let entry = match self.read_manifest(&name) {
-                Ok(None) => continue,
-                Ok(Some(manifest)) => self.catalog_entry(&name, manifest),
-                Err(why) => CatalogEntry { damage: Some(why.message), ..CatalogEntry::default() },
-            };
-            catalog.0.insert(name, entry);
-        }
-        Ok(catalog)
-    }
-
-    /// Combines a backup's last verdict with a check that its files are still there.
-    fn catalog_entry(&self, name: &BackupName, manifest: Manifest) -> CatalogEntry {
-        let mut verified_ms = None;
-        let mut damage = None;
-        if let Ok(verdict) = files::read_json::<Verdict>(&self.file(name, VERDICT)) {
-            verified_ms = Some(verdict.time_ms);
-            damage = verdict.damage.map(|message| format!("{:.400}", message));
-        }
-
-        if let Err(why) = self.check_presence(name, &manifest) {
-            // A verdict that found no damage is out of date.
-            if damage.is_none() {
-                verified_ms = None;
-            }
-            damage = Some(why.message);
-        }
-        CatalogEntry { manifest: Some(manifest), verified_ms, damage }
-    }
-
-    /// Reads and validates a manifest. Returns `None` if the backup is not committed.
-    pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
-        let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
-        let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
-        let path = self.file(name, MANIFEST).path();
-        if value["format"].as_u64().is_some_and(|format| format > u64::from(NEWEST_FORMAT)) {
-            fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
-        }
-
-        // The manifest's checksum is on the first line.
-        let checksums = self.read(name, CHECKSUMS)?;
-        let is_intact = checksums.starts_with(blake3::hash(&bytes).to_hex().as_bytes());
-        match Manifest::deserialize(value) {
-            Ok(manifest) if is_intact && self.is_valid(&manifest) => Ok(Some(manifest)),
-            _ => fail!(Failed, "{} is damaged", path),
-        }
-    }
-
-    /// Returns whether a manifest is of this VM, lists only known files, and lists every disk.
-    fn is_valid(&self, manifest: &Manifest) -> bool {
-        let Manifest { spec, files, .. } = manifest;
-        spec.id == self.vm
-            && files.keys().all(|file| data_files().any(|known| known == *file))
-            && spec.disks.iter().all(|disk| files.contains_key(&disk_file(disk)))
-    }
-
-    /// Checks that a backup's base exists, and that its own files have the right lengths.
-    pub(super) fn check_presence(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
-        if let Some(link) = &manifest.origin.parent
-            && files::exists(&self.file(link, MANIFEST)) == Ok(false)
-        {
-            fail!(Failed, "the backup is based on {link}, which is missing");
-        }
-
-        for (file_name, BackupFile { bytes, .. }) in &manifest.files {
-            let file = self.file(name, file_name);
-            let length = files::open(&file, OFlags::RDONLY)?.metadata().at(file.path())?.len();
-            if length != *bytes {
-                fail!(
-                    Failed,
-                    "{} is damaged: it has {length} bytes instead of {bytes}",
-                    file.path()
-                );
-            }
-        }
-        Ok(())
-    }
-
     /// Reads a file that is not a disk.
     pub(super) fn read(&self, backup: &BackupName, name: &str) -> Result<Vec<u8>> {
         let file = self.file(backup, name);
@@ -323,7 +240,7 @@ pub(super) fn unreadable_manifest(name: &BackupName) -> VmError {
 }
 
 /// Returns the names that a manifest can list.
-fn data_files() -> impl Iterator<Item = String> {
+pub(super) fn data_files() -> impl Iterator<Item = String> {
     let disks = (0..DISKS_MAX).map(|index| format!("disk{index}.qcow2"));
     let firmware = FIRMWARE_FILES.map(|(_, name)| name.to_owned());
     disks.chain(firmware)

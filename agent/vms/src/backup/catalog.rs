@@ -1,0 +1,99 @@
+//! Reads the catalog of a repository: its committed backups, each with its manifest and any damage.
+//!
+//! This reads no disk's contents. `verify` does, and leaves its verdict in a file for the catalog.
+
+use peerage_guest::vm::BackupName;
+use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, disk_file};
+use peerage_vm::format::NEWEST_FORMAT;
+use peerage_vm::{Result, fail};
+use rustix::fs::OFlags;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::repository::{CHECKSUMS, MANIFEST, Repository, VERDICT, Verdict, data_files};
+use crate::error::{AtPath as _, optional};
+use crate::storage::files;
+
+impl Repository {
+    /// Reads the manifests, and checks that their files exist with the right lengths.
+    pub(super) fn catalog(&self) -> Result<Catalog> {
+        let mut catalog = Catalog::default();
+        for name in self.names()? {
+            self.note_progress()?;
+            let entry = match self.read_manifest(&name) {
+                Ok(None) => continue,
+                Ok(Some(manifest)) => self.catalog_entry(&name, manifest),
+                Err(why) => CatalogEntry { damage: Some(why.message), ..CatalogEntry::default() },
+            };
+            catalog.0.insert(name, entry);
+        }
+        Ok(catalog)
+    }
+
+    /// Combines a backup's last verdict with a check that its files are still there.
+    fn catalog_entry(&self, name: &BackupName, manifest: Manifest) -> CatalogEntry {
+        let mut verified_ms = None;
+        let mut damage = None;
+        if let Ok(verdict) = files::read_json::<Verdict>(&self.file(name, VERDICT)) {
+            verified_ms = Some(verdict.time_ms);
+            damage = verdict.damage.map(|message| format!("{:.400}", message));
+        }
+
+        if let Err(why) = self.check_presence(name, &manifest) {
+            // A verdict that found no damage is out of date.
+            if damage.is_none() {
+                verified_ms = None;
+            }
+            damage = Some(why.message);
+        }
+        CatalogEntry { manifest: Some(manifest), verified_ms, damage }
+    }
+
+    /// Reads and validates a manifest. Returns `None` if the backup is not committed.
+    pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
+        let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
+        let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
+        let path = self.file(name, MANIFEST).path();
+        if value["format"].as_u64().is_some_and(|format| format > u64::from(NEWEST_FORMAT)) {
+            fail!(Refused, "{path} was written by a newer version of peerage: upgrade this node");
+        }
+
+        // The manifest's checksum is on the first line.
+        let checksums = self.read(name, CHECKSUMS)?;
+        let is_intact = checksums.starts_with(blake3::hash(&bytes).to_hex().as_bytes());
+        match Manifest::deserialize(value) {
+            Ok(manifest) if is_intact && self.is_valid(&manifest) => Ok(Some(manifest)),
+            _ => fail!(Failed, "{} is damaged", path),
+        }
+    }
+
+    /// Returns whether a manifest is of this VM, lists only known files, and lists every disk.
+    fn is_valid(&self, manifest: &Manifest) -> bool {
+        let Manifest { spec, files, .. } = manifest;
+        spec.id == self.vm
+            && files.keys().all(|file| data_files().any(|known| known == *file))
+            && spec.disks.iter().all(|disk| files.contains_key(&disk_file(disk)))
+    }
+
+    /// Checks that a backup's base exists, and that its own files have the right lengths.
+    pub(super) fn check_presence(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
+        if let Some(link) = &manifest.origin.parent
+            && files::exists(&self.file(link, MANIFEST)) == Ok(false)
+        {
+            fail!(Failed, "the backup is based on {link}, which is missing");
+        }
+
+        for (file_name, BackupFile { bytes, .. }) in &manifest.files {
+            let file = self.file(name, file_name);
+            let length = files::open(&file, OFlags::RDONLY)?.metadata().at(file.path())?.len();
+            if length != *bytes {
+                fail!(
+                    Failed,
+                    "{} is damaged: it has {length} bytes instead of {bytes}",
+                    file.path()
+                );
+            }
+        }
+        Ok(())
+    }
+}

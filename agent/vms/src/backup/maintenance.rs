@@ -1,0 +1,85 @@
+//! Verifies and prunes the backups of a job, which is a schedule of backups with retention rules.
+//!
+//! `create` runs this on the storage thread after the job's backup, once the VM is unlocked.
+
+use std::collections::BTreeSet;
+
+use peerage_guest::vm::{BackupName, JobOrder, VmErrorKind};
+use peerage_vm::backup::{Catalog, CatalogEntry, Manifest};
+use peerage_vm::{Result, fail};
+
+use super::repository::{Repository, unreadable_manifest};
+use crate::worker::now_ms;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Verifies those of a job's backups that are due. Unless that finds new damage, it then deletes
+/// the expired backups.
+pub(super) fn verify_and_prune(
+    repository: &mut Repository,
+    job: &JobOrder,
+    new: &BackupName,
+) -> Result<()> {
+    let mut catalog = repository.catalog()?;
+    let cluster = &catalog.check(new)?.origin.cluster;
+    let due = due_for_verification(&catalog, cluster, job);
+    let old_entries = catalog.0.clone();
+    repository.verify(&mut catalog, &due)?;
+
+    // Damage is reported only by the first verification that finds it.
+    for name in &due {
+        let old_entry = &old_entries[name];
+        let was_reported = old_entry.verified_ms.is_some() && old_entry.damage.is_some();
+        if !was_reported && let Some(why) = &catalog.0[name].damage {
+            fail!(Failed, "{why}");
+        }
+    }
+
+    match repository.lock_for_deletion() {
+        Ok(()) => {
+            for name in repository.catalog()?.expired(job, new) {
+                repository.channel.report(format_args!("pruning the backup {name}"));
+                repository.delete(&name)?;
+            }
+        }
+        // The job's next run prunes instead.
+        Err(why) if why.kind == VmErrorKind::Busy => {
+            repository.channel.warn_of_error(&repository.vm, &why)
+        }
+        Err(why) => return Err(why),
+    }
+
+    match catalog.newest_unreadable() {
+        Some(name) => Err(unreadable_manifest(name)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the backups to verify now, among a job's backups and their bases, the oldest first.
+fn due_for_verification(catalog: &Catalog, cluster: &str, job: &JobOrder) -> Vec<BackupName> {
+    let mut names: BTreeSet<BackupName> = BTreeSet::new();
+    for (name, manifest) in catalog.of_cluster(cluster) {
+        if is_of_job(manifest, job) {
+            names.extend(catalog.lineage(name).cloned());
+        }
+    }
+    names.retain(|name| catalog.0.get(name).is_some_and(|entry| is_due(entry, job)));
+    names.into_iter().collect()
+}
+
+fn is_due(entry: &CatalogEntry, job: &JobOrder) -> bool {
+    if entry.manifest.is_none() {
+        return false;
+    }
+    let job_verifies = job.verify_days > 0;
+    let interval_ms = u64::from(job.verify_days) * DAY_MS;
+    match entry.verified_ms {
+        Some(verified_ms) => job_verifies && verified_ms.abs_diff(now_ms()) >= interval_ms,
+        // Damage without a verdict is verified by any job, so that it gets reported.
+        None => job_verifies || entry.damage.is_some(),
+    }
+}
+
+pub(super) fn is_of_job(manifest: &Manifest, job: &JobOrder) -> bool {
+    manifest.origin.job.as_ref() == Some(&job.id)
+}
