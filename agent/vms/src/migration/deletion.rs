@@ -17,7 +17,7 @@ use crate::storage::{dependents, spec_copies};
 impl Side<'_> {
     /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.
     pub(super) fn delete(&mut self) -> Result<()> {
-        // A target writes the spec first, and both sides remove it last. Without it, nothing is left.
+        // A target writes the spec first, and both sides remove it last. No spec means no copy.
         let Some(spec) = self.read_spec()? else { return Ok(()) };
 
         // If QEMU still waits for the migration, closing our connection makes libvirt end it.

@@ -108,7 +108,7 @@ impl Side<'_> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         let kept_disks = self.copied_disks(&spec);
 
-        // A volume that only this host can reach is deleted without a cleanup mark. Storing an empty
+        // A volume that only this host can reach is deleted without a cleanup mark. An empty
         // `copied` protects such volumes too, even from a later worker that repeats the deletion.
         self.journal.copied.clear();
         self.journal.write(&self.worker.state)?;

@@ -48,7 +48,7 @@ impl Transfer<'_> {
 
     /// Receives the VM, and returns once all of it is on this host's disks.
     fn receive_vm(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
-        // The cleanup marks come first, because a disk file without its mark would not be cleaned up.
+        // The cleanup marks come first, because a disk file without one would not be deleted.
         side.write_marks(&self.arrival.spec)?;
         self.create_vm(initial_files)?;
         self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
