@@ -4,52 +4,35 @@
 //! change a header after its inspection. So Landlock, where the kernel has it, denies the program
 //! all other files.
 
+mod confinement;
+mod supervision;
+mod tool;
+
 use std::fs::File;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::Arc;
 use std::time::Duration;
 
-use landlock::{
-    ABI, Access as _, AccessFs, PathBeneath, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _,
-    RulesetError, path_beneath_rules,
-};
-use peerage_base::process::Runner;
 use peerage_guest::vm::{ByteSize, ImageFormat, VmError, VmErrorKind};
-use peerage_helper::program::{clean_command, require_installed};
+use peerage_helper::program::require_installed;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use serde_json::{Value, json};
-use tokio::sync::watch;
-use tokio::time::timeout;
 
-use crate::channel::{Channel, cancelled};
-use crate::image_tool::{CacheMode, ImageEdit, ImageTool, Layer};
+pub(crate) use self::tool::QemuImgTool;
+use crate::channel::Channel;
+use crate::image_tool::{CacheMode, Layer};
 
 /// A backstop for a copy of many terabytes. A job can be cancelled before that.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
-const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The slowest rate that is expected of a copy. qemu-img reports progress only once per percent, so
 /// the time for one percent at this rate is added to the stall timeout.
 const COPY_BYTES_PER_S_MIN: u64 = 2 << 20;
 
-/// The approximate length of a progress line: `    (42.00/100%)` and a carriage return.
-const PROGRESS_BYTES: u64 = 16;
-
 /// The most output that an error message quotes.
 const OUTPUT_BYTES_MAX: usize = 400;
-
-/// The most output that is kept of a copy, apart from its progress lines.
-const COPY_OUTPUT_BYTES_MAX: usize = OUTPUT_BYTES_MAX * 8;
-
-/// The most output that is kept of other commands. `qemu-img info` lists all snapshots.
-const READ_BYTES_MAX: usize = 1 << 20;
-
-/// What any program needs to start.
-const SYSTEM_PATHS: [&str; 6] =
-    ["/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/dev/urandom"];
 
 /// The exit code of `qemu-img check` for leaked clusters, which only waste space.
 const ONLY_LEAKS: i32 = 3;
@@ -66,64 +49,6 @@ struct Exit {
     /// The exit code, or `None` if a signal has killed the program.
     code: Option<i32>,
     output: String,
-}
-
-/// The [`ImageTool`] that runs qemu-img.
-pub(crate) struct QemuImgTool {
-    pub(crate) channel: Arc<Channel>,
-    /// How long a copy may make no progress.
-    pub(crate) stall_timeout: Duration,
-}
-
-impl QemuImgTool {
-    fn on(&self, subject: &Layer) -> Result<QemuImg> {
-        QemuImg::new(&self.channel, &subject.source.name())
-    }
-}
-
-impl ImageTool for QemuImgTool {
-    fn check_installed(&self) -> Result<()> {
-        require_installed("qemu-img").map_err(|why| VmErrorKind::Refused.error(why))
-    }
-
-    fn create(&self, image: &Layer, backing: Option<(&str, ImageFormat)>) -> Result<()> {
-        self.on(image)?.create(&image.file, image.size, backing)
-    }
-
-    fn copy(&self, source: &[Layer], target: &[Layer], cache: CacheMode) -> Result<()> {
-        self.on(&target[0])?.convert(source, target, cache, self.stall_timeout)
-    }
-
-    fn grow(&self, layers: &[Layer], size: ByteSize) -> Result<()> {
-        self.on(&layers[0])?.grow(layers, size)
-    }
-
-    fn measure(&self, layers: &[Layer]) -> Result<u64> {
-        self.on(&layers[0])?.measure(layers)
-    }
-
-    fn check(&self, layers: &[Layer], subject: &str) -> Result<()> {
-        QemuImg::new(&self.channel, subject)?.check(layers)
-    }
-
-    fn info(&self, layers: &[Layer]) -> Result<Value> {
-        self.on(&layers[0])?.info(layers)
-    }
-
-    fn edit(&self, layers: &[Layer], edit: ImageEdit<'_>) -> Result<()> {
-        let qemu_img = self.on(&layers[0])?;
-        match edit {
-            ImageEdit::AddBitmap(name) => qemu_img.edit(layers, &["bitmap", "--add"], &[name]),
-            ImageEdit::RemoveBitmap(name) => {
-                qemu_img.edit(layers, &["bitmap", "--remove"], &[name])
-            }
-            ImageEdit::TakeSnapshot(name) => qemu_img.edit(layers, &["snapshot", "-c", name], &[]),
-            ImageEdit::ApplySnapshot(name) => qemu_img.edit(layers, &["snapshot", "-a", name], &[]),
-            ImageEdit::DeleteSnapshot(name) => {
-                qemu_img.edit(layers, &["snapshot", "-d", name], &[])
-            }
-        }
-    }
 }
 
 /// One run of qemu-img or qemu-nbd.
@@ -374,111 +299,8 @@ impl QemuImg {
         Err(self.failed(reason.trim().replace('\n', " ")))
     }
 
-    /// Runs the program under Landlock. Landlock binds a thread and the processes that it starts,
-    /// so the program is started from a thread of its own.
-    fn run_confined(&self, arguments: &[&str]) -> Result<Exit> {
-        let run = || {
-            self.restrict_thread().map_err(|error| self.failed(error))?;
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .map_err(|error| self.failed(error))?;
-            runtime.block_on(self.supervise(arguments))
-        };
-        thread::scope(|scope| scope.spawn(run).join())
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-
-    /// Limits this thread to the system's files, the socket directory and the passed files.
-    fn restrict_thread(&self) -> std::result::Result<(), RulesetError> {
-        let rules = Ruleset::default().handle_access(AccessFs::from_all(ABI::V3))?.create()?;
-        let mut rules =
-            rules.add_rules(path_beneath_rules(SYSTEM_PATHS, AccessFs::from_read(ABI::V3)))?;
-        // QEMU probes for OFD locks on /dev/null.
-        rules = rules.add_rules(path_beneath_rules(
-            ["/dev/null"],
-            AccessFs::ReadFile | AccessFs::WriteFile,
-        ))?;
-        rules = rules.add_rules(path_beneath_rules(
-            &self.socket_dir,
-            AccessFs::MakeSock | AccessFs::RemoveFile,
-        ))?;
-
-        for (file, access) in &self.files {
-            let rights = match access {
-                FileAccess::ReadWrite => {
-                    AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate
-                }
-                FileAccess::ReadOnly => AccessFs::ReadFile.into(),
-            };
-            rules = rules.add_rule(PathBeneath::new(file, rights))?;
-        }
-        rules.restrict_self().map(drop)
-    }
-
-    /// Runs the program until it exits, stalls or is cancelled, and reports a copy's progress.
-    async fn supervise(&self, arguments: &[&str]) -> Result<Exit> {
-        let program = if self.socket_dir.is_some() { "qemu-nbd" } else { "qemu-img" };
-        let mut command = clean_command(program);
-        command.args(arguments);
-
-        let copy_bytes = self.copy_bytes;
-        let is_copy = copy_bytes > 0;
-        let output_limit = if is_copy { COPY_OUTPUT_BYTES_MAX } else { READ_BYTES_MAX };
-        let output = Arc::new(Mutex::new(String::new()));
-        // This sender outlives the callback. On a closed channel, `stall` would spin.
-        let (activity_sender, mut activity) = watch::channel(());
-        let running = {
-            let output = output.clone();
-            let channel = self.channel.clone();
-            let activity_sender = activity_sender.clone();
-            Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {
-                activity_sender.send_replace(());
-                let mut text = output.lock().unwrap_or_else(PoisonError::into_inner);
-                if text.len() < output_limit {
-                    *text += &String::from_utf8_lossy(part);
-                }
-                if is_copy && let Some(percent) = take_progress_line(&mut text) {
-                    channel.progress((percent / 100.0 * copy_bytes as f64) as u64, copy_bytes);
-                }
-            })
-        };
-
-        let cancellation = async {
-            while self.channel.check_cancelled().is_ok() {
-                tokio::time::sleep(CANCEL_INTERVAL).await;
-            }
-        };
-        let stall =
-            async { while timeout(self.stall_timeout, activity.changed()).await.is_ok() {} };
-        let status = tokio::select! {
-            status = running => status.map_err(|error| self.failed(error))?,
-            // Only a copy is interrupted: its target is deleted anyway.
-            () = cancellation, if is_copy => return Err(cancelled()),
-            () = stall => fail!(
-                Failed,
-                "the copy to {} made no progress for {} s: check its storage, and that of the \
-                 source",
-                self.subject,
-                self.stall_timeout.as_secs()
-            ),
-        };
-
-        let output = output.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Ok(Exit { code: status.code(), output })
-    }
-
     fn failed(&self, why: impl ToString) -> VmError {
         let why = format!("{:.OUTPUT_BYTES_MAX$}", why.to_string());
         VmErrorKind::Failed.error(format_args!("qemu-img failed on {}: {why}", self.subject))
     }
-}
-
-/// Removes the first complete progress line from `output`, and returns its percentage.
-fn take_progress_line(output: &mut String) -> Option<f64> {
-    let (head, after) = output.split_once("/100%)\r")?;
-    let (before, percent) = head.rsplit_once('(')?;
-    let percent: f64 = percent.parse().unwrap_or(0.0);
-    *output = format!("{}{after}", before.trim_end());
-    Some(percent)
 }
