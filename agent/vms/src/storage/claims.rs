@@ -98,10 +98,10 @@ pub(crate) fn claims(dir: &StorageDir) -> Result<Vec<(FileRef, Claim)>> {
 pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
     let mut users = claims(&file.dir)?;
     users.retain(|(_, claim)| claim.files.contains(&file.file));
-    let Some((record, Claim { node, .. })) = users.first() else { return Ok(()) };
+    let Some((first_claim, Claim { node, .. })) = users.first() else { return Ok(()) };
 
-    let (_, record_name) = record.split();
-    let vm = record_name.trim_end_matches(EXTENSION);
+    let (_, claim_name) = first_claim.split();
+    let vm = claim_name.trim_end_matches(EXTENSION);
     // These names come from the storage, so they are truncated and escaped.
     let mut used_by = format!("{node:.64}/{vm:.64}").escape_debug().to_string();
     if users.len() > 1 {
@@ -113,7 +113,7 @@ pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
          good, delete {}",
         file.path(),
         used_by,
-        record.path()
+        first_claim.path()
     )
 }
 

@@ -36,7 +36,8 @@ pub(crate) fn check_unused(
     check_other_vms(worker, volumes, owner)
 }
 
-/// Checks that no VM on this host, other than `owner`, uses any of these volumes.
+/// Checks that no VM on this host, other than `owner`, uses any of these volumes. Checks nothing
+/// on a host where libvirt is not accessible.
 pub(crate) fn check_other_vms(
     worker: &Worker,
     volumes: &[&Volume],
@@ -78,6 +79,7 @@ pub(crate) fn check_other_records(
 /// Checks libvirt's domains, including the foreign ones, which peerage does not manage.
 fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
     for (id, _) in worker.hypervisor.list()? {
+        // The domain may have been removed since it was listed.
         let Some(state) = worker.hypervisor.state(&id)? else { continue };
         if Some(&id) == owner {
             continue;
@@ -87,21 +89,33 @@ fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
         for xml in state.live_xml.iter().chain([&state.xml]) {
             let domain = Domain::parse(xml)?;
             let real_sources = if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
-            for volume in volumes {
-                let path = volume.source().name();
-                let is_used = domain.sources.contains(&path)
-                    || fs::canonicalize(&path).is_ok_and(|real| real_sources.contains(&real));
-                if is_used {
-                    fail!(
-                        Refused,
-                        "{path} is also used by the VM {name}: detach it there first",
-                        name = id
-                    );
-                }
+            if let Some(path) = first_used_path(volumes, &domain, &real_sources) {
+                fail!(
+                    Refused,
+                    "{path} is also used by the VM {name}: detach it there first",
+                    name = id
+                );
             }
         }
     }
     Ok(())
+}
+
+/// Returns the path of the first volume that a domain uses, by that very path or by its real path.
+fn first_used_path(
+    volumes: &[&Volume],
+    domain: &Domain,
+    real_sources: &BTreeSet<PathBuf>,
+) -> Option<String> {
+    for volume in volumes {
+        let path = volume.source().name();
+        let is_used = domain.sources.contains(&path)
+            || fs::canonicalize(&path).is_ok_and(|real| real_sources.contains(&real));
+        if is_used {
+            return Some(path);
+        }
+    }
+    None
 }
 
 /// Returns the real paths of a foreign domain's files. The definition need not list the backing
@@ -120,7 +134,7 @@ fn resolved_sources(domain: &Domain) -> BTreeSet<PathBuf> {
 /// Returns the backing file that a qcow2 image names, or `None` if it has none or is unreadable.
 fn backing_path(image: &Path) -> Option<PathBuf> {
     let file = rustix::fs::open(image, OFlags::NONBLOCK | OFlags::CLOEXEC, 0.into()).ok()?;
-    let (header, _) = read_header(&file.into(), "").ok()?;
+    let (header, _) = read_header(&file.into(), &image.to_string_lossy()).ok()?;
     let Ok(Some(name)) = backing_name(&header) else { return None };
     Some(image.with_file_name(str::from_utf8(name).ok()?))
 }

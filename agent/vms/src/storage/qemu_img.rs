@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::tool::QemuImgTool;
 use crate::channel::Channel;
-use crate::image_tool::{CacheMode, Layer};
+use crate::image_tool::{CacheMode, ImageEdit, Layer};
 
 /// A backstop for a copy of many terabytes. A job can be cancelled before that.
 const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -44,6 +44,15 @@ enum FileAccess {
     ReadWrite,
 }
 
+/// The program to run.
+enum Program {
+    QemuImg,
+    /// qemu-nbd, which may create its socket in this directory.
+    QemuNbd {
+        socket_dir: PathBuf,
+    },
+}
+
 /// How the program has ended.
 struct Exit {
     /// The exit code, or `None` if a signal has killed the program.
@@ -62,8 +71,7 @@ pub(crate) struct QemuImg {
     copy_bytes: u64,
     /// How long the program may print nothing.
     stall_timeout: Duration,
-    /// The directory of qemu-nbd's socket. Without one, the program is qemu-img.
-    socket_dir: Option<PathBuf>,
+    program: Program,
     /// An NBD connection, which is kept open for the program to inherit.
     connection: Option<OwnedFd>,
 }
@@ -77,7 +85,7 @@ impl QemuImg {
             subject: subject.to_owned(),
             copy_bytes: 0,
             stall_timeout: TIMEOUT,
-            socket_dir: None,
+            program: Program::QemuImg,
             connection: None,
         })
     }
@@ -172,7 +180,7 @@ impl QemuImg {
         let image = self.pass_chain(target, FileAccess::ReadWrite)?;
         let cache = cache.as_str();
         self.copy_bytes = target[0].size.0;
-        self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
+        self.use_qemu_nbd(socket);
         self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
     }
 
@@ -188,7 +196,7 @@ impl QemuImg {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
         let cache = cache.as_str();
         self.copy_bytes = layers[0].size.0;
-        self.socket_dir = Path::new(socket).parent().map(Path::to_path_buf);
+        self.use_qemu_nbd(socket);
 
         let mut arguments = vec![
             "--read-only",
@@ -206,6 +214,13 @@ impl QemuImg {
         self.run(&arguments).map(drop)
     }
 
+    /// Selects qemu-nbd as the program, and lets it create `socket`.
+    fn use_qemu_nbd(&mut self, socket: &str) {
+        if let Some(dir) = Path::new(socket).parent() {
+            self.program = Program::QemuNbd { socket_dir: dir.to_path_buf() };
+        }
+    }
+
     /// Returns the information on the top layer.
     fn info(mut self, layers: &[Layer]) -> Result<Value> {
         let image = self.pass_chain(&layers[..1], FileAccess::ReadOnly)?;
@@ -215,10 +230,18 @@ impl QemuImg {
         serde_json::from_str(&output[json_start..]).map_err(|error| self.failed(error))
     }
 
-    /// Changes the snapshots or bitmaps of the top layer, whose name goes between the arguments.
-    fn edit(mut self, layers: &[Layer], before: &[&str], after: &[&str]) -> Result<()> {
+    /// Changes the snapshots or bitmaps of the top layer, and syncs its file.
+    fn edit(mut self, layers: &[Layer], edit: ImageEdit<'_>) -> Result<()> {
         let image = self.pass_chain(&layers[..1], FileAccess::ReadWrite)?;
-        self.run(&[before, &[&image], after].concat())?;
+        let image = image.as_str();
+        let arguments = match edit {
+            ImageEdit::AddBitmap(name) => ["bitmap", "--add", image, name],
+            ImageEdit::RemoveBitmap(name) => ["bitmap", "--remove", image, name],
+            ImageEdit::TakeSnapshot(name) => ["snapshot", "-c", name, image],
+            ImageEdit::ApplySnapshot(name) => ["snapshot", "-a", name, image],
+            ImageEdit::DeleteSnapshot(name) => ["snapshot", "-d", name, image],
+        };
+        self.run(&arguments)?;
         layers[0].file.sync_all().map_err(|error| self.failed(error))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::ByteSize;
 use peerage_vm::plan::{Fill, Plan};
-use peerage_vm::spec::{Chain, StorageDir, VmSpec};
+use peerage_vm::spec::{Chain, Disk, StorageDir, VmSpec};
 use peerage_vm::storage::Allocation;
 use peerage_vm::{Result, fail};
 
@@ -21,7 +21,8 @@ const OVERHEAD: ByteSize = ByteSize::mib(1);
 
 /// Returns the free bytes on a storage, less the reserve for running VMs.
 pub(crate) fn free_bytes(dir: &StorageDir) -> Result<u64> {
-    let usage = rustix::fs::fstatvfs(files::open_dir(dir, "", IfMissing::Fail)?).at(&dir.root)?;
+    let root = files::open_dir(dir, "", IfMissing::Fail)?;
+    let usage = rustix::fs::fstatvfs(root).at(&dir.root)?;
     let available = usage.f_bavail.saturating_mul(usage.f_frsize);
     let capacity = usage.f_blocks.saturating_mul(usage.f_frsize);
     let reserve = RESERVE_MAX.0.min(capacity / 100);
@@ -41,33 +42,18 @@ pub(crate) fn require(storage: &str, free: u64, needed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the new and grown disks fit, and warns of those that would not once they are full.
+/// Checks that the new and grown disks fit. Adds a warning to `plan` for each that would not fit
+/// once the guest has filled it.
 pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>) -> Result<()> {
     let mut needed_by_storage = BTreeMap::<String, u64>::new();
     for disk in &plan.spec.disks {
         let Chain { volume, size, .. } = &disk.chain;
-        let growth = if let Some(old) = old
-            && let Some(old_disk) = old.disk_on(&disk.volume_id())
-        {
-            size.0 - old_disk.chain.size.0
-        } else {
-            size.0
-        };
+        let growth = growth_bytes(disk, old);
         if growth == 0 {
             continue;
         }
 
-        // Only a thick volume takes all of its space at once.
-        let is_thick = volume.capabilities().allocation == Allocation::Thick;
-        let fill = plan.fills.iter().find(|(index, _)| *index == disk.index);
-        let needed = if is_thick {
-            growth
-        } else if let Some((_, Fill::Copy(source))) = fill {
-            worker.driver(&source.volume).measure_copy(worker.driver_context(), source)?
-        } else {
-            OVERHEAD.0
-        };
-
+        let needed = initial_bytes(worker, plan, disk, growth)?;
         let free = worker.driver(volume).free_bytes()?;
         let storage = volume.storage_label();
         let total = needed_by_storage.entry(storage.to_owned()).or_default();
@@ -84,4 +70,29 @@ pub(crate) fn check_plan(worker: &Worker, plan: &mut Plan, old: Option<&VmSpec>)
         }
     }
     Ok(())
+}
+
+/// Returns how much larger a disk is than in the old spec. For a new disk, that is its whole size.
+fn growth_bytes(disk: &Disk, old: Option<&VmSpec>) -> u64 {
+    let ByteSize(new_bytes) = disk.chain.size;
+    if let Some(old) = old
+        && let Some(old_disk) = old.disk_on(&disk.volume_id())
+    {
+        let ByteSize(old_bytes) = old_disk.chain.size;
+        return new_bytes - old_bytes;
+    }
+    new_bytes
+}
+
+/// Returns the space that creating or growing a disk takes, before the guest writes to it.
+fn initial_bytes(worker: &Worker, plan: &Plan, disk: &Disk, growth: u64) -> Result<u64> {
+    // Only a thick volume takes all of its space at once.
+    if disk.chain.volume.capabilities().allocation == Allocation::Thick {
+        return Ok(growth);
+    }
+    let fill = plan.fills.iter().find(|(index, _)| *index == disk.index);
+    if let Some((_, Fill::Copy(source))) = fill {
+        return worker.driver(&source.volume).measure_copy(worker.driver_context(), source);
+    }
+    Ok(OVERHEAD.0)
 }

@@ -1,7 +1,7 @@
 //! The copies of a VM's spec that are kept beside its disks, so that the spec outlives the node.
 //!
-//! A copy also names the node that owns the VM. That can forbid a deletion, but a copy is otherwise
-//! not trusted.
+//! A copy also names the node that owns the VM. If that is another node, `check_owner` keeps this
+//! node from deleting the disks. Other hosts can write a copy, so nothing else in it is trusted.
 
 use std::collections::BTreeMap;
 

@@ -56,7 +56,8 @@ pub(crate) fn give_to_qemu(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) 
     Ok(())
 }
 
-/// Returns the disks on thick volumes that `uncommitted` grows. Their new space may not be zeroed.
+/// Returns the disks on thick volumes that are larger in `uncommitted`, the spec of an unfinished
+/// change. That change may have stopped between extending a volume and zeroing its new space.
 pub(crate) fn unzeroed<'s>(spec: &'s VmSpec, uncommitted: &VmSpec) -> Vec<&'s Disk> {
     let mut disks = Vec::new();
     for disk in &spec.disks {

@@ -8,7 +8,7 @@ use landlock::{
 };
 use peerage_vm::Result;
 
-use super::{Exit, FileAccess, QemuImg};
+use super::{Exit, FileAccess, Program, QemuImg};
 
 /// What any program needs to start.
 const SYSTEM_PATHS: [&str; 6] =
@@ -40,10 +40,10 @@ impl QemuImg {
             ["/dev/null"],
             AccessFs::ReadFile | AccessFs::WriteFile,
         ))?;
-        rules = rules.add_rules(path_beneath_rules(
-            &self.socket_dir,
-            AccessFs::MakeSock | AccessFs::RemoveFile,
-        ))?;
+        if let Program::QemuNbd { socket_dir } = &self.program {
+            let rights = AccessFs::MakeSock | AccessFs::RemoveFile;
+            rules = rules.add_rules(path_beneath_rules([socket_dir], rights))?;
+        }
 
         for (file, access) in &self.files {
             let rights = match access {

@@ -9,7 +9,7 @@ use peerage_vm::{Result, fail};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Exit, OUTPUT_BYTES_MAX, QemuImg, TIMEOUT};
+use super::{Exit, OUTPUT_BYTES_MAX, Program, QemuImg, TIMEOUT};
 use crate::channel::cancelled;
 
 const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
@@ -26,7 +26,10 @@ const READ_BYTES_MAX: usize = 1 << 20;
 impl QemuImg {
     /// Runs the program until it exits, stalls or is cancelled, and reports a copy's progress.
     pub(super) async fn supervise(&self, arguments: &[&str]) -> Result<Exit> {
-        let program = if self.socket_dir.is_some() { "qemu-nbd" } else { "qemu-img" };
+        let program = match self.program {
+            Program::QemuImg => "qemu-img",
+            Program::QemuNbd { .. } => "qemu-nbd",
+        };
         let mut command = clean_command(program);
         command.args(arguments);
 
@@ -34,7 +37,8 @@ impl QemuImg {
         let is_copy = copy_bytes > 0;
         let output_limit = if is_copy { COPY_OUTPUT_BYTES_MAX } else { READ_BYTES_MAX };
         let output = Arc::new(Mutex::new(String::new()));
-        // This sender outlives the callback. On a closed channel, `stall` would spin.
+        // Each piece of output signals activity, which restarts the stall timeout. The callback
+        // gets only a clone of the sender: on a closed channel, `changed` would return at once.
         let (activity_sender, mut activity) = watch::channel(());
         let running = {
             let output = output.clone();

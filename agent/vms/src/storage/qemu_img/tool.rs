@@ -22,7 +22,8 @@ pub(crate) struct QemuImgTool {
 }
 
 impl QemuImgTool {
-    fn on(&self, subject: &Layer) -> Result<QemuImg> {
+    /// Prepares a run whose errors name `subject`.
+    fn prepare(&self, subject: &Layer) -> Result<QemuImg> {
         QemuImg::new(&self.channel, &subject.source.name())
     }
 }
@@ -33,19 +34,19 @@ impl ImageTool for QemuImgTool {
     }
 
     fn create(&self, image: &Layer, backing: Option<(&str, ImageFormat)>) -> Result<()> {
-        self.on(image)?.create(&image.file, image.size, backing)
+        self.prepare(image)?.create(&image.file, image.size, backing)
     }
 
     fn copy(&self, source: &[Layer], target: &[Layer], cache: CacheMode) -> Result<()> {
-        self.on(&target[0])?.convert(source, target, cache, self.stall_timeout)
+        self.prepare(&target[0])?.convert(source, target, cache, self.stall_timeout)
     }
 
     fn grow(&self, layers: &[Layer], size: ByteSize) -> Result<()> {
-        self.on(&layers[0])?.grow(layers, size)
+        self.prepare(&layers[0])?.grow(layers, size)
     }
 
     fn measure(&self, layers: &[Layer]) -> Result<u64> {
-        self.on(&layers[0])?.measure(layers)
+        self.prepare(&layers[0])?.measure(layers)
     }
 
     fn check(&self, layers: &[Layer], subject: &str) -> Result<()> {
@@ -53,21 +54,10 @@ impl ImageTool for QemuImgTool {
     }
 
     fn info(&self, layers: &[Layer]) -> Result<Value> {
-        self.on(&layers[0])?.info(layers)
+        self.prepare(&layers[0])?.info(layers)
     }
 
     fn edit(&self, layers: &[Layer], edit: ImageEdit<'_>) -> Result<()> {
-        let qemu_img = self.on(&layers[0])?;
-        match edit {
-            ImageEdit::AddBitmap(name) => qemu_img.edit(layers, &["bitmap", "--add"], &[name]),
-            ImageEdit::RemoveBitmap(name) => {
-                qemu_img.edit(layers, &["bitmap", "--remove"], &[name])
-            }
-            ImageEdit::TakeSnapshot(name) => qemu_img.edit(layers, &["snapshot", "-c", name], &[]),
-            ImageEdit::ApplySnapshot(name) => qemu_img.edit(layers, &["snapshot", "-a", name], &[]),
-            ImageEdit::DeleteSnapshot(name) => {
-                qemu_img.edit(layers, &["snapshot", "-d", name], &[])
-            }
-        }
+        self.prepare(&layers[0])?.edit(layers, edit)
     }
 }
