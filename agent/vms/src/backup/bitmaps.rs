@@ -24,6 +24,7 @@ pub(super) fn keep_only_bitmap(
     prefix: &str,
     kept_bitmap: Option<&str>,
 ) -> Result<()> {
+    // A template gets no bitmaps, because its linked clones keep its disks locked.
     if spec.template {
         return Ok(());
     }

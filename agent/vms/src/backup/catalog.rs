@@ -21,6 +21,7 @@ impl Repository {
         for name in self.names()? {
             self.note_progress()?;
             let entry = match self.read_manifest(&name) {
+                // The backup is incomplete: it is being written or deleted.
                 Ok(None) => continue,
                 Ok(Some(manifest)) => self.catalog_entry(&name, manifest),
                 Err(why) => CatalogEntry { damage: Some(why.message), ..CatalogEntry::default() },

@@ -143,17 +143,7 @@ fn read_batches(
     let mut offset = 0;
     while offset < client.size {
         let queried_states = client.states(offset, STATUS_CLUSTERS)?;
-
-        // A batch ends with the data cluster that fills its buffer. Other clusters are not read.
-        let mut data_clusters: usize = 0;
-        let fills_buffer = |state: &ClusterState| {
-            if *state != ClusterState::Data {
-                return false;
-            }
-            data_clusters += 1;
-            data_clusters.is_multiple_of(BUFFER_CLUSTERS)
-        };
-        for states in queried_states.split_inclusive(fills_buffer) {
+        for states in split_into_batches(&queried_states) {
             let mut buffer = buffers.recv().map_err(io::Error::other)?;
             let ranges = data_ranges(offset, states, client.size);
             client.read(&ranges, &mut buffer)?;
@@ -170,6 +160,20 @@ fn read_batches(
     }
     client.close();
     Ok(())
+}
+
+/// Splits the clusters after each data cluster that fills a buffer. Other clusters are not read, so
+/// they take no room.
+fn split_into_batches(states: &[ClusterState]) -> Vec<&[ClusterState]> {
+    let mut data_clusters: usize = 0;
+    let fills_buffer = |state: &ClusterState| {
+        if *state != ClusterState::Data {
+            return false;
+        }
+        data_clusters += 1;
+        data_clusters.is_multiple_of(BUFFER_CLUSTERS)
+    };
+    states.split_inclusive(fills_buffer).collect()
 }
 
 /// Returns the byte ranges to read for the clusters from `offset`, each of at most `READ_CLUSTERS`.

@@ -9,19 +9,20 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use peerage_guest::vm::{BackupName, BackupOrder, BackupOrigin, BackupReport, Consistency};
+use peerage_guest::vm::{BackupName, BackupOrder, BackupOrigin, BackupReport};
 use peerage_vm::Result;
 use peerage_vm::backup::{Catalog, Manifest, backup_name};
 use peerage_vm::format::FIRST_FORMAT;
+use peerage_vm::spec::VmSpec;
 use tracing::{info, warn};
 
 use super::bitmaps::{bitmap_prefix, find_base, keep_only_bitmap};
 use super::maintenance::{is_of_job, verify_and_prune};
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
-use super::transfer::copy_files;
-use crate::backup_export::{Export, Freeze};
-use crate::disk_metadata::DiskEditor;
+use super::transfer::NewBackup;
+use crate::backup_export::Export;
+use crate::disk_metadata::{DiskEditor, DiskMetadata};
 use crate::state::LockMode;
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
@@ -50,8 +51,8 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
         Some(name) => {
             worker.channel.report("the storage already has the backup of this run");
             // The earlier attempt may have failed to sync its commit, and pruning relies on that.
-            let found = name.clone();
-            storage.run(move |repository| repository.sync(&found))?;
+            let existing = name.clone();
+            storage.run(move |repository| repository.sync(&existing))?;
             name
         }
         None => back_up(worker, &vm, order, &storage, &catalog)?,
@@ -59,20 +60,28 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
     drop(vm_lock);
 
     let order = order.clone();
-    storage.run(move |repository| {
-        let maintained = match &order.job {
-            Some(job) => verify_and_prune(repository, job, &name),
-            None => Ok(()),
-        };
-        if let Err(error) = &maintained {
-            warn!(vm = %order.vm, %error, "cannot verify and prune the backups");
-        }
-        Ok(BackupReport {
-            backups: repository.catalog()?.to_api(&order.storage, &order.vm),
-            created: Some(name),
-            problem: maintained.err().map(|error| error.message),
-            is_partial: false,
-        })
+    storage.run(move |repository| maintain_and_report(repository, &order, name))
+}
+
+/// Verifies and prunes if a job has ordered the backup, and lists the remaining backups. The new
+/// backup is already committed, so failed maintenance is only a problem in the report.
+fn maintain_and_report(
+    repository: &mut Repository,
+    order: &BackupOrder,
+    created: BackupName,
+) -> Result<BackupReport> {
+    let mut problem = None;
+    if let Some(job) = &order.job
+        && let Err(error) = verify_and_prune(repository, job, &created)
+    {
+        warn!(vm = %order.vm, %error, "cannot verify and prune the backups");
+        problem = Some(error.message);
+    }
+    Ok(BackupReport {
+        backups: repository.catalog()?.to_api(&order.storage, &order.vm),
+        created: Some(created),
+        problem,
+        is_partial: false,
     })
 }
 
@@ -117,18 +126,7 @@ fn back_up(
         metadata.push(editor.inspect(disk)?);
     }
 
-    // Even a full backup keeps the base's bitmap until the commit, in case it fails.
-    let mut base_bitmap = None;
-    match find_base(catalog, &manifest, &metadata) {
-        Ok((base_name, base)) => {
-            base_bitmap = base.bitmap.as_deref();
-            if !order.is_full {
-                manifest.origin.parent = Some(base_name.clone());
-            }
-        }
-        Err(_) if order.is_full => {}
-        Err(why) => worker.channel.report(format_args!("this is a full backup, because {why}")),
-    }
+    let base_bitmap = choose_base(worker, order, catalog, &metadata, &mut manifest);
 
     // A template gets no bitmap, because its linked clones keep its disks locked.
     let prefix = bitmap_prefix(&order.storage);
@@ -136,54 +134,44 @@ fn back_up(
         manifest.bitmap = Some(format!("{prefix}{:016x}", rand::random::<u64>()));
     }
     let new_bitmap = manifest.bitmap.clone();
+    // Even a full backup keeps the base's bitmap until the commit, in case it fails.
     keep_only_bitmap(&editor, &spec, &metadata, &prefix, base_bitmap)?;
 
-    // The export must be ended even if the copy fails, so errors are handled only afterwards.
     let changes_since = if order.is_full { None } else { base_bitmap };
-    let freeze = if order.freezes { Freeze::IfPossible } else { Freeze::Never };
     let export = Export::new(worker, &editor, &spec, changes_since)?;
-    let copied = match export.begin(new_bitmap.as_deref(), freeze) {
-        Ok(consistency) => {
-            // A VM with a saved memory state has not flushed its caches.
-            manifest.origin.consistency =
-                if vm.is_saved { Consistency::Crash } else { consistency };
-            worker.hypervisor.disconnect();
-            info!(vm = %order.vm, backup = %name, "copying the exported disks");
-            copy_files(worker, &export, storage, &name, &manifest)
-        }
-        Err(why) => Err(why),
-    };
-    let ended = export.end();
+    let backup = NewBackup { worker, vm, order, storage, name: &name };
+    backup.write(export, manifest)?;
 
-    let committed = match copied {
-        Ok(files) => check_and_commit(storage, name.clone(), Manifest { files, ..manifest }),
-        Err(why) => Err(why),
-    };
-    if let Err(cause) = committed {
-        warn!(vm = %order.vm, backup = %name, error = %cause, "backup failed");
-        // The next backup repeats a failed cleanup.
-        if let Err(error) = storage.clean_up(move |repository| repository.discard(&name)) {
-            warn!(vm = %order.vm, %error, "cannot discard the failed backup");
-        }
-        return Err(match ended {
-            Ok(()) => cause,
-            Err(why) => why.kind.error(format_args!("{cause}; {why}")),
-        });
-    }
-    info!(vm = %order.vm, backup = %name, "backup committed");
-    ended?;
-
+    // The backup is committed, and the next one removes a bitmap that is left here.
     if let Err(why) = keep_only_bitmap(&editor, &spec, &metadata, &prefix, new_bitmap.as_deref()) {
         worker.channel.warn_of_error(&order.vm, &why);
     }
     Ok(name)
 }
 
-fn check_and_commit(storage: &StorageThread, name: BackupName, manifest: Manifest) -> Result<()> {
-    storage.run(move |repository| {
-        repository.check_images(&name, &manifest)?;
-        repository.commit(&name, &manifest)
-    })
+/// Looks for a base, and returns its bitmap. Unless a full backup was ordered, this also makes the
+/// base the parent in `manifest`, or tells the user why there is none.
+fn choose_base<'c>(
+    worker: &Worker,
+    order: &BackupOrder,
+    catalog: &'c Catalog,
+    metadata: &[DiskMetadata],
+    manifest: &mut Manifest,
+) -> Option<&'c str> {
+    match find_base(catalog, manifest, metadata) {
+        Ok((base_name, base)) => {
+            if !order.is_full {
+                manifest.origin.parent = Some(base_name.clone());
+            }
+            base.bitmap.as_deref()
+        }
+        Err(why) => {
+            if !order.is_full {
+                worker.channel.report(format_args!("this is a full backup, because {why}"));
+            }
+            None
+        }
+    }
 }
 
 /// Returns an unused name, and the manifest of a full backup without its files.
@@ -195,25 +183,8 @@ fn draft_manifest(
 ) -> Result<(BackupName, Manifest)> {
     let spec = vm.used_spec(worker)?;
     let context = worker.context.clone();
-    for disk in vm.spec.disks.iter().filter(|disk| spec.disk_on(&disk.volume_id()).is_none()) {
-        worker
-            .channel
-            .warn(format_args!("{} is detached, so it is not in the backup", disk.name()));
-    }
-    if let Some(edits) = vm.edits()? {
-        worker.channel.warn(format_args!(
-            "the backup lacks the changes that were made outside of peerage ({edits})"
-        ));
-    }
-
-    // Names have a resolution of one second, so wait for the next second if this name is taken.
-    let taken_names = storage.run(|repository| repository.names())?;
-    let mut time_ms = now_ms();
-    while taken_names.contains(&backup_name(&context.cluster, time_ms)?) {
-        worker.channel.check_cancelled()?;
-        thread::sleep(Duration::from_millis(1000 - time_ms % 1000));
-        time_ms = now_ms();
-    }
+    warn_of_omissions(worker, vm, &spec)?;
+    let time_ms = wait_for_unused_time(worker, storage)?;
     let name = backup_name(&context.cluster, time_ms)?;
 
     let job = order.job.as_ref();
@@ -234,4 +205,32 @@ fn draft_manifest(
         files: BTreeMap::new(),
     };
     Ok((name, manifest))
+}
+
+/// Warns of the parts of a VM that are not in `spec`, and so not in the backup.
+fn warn_of_omissions(worker: &Worker, vm: &Vm, spec: &VmSpec) -> Result<()> {
+    for disk in vm.spec.disks.iter().filter(|disk| spec.disk_on(&disk.volume_id()).is_none()) {
+        worker
+            .channel
+            .warn(format_args!("{} is detached, so it is not in the backup", disk.name()));
+    }
+    if let Some(edits) = vm.edits()? {
+        worker.channel.warn(format_args!(
+            "the backup lacks the changes that were made outside of peerage ({edits})"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the current time in milliseconds, as soon as no backup is named after it.
+fn wait_for_unused_time(worker: &Worker, storage: &StorageThread) -> Result<u64> {
+    // Names have a resolution of one second, so wait for the next second if this name is taken.
+    let taken_names = storage.run(|repository| repository.names())?;
+    let mut time_ms = now_ms();
+    while taken_names.contains(&backup_name(&worker.context.cluster, time_ms)?) {
+        worker.channel.check_cancelled()?;
+        thread::sleep(Duration::from_millis(1000 - time_ms % 1000));
+        time_ms = now_ms();
+    }
+    Ok(time_ms)
 }

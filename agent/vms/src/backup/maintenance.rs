@@ -35,24 +35,30 @@ pub(super) fn verify_and_prune(
         }
     }
 
-    match repository.lock_for_deletion() {
-        Ok(()) => {
-            for name in repository.catalog()?.expired(job, new) {
-                repository.channel.report(format_args!("pruning the backup {name}"));
-                repository.delete(&name)?;
-            }
-        }
-        // The job's next run prunes instead.
-        Err(why) if why.kind == VmErrorKind::Busy => {
-            repository.channel.warn_of_error(&repository.vm, &why)
-        }
-        Err(why) => return Err(why),
-    }
-
+    prune(repository, job, new)?;
     match catalog.newest_unreadable() {
         Some(name) => Err(unreadable_manifest(name)),
         None => Ok(()),
     }
+}
+
+/// Deletes a job's expired backups, unless another task is using the repository.
+fn prune(repository: &mut Repository, job: &JobOrder, new: &BackupName) -> Result<()> {
+    match repository.lock_for_deletion() {
+        Ok(()) => {}
+        // The job's next run prunes instead.
+        Err(why) if why.kind == VmErrorKind::Busy => {
+            repository.channel.warn_of_error(&repository.vm, &why);
+            return Ok(());
+        }
+        Err(why) => return Err(why),
+    }
+
+    for name in repository.catalog()?.expired(job, new) {
+        repository.channel.report(format_args!("pruning the backup {name}"));
+        repository.delete(&name)?;
+    }
+    Ok(())
 }
 
 /// Returns the backups to verify now, among a job's backups and their bases, the oldest first.

@@ -67,6 +67,7 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
         let repository = Repository::new(worker, storage, id)?;
         match filtered_catalog(&repository, name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
+            // Among several VMs, one with an unreadable directory must not hide the others.
             Err(why) if ids.len() == 1 => return Err(why),
             Err(error) => {
                 warn!(vm = %id, %error, "cannot list the backups");

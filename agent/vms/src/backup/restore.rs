@@ -38,6 +38,14 @@ struct Contents {
     firmware: StateFiles,
 }
 
+/// The disks that a restore in place replaces.
+struct OldDisks<'s> {
+    disks_to_delete: Vec<&'s Disk>,
+    /// Their storage may only be unmounted, so these are left to the user.
+    unavailable_disks: Vec<&'s Disk>,
+}
+
+/// Verifies a backup and restores it on this node. Starts the VM if the options say so.
 pub(super) fn restore(
     worker: &Worker,
     id: &BackupRef,
@@ -73,7 +81,7 @@ pub(super) fn restore(
     };
     let details = replace(worker, &host, current, plan, firmware)?;
 
-    // libvirt's hook takes the VM's lock at the start.
+    // When the VM starts, libvirt runs peerage's hook, which takes the VM's lock. So release it.
     drop(locked_vm);
     if options.start && !worker.context.is_dry_run {
         let started = worker.hypervisor.start(&id.uuid);
@@ -119,30 +127,8 @@ fn replace(
     mut plan: Plan,
     firmware: StateFiles,
 ) -> Result<VmDetails> {
-    // A lost disk is a reason to restore, so it must not fail the checks for a deletion.
-    let old_disks: Vec<&Disk> = current
-        .disks
-        .iter()
-        .filter(|disk| {
-            plan.spec.disk_on(&disk.volume_id()).is_none() && !is_lost(worker, current, disk)
-        })
-        .collect();
-
-    // The same goes for a lost storage. It may only be unmounted, so its volumes are left to the
-    // user.
-    let mut disks_to_delete = Vec::new();
-    let mut kept_volumes = Vec::new();
-    for disk in old_disks {
-        match worker.driver(&disk.chain.volume).activate() {
-            Ok(()) => disks_to_delete.push(disk),
-            Err(why) => {
-                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
-                plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
-                kept_volumes.push(disk.volume_id());
-            }
-        }
-    }
-
+    let OldDisks { disks_to_delete, unavailable_disks } =
+        activate_old_disks(worker, current, &mut plan);
     check_deletable(worker, &current.id, &disks_to_delete)?;
     space::check_plan(worker, &mut plan, Some(current))?;
     if worker.context.is_dry_run {
@@ -154,9 +140,37 @@ fn replace(
     }
     let mut transaction =
         Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
-    transaction.kept_volumes = kept_volumes;
+    transaction.kept_volumes = unavailable_disks.iter().map(|disk| disk.volume_id()).collect();
     let restored_spec = transaction.run(|spec| firmware.stage(worker, spec))?;
     Ok(restored_spec.to_details())
+}
+
+/// Activates the disks that `plan` replaces, and adds a warning to it for each unavailable one.
+///
+/// A lost disk or storage is a reason to restore, so neither may fail the checks for a deletion.
+/// Disks that are known to be gone are therefore left out.
+fn activate_old_disks<'s>(worker: &Worker, current: &'s VmSpec, plan: &mut Plan) -> OldDisks<'s> {
+    let mut replaced_disks = Vec::new();
+    for disk in &current.disks {
+        let is_replaced = plan.spec.disk_on(&disk.volume_id()).is_none();
+        if is_replaced && !is_lost(worker, current, disk) {
+            replaced_disks.push(disk);
+        }
+    }
+
+    let mut disks_to_delete = Vec::new();
+    let mut unavailable_disks = Vec::new();
+    for disk in replaced_disks {
+        match worker.driver(&disk.chain.volume).activate() {
+            Ok(()) => disks_to_delete.push(disk),
+            Err(why) => {
+                warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
+                plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+                unavailable_disks.push(disk);
+            }
+        }
+    }
+    OldDisks { disks_to_delete, unavailable_disks }
 }
 
 /// Returns whether a disk's volume is known to be missing, on a storage that is available.

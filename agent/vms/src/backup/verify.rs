@@ -30,18 +30,13 @@ impl Repository {
     /// Verifies the files of these backups, without those of their bases. The verdicts go to the
     /// catalog and to the storage.
     pub(super) fn verify(&self, catalog: &mut Catalog, names: &[BackupName]) -> Result<()> {
-        let mut total: u64 = 0;
-        for manifest in names.iter().filter_map(|name| catalog.manifest(name)) {
-            for file in manifest.files.values() {
-                total = total.saturating_add(file.bytes);
-            }
-        }
-
+        let total = total_bytes(catalog, names);
         let mut done = 0;
         for (name, entry) in &mut catalog.0 {
             if !names.contains(name) {
                 continue;
             }
+            // The catalog already lists a backup with an unreadable manifest as damaged.
             let Some(manifest) = &entry.manifest else { continue };
             self.channel.report(format_args!("verifying the backup {name}"));
             let verified = self.verify_files(name, manifest, &mut |bytes| {
@@ -57,15 +52,21 @@ impl Repository {
                 Err(why) => Some(why.message),
             };
 
-            info!(vm = %self.vm, backup = %name, damage, "verification ended");
-            let verdict = Verdict { time_ms: now_ms(), damage };
-            if let Err(why) = files::write_json(&self.file(name, VERDICT), &verdict) {
-                self.channel.warn_of_error(&self.vm, &why);
-            }
+            let verdict = self.store_verdict(name, damage);
             entry.verified_ms = Some(verdict.time_ms);
             entry.damage = verdict.damage;
         }
         Ok(())
+    }
+
+    /// Logs and stores a verdict. A failed write only warns, since the storage may be read-only.
+    fn store_verdict(&self, name: &BackupName, damage: Option<String>) -> Verdict {
+        info!(vm = %self.vm, backup = %name, damage, "verification ended");
+        let verdict = Verdict { time_ms: now_ms(), damage };
+        if let Err(why) = files::write_json(&self.file(name, VERDICT), &verdict) {
+            self.channel.warn_of_error(&self.vm, &why);
+        }
+        verdict
     }
 
     fn verify_files(
@@ -132,4 +133,15 @@ impl Repository {
         }
         Ok(hasher.finalize().to_string())
     }
+}
+
+/// Returns the combined length of these backups' files.
+fn total_bytes(catalog: &Catalog, names: &[BackupName]) -> u64 {
+    let mut total: u64 = 0;
+    for manifest in names.iter().filter_map(|name| catalog.manifest(name)) {
+        for file in manifest.files.values() {
+            total = total.saturating_add(file.bytes);
+        }
+    }
+    total
 }
