@@ -2,6 +2,10 @@
 //!
 //! The maintained client, libnbd, is a C library that every host would have to install, even one
 //! without VMs. The server is a VM's QEMU and is not trusted, so every length is checked.
+//!
+//! A backup reads each disk (an *export*) through this client. The handshake consists of *options*.
+//! After it, each request has an ID (its *cookie*), and is answered in one or more *chunks*. A
+//! *metadata context* is one kind of block status: which ranges are zero, or which have changed.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -17,35 +21,35 @@ const CHUNK_MAGIC: u64 = 0x668e_33ef;
 const FIXED_NEWSTYLE: u32 = 1;
 
 /// Options, and the types of their replies.
-const GO: u32 = 7;
-const STRUCTURED_REPLY: u32 = 8;
-const SET_META_CONTEXT: u32 = 10;
-const ACK: u64 = 1;
+const OPT_GO: u32 = 7;
+const OPT_STRUCTURED_REPLY: u32 = 8;
+const OPT_SET_META_CONTEXT: u32 = 10;
+const REP_ACK: u64 = 1;
 const FIRST_OPTION_ERROR: u64 = 1 << 31;
 
-/// The type of the reply to `GO` that has the size of the export (`NBD_INFO_EXPORT`).
+/// The type of the reply to `OPT_GO` that has the size of the export (`NBD_INFO_EXPORT`).
 const INFO_EXPORT: [u8; 2] = [0, 0];
 
 /// Commands, with their flags in the upper half. A read asks for one chunk (`DF`), which saves QEMU
 /// a search for holes.
-const READ: u32 = 4 << 16;
-const DISCONNECT: u32 = 2;
-const BLOCK_STATUS: u32 = 7;
+const CMD_READ: u32 = 4 << 16;
+const CMD_DISCONNECT: u32 = 2;
+const CMD_BLOCK_STATUS: u32 = 7;
 
 /// The cookie of every status request. No other request is in flight beside one.
 const STATUS_COOKIE: u64 = 0;
 
 /// The types of chunks, and the flag of a request's last one.
-const NONE: u64 = 0;
-const DATA: u64 = 1;
-const HOLE: u64 = 2;
-const STATUS: u64 = 5;
-const FIRST_ERROR: u64 = 1 << 15;
-const DONE: u64 = 1;
+const CHUNK_NONE: u64 = 0;
+const CHUNK_DATA: u64 = 1;
+const CHUNK_HOLE: u64 = 2;
+const CHUNK_STATUS: u64 = 5;
+const FIRST_CHUNK_ERROR: u64 = 1 << 15;
+const FLAG_DONE: u64 = 1;
 
 /// The status flags of `base:allocation`, and of `qemu:dirty-bitmap`.
-const ZERO: u64 = 2;
-const DIRTY: u64 = 1;
+const STATE_ZERO: u64 = 2;
+const STATE_DIRTY: u64 = 1;
 
 /// The positions of these two metadata contexts in `NbdClient::contexts`.
 const ALLOCATION_CONTEXT: usize = 0;
@@ -97,7 +101,7 @@ impl NbdClient {
         require(greeting[8..16] == *OPTION_MAGIC)?;
         client.stream.write_all(&FIXED_NEWSTYLE.to_be_bytes())?;
 
-        client.negotiate(STRUCTURED_REPLY, &[])?;
+        client.negotiate(OPT_STRUCTURED_REPLY, &[])?;
         client.select_contexts(export, bitmap)?;
         client.size = client.select_export(export)?;
         Ok(client)
@@ -117,7 +121,7 @@ impl NbdClient {
         }
 
         // Each reply is the ID of a context, followed by its name.
-        let replies = self.negotiate(SET_META_CONTEXT, &query)?;
+        let replies = self.negotiate(OPT_SET_META_CONTEXT, &query)?;
         for name in names {
             let reply = replies
                 .iter()
@@ -134,7 +138,7 @@ impl NbdClient {
         let mut query = length_prefixed(export.as_bytes());
         query.extend(info_requests.to_be_bytes());
 
-        for reply in self.negotiate(GO, &query)? {
+        for reply in self.negotiate(OPT_GO, &query)? {
             if let Some(info) = reply.strip_prefix(&INFO_EXPORT)
                 && let Some(size) = info.get(..size_of::<u64>())
             {
@@ -147,7 +151,7 @@ impl NbdClient {
     /// Returns the states of at least one and at most `count` clusters from `offset`.
     pub(super) fn states(&mut self, offset: u64, count: usize) -> io::Result<Vec<ClusterState>> {
         let length = ((count * CLUSTER_BYTES) as u64).min(self.size - offset);
-        let request = encode_request(BLOCK_STATUS, STATUS_COOKIE, offset..offset + length);
+        let request = encode_request(CMD_BLOCK_STATUS, STATUS_COOKIE, offset..offset + length);
         self.stream.write_all(&request)?;
         let maps = self.receive_status_maps(length as usize)?;
 
@@ -168,7 +172,9 @@ impl NbdClient {
             let chunk = self.next_chunk()?;
             let payload = self.receive(chunk.length)?;
             require(replies < REPLIES_MAX && chunk.cookie == STATUS_COOKIE)?;
-            require(chunk.kind == STATUS || (chunk.kind == NONE && payload.is_empty()))?;
+            require(
+                chunk.kind == CHUNK_STATUS || (chunk.kind == CHUNK_NONE && payload.is_empty()),
+            )?;
 
             if let Some((id_bytes, extents)) = payload.split_at_checked(CONTEXT_ID_BYTES) {
                 let context_id = decode_number(id_bytes);
@@ -177,9 +183,9 @@ impl NbdClient {
                 // A second chunk for a context must not overrule the first.
                 require(maps[context].is_empty())?;
                 maps[context] = if context == ALLOCATION_CONTEXT {
-                    mark_clusters(extents, length, |flags| flags & ZERO == 0)
+                    mark_clusters(extents, length, |flags| flags & STATE_ZERO == 0)
                 } else {
-                    mark_clusters(extents, length, |flags| flags & DIRTY != 0)
+                    mark_clusters(extents, length, |flags| flags & STATE_DIRTY != 0)
                 };
             }
             if chunk.is_last {
@@ -196,7 +202,7 @@ impl NbdClient {
         let mut requests = Vec::new();
         let mut unfilled = Vec::new();
         for (index, range) in ranges.iter().enumerate() {
-            requests.extend(encode_request(READ, index as u64, range.clone()));
+            requests.extend(encode_request(CMD_READ, index as u64, range.clone()));
             let length = (range.end - range.start) as usize;
             unfilled.push(buffer.split_off_mut(..length));
         }
@@ -210,7 +216,7 @@ impl NbdClient {
             if chunk.is_last {
                 pending.remove(&chunk.cookie);
             }
-            if chunk.is_last && chunk.kind == NONE && chunk.length == 0 {
+            if chunk.is_last && chunk.kind == CHUNK_NONE && chunk.length == 0 {
                 continue;
             }
             let index = chunk.cookie as usize;
@@ -225,11 +231,11 @@ impl NbdClient {
         let chunk_offset = decode_number(&self.receive(OFFSET_BYTES)?);
         require(chunk_offset == offset)?;
         match chunk.kind {
-            DATA => {
+            CHUNK_DATA => {
                 require(chunk.length == OFFSET_BYTES + part.len() as u64)?;
                 self.stream.read_exact(part)
             }
-            HOLE => {
+            CHUNK_HOLE => {
                 require(chunk.length == OFFSET_BYTES + HOLE_SIZE_BYTES)?;
                 let hole_size = decode_number(&self.receive(HOLE_SIZE_BYTES)?);
                 require(hole_size == part.len() as u64)?;
@@ -243,7 +249,7 @@ impl NbdClient {
     /// Ends the session, as QEMU logs an error otherwise.
     pub(super) fn close(mut self) {
         // All data has been read, so a failure does not affect the backup.
-        let _ = self.stream.write_all(&encode_request(DISCONNECT, 0, 0..0));
+        let _ = self.stream.write_all(&encode_request(CMD_DISCONNECT, 0, 0..0));
     }
 
     /// Sends an option, and returns the replies before its acknowledgement.
@@ -257,7 +263,7 @@ impl NbdClient {
             let length = decode_number(&header[16..20]);
             let payload = self.receive(length)?;
             match kind {
-                ACK => return Ok(replies),
+                REP_ACK => return Ok(replies),
                 FIRST_OPTION_ERROR.. => {
                     let message = String::from_utf8_lossy(&payload);
                     return Err(io::Error::other(format!("{:.200}", message)));
@@ -278,12 +284,12 @@ impl NbdClient {
         let length = decode_number(&header[16..20]);
 
         require(magic == CHUNK_MAGIC)?;
-        if kind >= FIRST_ERROR {
+        if kind >= FIRST_CHUNK_ERROR {
             // NBD's error numbers are those of Linux.
             let errno = decode_number(&self.receive(ERROR_NUMBER_BYTES)?);
             return Err(io::Error::from_raw_os_error(errno as i32));
         }
-        Ok(Chunk { kind, cookie, length, is_last: flags & DONE != 0 })
+        Ok(Chunk { kind, cookie, length, is_last: flags & FLAG_DONE != 0 })
     }
 
     fn receive(&mut self, length: u64) -> io::Result<Vec<u8>> {

@@ -29,7 +29,7 @@ use crate::storage::{files, locations};
 use crate::worker::Worker;
 
 pub(super) const MANIFEST: &str = "manifest.json";
-const MARK: &str = "incomplete";
+const INCOMPLETE_MARK: &str = "incomplete";
 /// The checksums of the files and of the manifest, for `b3sum --check`.
 pub(super) const CHECKSUMS: &str = "B3SUMS";
 pub(super) const VERDICT: &str = "verified.json";
@@ -43,8 +43,9 @@ pub(super) struct Verdict {
 
 /// The backups of one VM on one storage.
 pub(super) struct Repository {
-    dir: FileRef,
+    vm_dir: FileRef,
     pub(super) vm: VmId,
+    /// The VM's lock file on the storage, which stays locked for as long as it is kept here.
     lock: Option<File>,
     pub(super) channel: Arc<Channel>,
     pub(super) images: Arc<dyn ImageTool>,
@@ -62,7 +63,7 @@ impl Repository {
     pub(super) fn new(worker: &Worker, storage: &str, vm: &VmId) -> Result<Self> {
         let FileRef { dir, file } = root_dir(worker, storage)?;
         Ok(Self {
-            dir: dir.file(format!("{file}/{vm}")),
+            vm_dir: dir.file(format!("{file}/{vm}")),
             vm: vm.clone(),
             lock: None,
             channel: worker.channel.clone(),
@@ -78,13 +79,13 @@ impl Repository {
     }
 
     pub(super) fn file(&self, backup: &BackupName, name: &str) -> FileRef {
-        self.dir.dir.file(format!("{}/{backup}/{name}", self.dir.file))
+        self.vm_dir.dir.file(format!("{}/{backup}/{name}", self.vm_dir.file))
     }
 
     /// Returns a file relative to the VM's directory, as the headers of images name it. That
     /// directory can therefore be copied anywhere.
     pub(super) fn layer(&self, backup: &BackupName, name: &str) -> FileRef {
-        let vm_dir = StorageDir { root: self.dir.path(), ..self.dir.dir.clone() };
+        let vm_dir = StorageDir { root: self.vm_dir.path(), ..self.vm_dir.dir.clone() };
         vm_dir.file(format!("{backup}/{name}"))
     }
 
@@ -116,14 +117,14 @@ impl Repository {
 
     fn lock_shared(&self, flags: OFlags) -> Result<File> {
         let file = self.open_lock(flags)?;
-        file.lock_shared().at(self.dir.path())?;
+        file.lock_shared().at(self.vm_dir.path())?;
         Ok(file)
     }
 
     /// Releases the shared lock and takes the exclusive lock. Fails with `Busy` instead of waiting.
     pub(super) fn lock_for_deletion(&mut self) -> Result<()> {
         if let Some(shared_lock) = self.lock.take() {
-            shared_lock.unlock().at(self.dir.path())?;
+            shared_lock.unlock().at(self.vm_dir.path())?;
         }
 
         let file = self.open_lock(OFlags::RDWR | OFlags::CREATE)?;
@@ -131,19 +132,19 @@ impl Repository {
             Err(TryLockError::WouldBlock) => {
                 fail!(Busy, "another task is using the backups of this VM, so none was deleted")
             }
-            locked => locked.at(self.dir.path())?,
+            locked => locked.at(self.vm_dir.path())?,
         }
         self.lock = Some(file);
         Ok(())
     }
 
     fn open_lock(&self, flags: OFlags) -> Result<File> {
-        files::open(&self.dir.dir.file(format!("{}/lock", self.dir.file)), flags)
+        files::open(&self.vm_dir.dir.file(format!("{}/lock", self.vm_dir.file)), flags)
     }
 
     /// Returns the names of all directories of backups, whole or not, the oldest first.
     pub(super) fn names(&self) -> Result<Vec<BackupName>> {
-        let entries = files::list(&self.dir.dir, &self.dir.file)?;
+        let entries = files::list(&self.vm_dir.dir, &self.vm_dir.file)?;
         Ok(entries.iter().filter_map(|entry| entry.parse().ok()).collect())
     }
 
@@ -174,14 +175,14 @@ impl Repository {
 
     /// Creates the directory of a backup, marked as incomplete.
     pub(super) fn begin(&self, name: &BackupName) -> Result<()> {
-        self.write(name, MARK, &[]).map(drop)
+        self.write(name, INCOMPLETE_MARK, &[]).map(drop)
     }
 
     /// Commits a backup: writes the manifest into the mark, and then renames the mark.
     pub(super) fn commit(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
         let manifest = Manifest { format: manifest.lowest_format(), ..manifest.clone() };
         let json = serde_json::to_vec_pretty(&manifest).at(name)?;
-        let manifest_file = self.write(name, MARK, &json)?;
+        let manifest_file = self.write(name, INCOMPLETE_MARK, &json)?;
 
         let mut checksums = checksum_line(MANIFEST, &manifest_file);
         for (file_name, file) in &manifest.files {
@@ -189,21 +190,23 @@ impl Repository {
         }
         self.write(name, CHECKSUMS, checksums.as_bytes())?;
 
-        files::sync_parents(&self.file(name, MARK))?;
+        files::sync_parents(&self.file(name, INCOMPLETE_MARK))?;
         self.note_progress()?;
-        self.rename(name, MARK, MANIFEST)
+        self.rename(name, INCOMPLETE_MARK, MANIFEST)
     }
 
     /// Deletes a committed backup. Its manifest first becomes the mark again, so that a crash
     /// leaves an incomplete backup and not a damaged one.
     pub(super) fn delete(&self, name: &BackupName) -> Result<()> {
-        self.rename(name, MANIFEST, MARK)?;
+        self.rename(name, MANIFEST, INCOMPLETE_MARK)?;
         self.discard(name)
     }
 
     /// Deletes a backup if it is marked as incomplete.
     pub(super) fn discard(&self, name: &BackupName) -> Result<()> {
-        if files::exists(&self.file(name, MARK))? && !files::exists(&self.file(name, MANIFEST))? {
+        if files::exists(&self.file(name, INCOMPLETE_MARK))?
+            && !files::exists(&self.file(name, MANIFEST))?
+        {
             info!(vm = %self.vm, backup = %name, "deleting the files of a backup");
             files::remove_json(&self.file(name, VERDICT))?;
             for file in data_files() {
@@ -212,9 +215,9 @@ impl Repository {
             }
             // The mark goes last, after a sync, so that an interrupted deletion can be repeated.
             files::remove(&self.file(name, CHECKSUMS))?;
-            files::remove(&self.file(name, MARK))?;
+            files::remove(&self.file(name, INCOMPLETE_MARK))?;
         }
-        files::remove_parent(&self.file(name, MARK));
+        files::remove_parent(&self.file(name, INCOMPLETE_MARK));
         Ok(())
     }
 
