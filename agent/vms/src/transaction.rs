@@ -42,7 +42,7 @@
 
 use std::fs;
 
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{VmError, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
 use peerage_vm::plan::Plan;
@@ -90,27 +90,54 @@ impl<'w> Transaction<'w> {
         mut self,
         last_step: impl FnOnce(&mut VmSpec) -> Result<()>,
     ) -> Result<VmSpec> {
-        let worker = self.worker;
-        let id = self.plan.spec.id.clone();
-        let committed = self.commit(last_step);
-        match &committed {
-            Ok(()) => info!(vm = %id, "transaction committed"),
-            Err(error) => warn!(vm = %id, %error, "transaction failed"),
+        if let Err(cause) = self.commit(last_step) {
+            warn!(vm = %self.plan.spec.id, error = %cause, "transaction failed");
+            // The commit renames the record into place, and then syncs the directory. If only the
+            // sync has failed, the new spec is in effect.
+            if self.is_committed() {
+                self.roll_forward()?;
+                fail!(
+                    Failed,
+                    "the change is made, but an error occurred while it was saved: {cause}"
+                );
+            }
+            self.roll_back(&cause)?;
+            return Err(cause);
         }
-        // This rolls back if the commit was not reached, and forward otherwise.
-        let settled = settle(worker, &id);
-        match (committed, settled) {
-            (Ok(()), Ok(())) => Ok(self.plan.spec),
-            (Err(cause), Ok(())) => Err(cause),
-            (Ok(()), Err(why)) => fail!(
+
+        info!(vm = %self.plan.spec.id, "transaction committed");
+        self.roll_forward()?;
+        Ok(self.plan.spec)
+    }
+
+    /// Returns whether the state directory is known to have the record that the commit writes.
+    fn is_committed(&self) -> bool {
+        let committed = self.committed_record();
+        // If the two specs are equal, the record looks the same before the commit.
+        committed != self.record
+            && self.worker.state.read(&self.plan.spec.id) == Ok(Some(committed))
+    }
+
+    /// Deletes what only the old spec has, after the commit.
+    fn roll_forward(&self) -> Result<()> {
+        if let Err(why) = settle(self.worker, &self.plan.spec.id) {
+            fail!(
                 Interrupted,
                 "the change is made, but its cleanup has failed and will be retried: {why}"
-            ),
-            (Err(cause), Err(why)) => fail!(
+            );
+        }
+        Ok(())
+    }
+
+    /// Restores the old spec, after `cause` has prevented the commit.
+    fn roll_back(&self, cause: &VmError) -> Result<()> {
+        if let Err(why) = settle(self.worker, &self.plan.spec.id) {
+            fail!(
                 Interrupted,
                 "{cause}; undoing the operation has failed too, and will be retried: {why}"
-            ),
+            );
         }
+        Ok(())
     }
 
     fn commit(&mut self, last_step: impl FnOnce(&mut VmSpec) -> Result<()>) -> Result<()> {
@@ -122,13 +149,16 @@ impl<'w> Transaction<'w> {
 
     /// Makes the new spec the committed one. This write is the commit point.
     fn swap_specs(&self) -> Result<()> {
+        self.worker.state.write(&self.plan.spec.id, &self.committed_record())
+    }
+
+    fn committed_record(&self) -> Record {
         let mut old = self.record.spec.clone();
         if let Some(old) = &mut old {
             // A volume that is in neither spec is not deleted.
             old.disks.retain(|disk| !self.kept_volumes.contains(&disk.volume_id()));
         }
-        let record = Record { spec: Some(self.plan.spec.clone()), other: old, ..self.record };
-        self.worker.state.write(&self.plan.spec.id, &record)
+        Record { spec: Some(self.plan.spec.clone()), other: old, ..self.record }
     }
 
     /// Creates the new volumes and defines the domain. [`settle`] can undo both.

@@ -5,6 +5,7 @@ use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use peerage_guest::vm::{VmId, VmOutcome};
+use peerage_helper::vms::RECORD_EXTENSION;
 use serde_json::{from_value, json};
 
 use super::fakes::host::TestHost;
@@ -81,4 +82,32 @@ fn phases_of_a_transaction_are_logged_as_notices() {
         assert!(lines.contains(&format!("<5>transaction {phase} vm={id}\n")), "{lines:?}");
     }
     assert!(!host.take_output().contains("transaction"));
+}
+
+#[test]
+fn commit_whose_sync_fails_reports_that_the_change_is_made() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir", "thick"]);
+    let request = json!({"change": [id, {"remove_disks": ["disk0"]}]});
+    let machine = &host.machine;
+    let old = machine.save();
+    let (_, trace) = machine.inject(Fault::None, || host.request(&request).unwrap());
+    machine.load(&machine.save(), &old);
+
+    // The first rename of the record begins the transaction, and the second commits it.
+    let record_path = host.worker.state.path(&id, RECORD_EXTENSION);
+    let calls = trace.calls.iter().enumerate();
+    let mut renames =
+        calls.filter(|(_, call)| call.name == "rename" && call.subject == record_path);
+    let (commit, _) = renames.nth(1).unwrap();
+    assert_eq!(trace.calls[commit + 1].name, "sync_dir");
+
+    let (result, _) = machine.inject(Fault::Before(commit), || host.request(&request));
+    assert_eq!(result.unwrap_err().message, machine.fault_message());
+    assert_eq!(host.spec("web").disks.len(), 2);
+    machine.load(&machine.save(), &old);
+
+    let (result, _) = machine.inject(Fault::Before(commit + 1), || host.request(&request));
+    assert!(result.unwrap_err().message.starts_with("the change is made"));
+    assert_eq!(host.read_as_guest("web"), ["web 1"]);
 }
