@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
-use crate::error::{AtPath as _, optional};
+use crate::error::{AtPath as _, interrupted, optional};
 use crate::freeze::while_frozen;
 use crate::hypervisor::BACKUP_JOB_TIMEOUT;
 use crate::image_tool::CacheMode;
@@ -93,7 +93,7 @@ impl<'a> Export<'a> {
             own_sockets: random_socket_dir(),
             scratch: format!("{}/{}.scratch", scratch_root.display(), spec.id),
         };
-        worker.state.write_json(&spec.id, EXPORT, &journal)?;
+        worker.state.write_json(&spec.id, EXPORT, &journal).map_err(interrupted)?;
         Ok(Self { worker, editor, spec, since, journal, _lock })
     }
 

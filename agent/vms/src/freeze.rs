@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::{info, warn};
 
+use crate::error::interrupted;
 use crate::migration_journal::boot_id;
 use crate::state::{FREEZE, LOCK_TIMEOUT, LockMode};
 use crate::worker::Worker;
@@ -65,7 +66,7 @@ pub(crate) fn while_frozen(
         return Ok(Consistency::Crash);
     }
 
-    worker.state.write_json(id, FREEZE, &FreezeMark::new(worker, name))?;
+    worker.state.write_json(id, FREEZE, &FreezeMark::new(worker, name)).map_err(interrupted)?;
     info!(vm = %id, "freezing the guest");
     // No error may skip the thaw. Even a freeze that has timed out can still take effect.
     let freeze_result = ask_guest(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);

@@ -15,6 +15,7 @@ use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, Vm
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
+use crate::error::interrupted;
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record, SEED};
@@ -70,7 +71,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 
     // Both specs have the same disks, so a recovery rolls forward and deletes none.
     let record = Record { qemu_user, spec: Some(spec.clone()), other: Some(spec.clone()) };
-    worker.state.write(id, &record)?;
+    worker.state.write(id, &record).map_err(interrupted)?;
     info!(vm = %id, "adoption committed");
     let defined = define(worker, &spec);
     if let Err(error) = &defined {
@@ -82,8 +83,8 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         && current.xml == state.xml
     {
         match &old_record {
-            Some(old_record) => worker.state.write(id, old_record)?,
-            None => worker.state.remove(id)?,
+            Some(old_record) => worker.state.write(id, old_record).map_err(interrupted)?,
+            None => worker.state.remove(id).map_err(interrupted)?,
         }
         return Err(error);
     }

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::images::uninspected;
 use crate::channel::cancelled;
-use crate::error::{AtPath as _, optional};
+use crate::error::{AtPath as _, interrupted, optional};
 use crate::state::{LOCK_TIMEOUT, LockMode, UPLOAD};
 use crate::storage::files::IfMissing;
 use crate::storage::{chain, dependents, files, image_files, locations, space};
@@ -65,7 +65,8 @@ pub(crate) fn receive(
 
     // The journal comes first, so that a recovery finds the hidden file.
     let _lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-    worker.state.write_file(&id, UPLOAD, &serde_json::to_vec(&file).at(&id)?)?;
+    let journal = serde_json::to_vec(&file).at(&id)?;
+    worker.state.write_file(&id, UPLOAD, &journal).map_err(interrupted)?;
     let stored = upload.store(frames, &file, expected);
     let cleaned_up = clean_up(worker, &id);
     if let Err(error) = &cleaned_up {

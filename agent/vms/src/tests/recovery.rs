@@ -4,15 +4,17 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmId, VmOutcome};
-use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_guest::vm::{VmErrorKind, VmId, VmOutcome};
+use peerage_helper::vms::{PERMIT_EXTENSION, RECORD_EXTENSION};
 use serde_json::{from_value, json};
 
 use super::fakes::host::TestHost;
 use super::fakes::log;
 use super::fakes::machine::Fault;
+use crate::backup_export::Export;
+use crate::disk_metadata::DiskEditor;
 use crate::migration_journal::Journal;
-use crate::state::{FREEZE, LockMode, SNAPSHOT_INTENT};
+use crate::state::{FREEZE, LockMode, ORIGINAL_XML, SNAPSHOT_INTENT};
 
 #[test]
 fn volume_that_is_reported_as_kept_survives_a_retried_discard() {
@@ -110,4 +112,29 @@ fn commit_whose_sync_fails_reports_that_the_change_is_made() {
     let (result, _) = machine.inject(Fault::Before(commit + 1), || host.request(&request));
     assert!(result.unwrap_err().message.starts_with("the change is made"));
     assert_eq!(host.read_as_guest("web"), ["web 1"]);
+}
+
+#[test]
+fn journal_whose_sync_fails_asks_for_a_recovery() {
+    let host = TestHost::new();
+    let worker = &host.worker;
+    let id = host.create("web", "linux", &["dir"]);
+    let spec = host.spec("web");
+    let editor = DiskEditor::new(worker, &id).unwrap();
+    fs::create_dir_all(host.machine.path("dir/import")).unwrap();
+    worker.state.write_file(&id, PERMIT_EXTENSION, b"").unwrap();
+    // With this file in place, the record is the adoption's first write.
+    worker.state.write_file(&id, ORIGINAL_XML, b"").unwrap();
+
+    let upload = json!({"add_image": {"image": "dir/base.qcow2"}});
+    let (errors, _) = host.machine.inject(Fault::Always("sync_dir"), || {
+        [
+            host.request(&upload).unwrap_err(),
+            host.request(&json!({"adopt": id})).unwrap_err(),
+            Export::new(worker, &editor, &spec, None).map(drop).unwrap_err(),
+        ]
+    });
+    for error in errors {
+        assert_eq!(error.kind, VmErrorKind::Interrupted, "{error}");
+    }
 }
