@@ -52,6 +52,37 @@ pub(crate) struct Record {
     pub(crate) other: Option<VmSpec>,
 }
 
+impl Record {
+    /// Returns the record of a VM that has no transaction.
+    pub(crate) fn settled(qemu_user: QemuUser, spec: VmSpec) -> Self {
+        Self { qemu_user, spec: Some(spec), other: None }
+    }
+
+    /// Returns a record that a recovery rolls back to `old`. A new VM has no `old`.
+    pub(crate) fn begun(qemu_user: QemuUser, old: Option<VmSpec>, new: VmSpec) -> Self {
+        Self { qemu_user, spec: old, other: Some(new) }
+    }
+
+    /// Returns a record that a recovery rolls forward to `new`. A new VM has no `old`.
+    pub(crate) fn committed(qemu_user: QemuUser, old: Option<VmSpec>, new: VmSpec) -> Self {
+        Self { qemu_user, spec: Some(new), other: old }
+    }
+
+    /// Returns a record for which a recovery deletes the VM, and the disks of `old`.
+    pub(crate) fn removed(old: VmSpec) -> Self {
+        Self { qemu_user: QemuUser::default(), spec: None, other: Some(old) }
+    }
+
+    /// Returns whether a transaction is in progress or was interrupted.
+    pub(crate) fn has_transaction(&self) -> bool {
+        self.other.is_some()
+    }
+
+    pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
+        self.spec.iter().chain(&self.other)
+    }
+}
+
 impl Stored for Record {
     fn lowest_format(&self) -> u32 {
         lowest_format_of(self.specs())
@@ -79,12 +110,6 @@ impl<'v, T: Stored> WithFormat<'v, T> {
 }
 
 pub(crate) struct StateDir(pub(crate) PathBuf);
-
-impl Record {
-    pub(crate) fn specs(&self) -> impl Iterator<Item = &VmSpec> {
-        self.spec.iter().chain(&self.other)
-    }
-}
 
 impl StateDir {
     pub(crate) fn path(&self, name: impl Display, extension: &str) -> String {

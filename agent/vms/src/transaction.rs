@@ -78,7 +78,7 @@ impl<'w> Transaction<'w> {
         qemu_user: QemuUser,
     ) -> Result<Self> {
         worker.system.install_hook(&worker.state)?;
-        let record = Record { qemu_user, spec: old.cloned(), other: Some(plan.spec.clone()) };
+        let record = Record::begun(qemu_user, old.cloned(), plan.spec.clone());
         worker.state.write(&plan.spec.id, &record).map_err(interrupted)?;
         info!(vm = %plan.spec.id, "transaction begun");
         Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
@@ -158,7 +158,7 @@ impl<'w> Transaction<'w> {
             // A volume that is in neither spec is not deleted.
             old.disks.retain(|disk| !self.kept_volumes.contains(&disk.volume_id()));
         }
-        Record { spec: Some(self.plan.spec.clone()), other: old, ..self.record }
+        Record::committed(self.record.qemu_user, old, self.plan.spec.clone())
     }
 
     /// Creates the new volumes and defines the domain. [`settle`] can undo both.
@@ -249,7 +249,7 @@ fn apply_record(
         driver.zero_new_space(worker.driver_context(), disk.chain.size)?;
     }
     update_storages(worker, &spec, qemu_user);
-    worker.state.write(id, &Record { qemu_user, spec: Some(spec), other: None })
+    worker.state.write(id, &Record::settled(qemu_user, spec))
 }
 
 /// Returns the disks of `other` that the committed spec does not have.

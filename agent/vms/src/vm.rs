@@ -52,7 +52,7 @@ impl Vm {
             }
             fail!(NotFound, "this node has no VM {id}");
         };
-        let is_unsettled = record.other.is_some();
+        let is_unsettled = record.has_transaction();
         let Some(mut spec) = record.spec else {
             fail!(Busy, "the VM is being created or removed");
         };

@@ -70,7 +70,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     }
 
     // Both specs have the same disks, so a recovery rolls forward and deletes none.
-    let record = Record { qemu_user, spec: Some(spec.clone()), other: Some(spec.clone()) };
+    let record = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
     worker.state.write(id, &record).map_err(interrupted)?;
     info!(vm = %id, "adoption committed");
     let defined = define(worker, &spec);

@@ -77,7 +77,7 @@ fn is_removal_committed(worker: &Worker, id: &VmId) -> bool {
 fn recover_one(worker: &Worker, id: &VmId) -> Result<()> {
     // A VM with nothing to recover is not locked, since the lock could keep it from starting at
     // boot.
-    if worker.state.read(id)?.is_some_and(|record| record.other.is_none())
+    if worker.state.read(id)?.is_some_and(|record| !record.has_transaction())
         && !worker.state.has(id, SNAPSHOT_INTENT)?
     {
         return Ok(());

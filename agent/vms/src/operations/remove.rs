@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::{VmDetails, VmId};
-use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::{Disk, StorageDir, Volume};
 use peerage_vm::{Result, fail};
 use tracing::info;
@@ -63,8 +62,7 @@ pub(crate) fn remove(
     worker.channel.check_cancelled()?;
     // The tombstone counts only once the record has no spec.
     worker.state.write_file(id, TOMBSTONE, &[])?;
-    let record = Record { qemu_user: QemuUser::default(), spec: None, other: Some(former.clone()) };
-    worker.state.write(id, &record).map_err(interrupted)?;
+    worker.state.write(id, &Record::removed(former.clone())).map_err(interrupted)?;
     info!(vm = %id, "removal committed");
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");

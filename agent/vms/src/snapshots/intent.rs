@@ -138,7 +138,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
 
     // Commit the snapshot's hardware as a transaction, for which `settle` defines the domain.
     if let Some(record) = worker.state.read(id)? {
-        let committed = Record { spec: Some(spec), other: Some(vm.spec.clone()), ..record };
+        let committed = Record::committed(record.qemu_user, Some(vm.spec.clone()), spec);
         worker.state.write(id, &committed)?;
     }
     settle(worker, id)?;
