@@ -23,6 +23,7 @@ mod libvirt;
 mod log;
 mod migration;
 mod migration_journal;
+mod open_files;
 mod operations;
 mod process;
 mod snapshots;

@@ -11,8 +11,8 @@ use tracing::warn;
 
 use super::remove::check_deletable;
 use crate::disk_metadata::DiskEditor;
-use crate::hook::check_open_files;
 use crate::host::Host;
+use crate::open_files::check_open_files;
 use crate::state::LockMode;
 use crate::storage::{dependents, space, volumes};
 use crate::transaction::Transaction;

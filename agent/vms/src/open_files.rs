@@ -1,0 +1,107 @@
+//! Compares the files that a running QEMU has open with those that its VM should use.
+//!
+//! peerage inspects a VM's files before QEMU opens them by their paths. In between, another host
+//! could replace a file on a shared storage, to make QEMU open a file of this host. So the hook
+//! runs this check after each start, and the worker after it has inserted a CD.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use peerage_vm::domain::Domain;
+use peerage_vm::spec::{FileRef, VmSpec};
+use peerage_vm::storage::DiskSource;
+use peerage_vm::{Result, fail};
+use rustix::fs::OFlags;
+use rustix::process::Pid;
+
+use crate::host_system::HostSystem;
+
+/// Checks that QEMU has opened the files that were inspected, which another host could have
+/// replaced since. A symbolic link shows as a missing file, and a data file as an additional one
+/// with the direct I/O of its disk. It reads only /proc, so a file server cannot delay it.
+pub(crate) fn check_open_files(
+    system: &dyn HostSystem,
+    spec: &VmSpec,
+    domain: &Domain,
+) -> Result<()> {
+    let Some(qemu) = system.qemu_pid(&domain.name) else { return Ok(()) };
+    let Some(open_files) = read_open_files(qemu) else { return Ok(()) };
+    match find_replaced_file(spec, domain, open_files) {
+        Some(path) => fail!(
+            Refused,
+            "a file of the VM was replaced while QEMU opened it ({}): check who can write to its \
+             storage",
+            path.display()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Returns a file that QEMU should have open and has not, or else one that it should not have open.
+fn find_replaced_file(
+    spec: &VmSpec,
+    domain: &Domain,
+    open_files: BTreeMap<PathBuf, bool>,
+) -> Option<PathBuf> {
+    let storage_paths = paths_on_storages(spec);
+    let mut expected: BTreeSet<PathBuf> = storage_paths.iter().map(PathBuf::from).collect();
+    for source in domain.sources.difference(&storage_paths) {
+        if let Ok(path) = fs::canonicalize(source) {
+            expected.insert(path);
+        }
+    }
+
+    for source in domain.sources.intersection(&storage_paths) {
+        let path = PathBuf::from(source);
+        if !open_files.contains_key(&path) {
+            return Some(path);
+        }
+    }
+
+    // Root may have added disks of a kind whose path the XML does not show. An additional file then
+    // proves nothing.
+    if domain.disks.iter().any(|drive| drive.path.is_empty()) {
+        return None;
+    }
+    for (path, is_direct) in open_files {
+        if is_direct && !expected.contains(&path) {
+            return Some(path);
+        }
+    }
+    None
+}
+
+/// Returns the paths of the VM's files that are on a storage: disks, base images and the CD.
+fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
+    let mut files: Vec<FileRef> = spec.bases().chain(&spec.cd).cloned().collect();
+    for disk in &spec.disks {
+        match disk.source() {
+            DiskSource::File(file) => files.push(file),
+            // No other host can replace a device.
+            DiskSource::Block(_) => {}
+        }
+    }
+    files.iter().filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()
+}
+
+/// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
+fn read_open_files(qemu: Pid) -> Option<BTreeMap<PathBuf, bool>> {
+    let process_dir = Path::new("/proc").join(qemu.as_raw_nonzero().to_string());
+    let mut files = BTreeMap::new();
+    for descriptor in fs::read_dir(process_dir.join("fd")).ok()?.flatten() {
+        let fdinfo = process_dir.join("fdinfo").join(descriptor.file_name());
+        let Some(flags) = read_open_flags(&fdinfo) else { continue };
+        let Ok(path) = fs::read_link(descriptor.path()) else { continue };
+        let is_direct = flags & OFlags::DIRECT.bits() != 0;
+        files.insert(path, is_direct);
+    }
+    if files.is_empty() { None } else { Some(files) }
+}
+
+/// Reads the flags of open(2) from a file in `/proc/PID/fdinfo`.
+fn read_open_flags(fdinfo: &Path) -> Option<u32> {
+    let text = fs::read_to_string(fdinfo).ok()?;
+    let octal = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
+    u32::from_str_radix(octal.trim(), 8).ok()
+}
