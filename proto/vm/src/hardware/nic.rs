@@ -97,7 +97,7 @@ pub(crate) fn check_tag(options: &NicOptions, is_vlan_aware: bool) -> Result<()>
             "tag",
             Refused,
             "{network} is not VLAN-aware, so it would ignore the tag: make it VLAN-aware, or \
-                 use a vnet in a VLAN zone"
+             use a vnet in a VLAN zone"
         );
     }
     Ok(())

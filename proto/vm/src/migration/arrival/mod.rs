@@ -80,7 +80,7 @@ fn check_versions(host: &dyn ArrivalHost, offer: &Offer) -> MigrationCheck {
     if offer.is_live() && is_older {
         CheckKind::Versions.warning(format!(
             "the target has QEMU {target}, which is older than {source}: if it rejects the \
-                 VM's state, the VM stays where it is"
+             VM's state, the VM stays where it is"
         ))
     } else {
         CheckKind::Versions.ok(format!("the source has QEMU {source}, and the target has {target}"))
