@@ -1,6 +1,7 @@
 //! The operations that the agent can request.
 
 pub(crate) mod adopt;
+mod adopted_spec;
 pub(crate) mod change;
 pub(crate) mod create;
 pub(crate) mod images;

@@ -1,0 +1,215 @@
+//! Derives a VM's spec from the definition of a libvirt domain, for [`super::adopt`].
+//!
+//! libvirt names a disk by its path, and a spec by its storage and volume. So each path is looked
+//! up among this host's storages. An *obstacle* is a reason to refuse the adoption.
+
+use std::path::Path;
+
+use peerage_engines::DomainState;
+use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, StorageBackend, StorageUse, VmId};
+use peerage_vm::domain::{Domain, Drive};
+use peerage_vm::mounts::Mount;
+use peerage_vm::plan::{DISKS_MAX, NICS_MAX};
+use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, VmSpec, Volume};
+use peerage_vm::{Result, fail};
+
+use crate::state::SEED;
+use crate::storage::{dependents, files, locations, lvm, volumes};
+use crate::worker::Worker;
+
+/// Derives a spec from a domain's definition. `old` is the spec of a VM that is already managed.
+pub(super) fn read_spec(
+    worker: &Worker,
+    id: &VmId,
+    state: &DomainState,
+    old: Option<&VmSpec>,
+) -> Result<VmSpec> {
+    let mut domain = Domain::parse(&state.xml)?;
+    let mut obstacles = find_obstacles(state, &domain);
+
+    // A disk that root has detached keeps its data, and stays the VM's. So all disks begin as
+    // detached, and `adopt_disk` attaches those that the domain has.
+    let mut disks = match old {
+        Some(old) => old.disks.clone(),
+        None => Vec::new(),
+    };
+    for disk in &mut disks {
+        disk.is_detached = true;
+        disk.address = None;
+    }
+    for drive in domain.disks.iter().filter(|drive| !drive.path.is_empty()) {
+        if let Err(error) = adopt_disk(worker, id, drive, &mut disks) {
+            obstacles.push(error.message);
+        }
+    }
+    if !obstacles.is_empty() {
+        fail!(Refused, "{} cannot be adopted: {}", domain.name, obstacles.join("; "));
+    }
+
+    disks.sort_by_key(|disk| disk.index);
+    for (port, index) in domain.ports.iter_mut().zip(0..) {
+        port.nic.index = index;
+    }
+    let cd = match &domain.cd {
+        Some(drive) if !drive.path.is_empty() => Some(adopt_cd(worker, &drive.path)?),
+        _ => None,
+    };
+    let has_seed = domain.sources.contains(&worker.state.path(id, SEED));
+    let cloud_init = match old {
+        Some(old) if has_seed => old.cloud_init.clone(),
+        _ => None,
+    };
+
+    let mut spec = VmSpec {
+        id: id.clone(),
+        name: domain.name.clone(),
+        title: domain.title.clone(),
+        description: domain.description.clone(),
+        platform: domain.platform.clone(),
+        disks,
+        nics: domain.ports.iter().map(|port| port.nic.clone()).collect(),
+        cd,
+        boot: Vec::new(),
+        onboot: state.autostart,
+        protection: old.is_some_and(|old| old.protection),
+        template: old.is_some_and(|old| old.template),
+        cloud_init,
+    };
+    spec.boot = domain.boot(&spec);
+    if spec.boot.is_empty() {
+        spec.boot.push(CDROM.to_owned());
+    }
+    if spec.platform.firmware != Firmware::Bios {
+        // This is where libvirt 9.0 keeps the UEFI variables without saying so.
+        let path = format!("{}/{}_VARS.fd", worker.system.nvram_dir(), spec.name);
+        spec.platform.nvram.get_or_insert(FirmwareFile { path, format: None });
+    }
+    Ok(spec)
+}
+
+/// Returns the reasons against adopting a domain, before its disks are inspected.
+fn find_obstacles(state: &DomainState, domain: &Domain) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    if !state.is_persistent {
+        obstacles.push("it is transient".to_owned());
+    }
+    if state.is_saved {
+        obstacles.push("it has a saved memory state".to_owned());
+    }
+    if state.snapshots > 0 {
+        obstacles.push("it has snapshots".to_owned());
+    }
+    if domain.ports.len() > NICS_MAX.into() {
+        obstacles.push("it has too many network cards".to_owned());
+    }
+    if !domain.obstacles.is_empty() {
+        obstacles.push(format!(
+            "change or remove these with `virsh edit`: {}",
+            domain.obstacles.join(", ")
+        ));
+    }
+    obstacles
+}
+
+/// Adds a drive to `disks` as an attached disk. A disk that is already there keeps its index and
+/// its instance.
+fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) -> Result<()> {
+    let position = disks.iter().position(|disk| disk.source().name() == drive.path);
+    let old_disk = position.map(|position| disks.remove(position));
+    let index = match &old_disk {
+        Some(disk) => disk.index,
+        None => free_index(disks)?,
+    };
+    let instance = match &old_disk {
+        Some(disk) => disk.instance,
+        None => Some(rand::random()),
+    };
+
+    let mut chain = match old_disk {
+        Some(disk) if volumes::observed_size(worker, &disk.chain).is_ok() => disk.chain,
+        _ => {
+            let volume = locate_volume(worker, drive)?;
+            dependents::check_unused(worker, &[&volume], Some(id))?;
+            Chain { volume, format: drive.format, size: ByteSize(0), bases: Vec::new() }
+        }
+    };
+    chain.size = volumes::observed_size(worker, &chain)?;
+    worker.driver(&chain.volume).check_locks()?;
+
+    let is_direct = worker.driver(&chain.volume).allows_direct_io();
+    disks.push(Disk { instance, is_direct, ..drive.to_disk(index, chain) });
+    Ok(())
+}
+
+fn free_index(disks: &[Disk]) -> Result<u8> {
+    for index in 0..DISKS_MAX {
+        if disks.iter().all(|disk| disk.index != index) {
+            return Ok(index);
+        }
+    }
+    fail!(Refused, "it has too many disks")
+}
+
+fn adopt_cd(worker: &Worker, path: &str) -> Result<FileRef> {
+    let file = locate_file(worker, path, StorageUse::Isos)?;
+    // A missing CD is accepted, but one that cannot be looked up is not.
+    files::exists(&file)?;
+    Ok(file)
+}
+
+fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<Volume> {
+    if !path.starts_with("/dev/") {
+        return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
+    }
+    let mut logical = match lvm::identify(path) {
+        Some(logical) if *format == ImageFormat::Raw => logical,
+        _ => fail!(Refused, "{path} is a device of the host, and not a raw logical volume"),
+    };
+
+    let backend = StorageBackend::Lvm { group: logical.group.clone(), pool: logical.pool.clone() };
+    let storage = worker.context.storages.iter().find(|storage| storage.backend == backend);
+    if let Some(storage) = storage
+        && storage.is_shared
+    {
+        storage.check_use(StorageUse::Disks)?;
+    }
+    logical.storage = storage.map(|storage| storage.id.clone());
+
+    let volume = Volume::Logical(logical);
+    check_canonical(path, &volume.path())?;
+    Ok(volume)
+}
+
+/// Returns a file as part of the storage that it is on, or else of its own directory.
+fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileRef> {
+    check_canonical(path, &locations::resolve_parent(path)?)?;
+    for storage in &worker.context.storages {
+        if let Ok(content) = locations::content_dir(worker, &storage.id, purpose)
+            && let Ok(relative) = Path::new(path).strip_prefix(&content.dir.root)
+            && let Some(relative) = relative.to_str()
+        {
+            return Ok(content.dir.file(relative));
+        }
+    }
+
+    // libvirt follows symbolic links to the files outside of storages, so no other host may write
+    // there.
+    if Mount::containing(&files::mount_table()?, path).is_some_and(|mount| mount.is_remote()) {
+        fail!(
+            Refused,
+            "{path} is on a share: make that an active storage with the content type {}",
+            purpose.content().0
+        );
+    }
+    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
+    let root = if parent.is_empty() { "/" } else { parent }.to_owned();
+    Ok(StorageDir { storage: None, root, mount_point: None }.file(name))
+}
+
+/// Refuses an alias of a path. It would give a volume a second identity.
+fn check_canonical(path: &str, canonical: &str) -> Result<()> {
+    if path != canonical {
+        fail!(Refused, "{path} is another name of {canonical}: use that in `virsh edit`");
+    }
+    Ok(())
+}
