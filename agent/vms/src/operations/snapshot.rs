@@ -1,6 +1,7 @@
 //! Checks and makes a change to the snapshots of a VM.
 //!
-//! [`crate::snapshots`] describes the steps, and what a crash at each of them leaves.
+//! [`crate::snapshots`] describes the steps, and what a crash at each of them leaves. An
+//! *intent* is a file that tells a recovery which snapshot to delete or to roll back to.
 
 use std::fs::File;
 
@@ -16,7 +17,7 @@ use crate::disk_metadata::DiskEditor;
 use crate::freeze::while_frozen;
 use crate::host::Host;
 use crate::snapshots::intent::{self, Action};
-use crate::snapshots::list::{SavedVm, list, read_record, read_records};
+use crate::snapshots::list::{SavedVm, libvirt_snapshots, list, read_snapshot};
 use crate::state::{LockMode, SNAPSHOT_INTENT};
 use crate::state_files::StateFiles;
 use crate::storage::{dependents, space};
@@ -31,7 +32,7 @@ const OVERHEAD: ByteSize = ByteSize::mib(4);
 /// be.
 pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Result<VmDetails> {
     let (vm, lock) = lock_vm(worker, id, LockMode::Exclusive)?;
-    if read_records(worker, id)?.iter().any(|(_, is_external)| *is_external) {
+    if libvirt_snapshots(worker, id)?.iter().any(|entry| entry.is_external) {
         fail!(
             Refused,
             "{} has an external snapshot, and mixing the two kinds can destroy a disk: delete it \
@@ -59,7 +60,7 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
         SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, lock),
         SnapshotChange::Remove(_) if worker.context.is_dry_run => {}
         SnapshotChange::Remove(_) => {
-            intent::record(worker, id, Action::Delete, name)?;
+            intent::begin(worker, id, Action::Delete, name)?;
             intent::finish(worker, id)?;
         }
     }
@@ -88,7 +89,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
     }
 
     // Until `take` has removed this intent, a failure or a crash deletes the partial snapshot.
-    intent::record(worker, id, Action::Delete, name)?;
+    intent::begin(worker, id, Action::Delete, name)?;
     let Err(cause) = take(worker, vm, &spec, &editor, snapshot) else { return Ok(()) };
     warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
     match intent::finish(worker, id) {
@@ -131,11 +132,7 @@ fn take(
         worker.hypervisor.create_snapshot(id, &request_xml(snapshot))?;
     } else {
         if vm.live.is_some() {
-            let consistency =
-                while_frozen(worker, id, &spec.name, || editor.snapshot_open(&spec.disks, name))?;
-            if consistency == Consistency::Frozen {
-                worker.channel.report("the file systems were frozen");
-            }
+            snapshot_open_disks(worker, spec, editor, name)?;
         }
         let definition = worker.hypervisor.state(id)?.map(|state| state.xml).unwrap_or_default();
         let xml = record_xml(snapshot, &definition)?;
@@ -146,10 +143,25 @@ fn take(
 
     let files = StateFiles::read_firmware(worker, spec)?;
     let saved = SavedVm { files, spec: spec.clone() };
-    let record = read_record(worker, id, name)?;
-    worker.state.write_json(id, &SavedVm::extension(&record), &saved)?;
+    let listed = read_snapshot(worker, id, name)?;
+    worker.state.write_json(id, &SavedVm::extension(&listed), &saved)?;
     worker.state.remove_file(id, SNAPSHOT_INTENT)?;
     info!(vm = %id, snapshot = name, "snapshot committed");
+    Ok(())
+}
+
+/// Takes a snapshot of the disks that QEMU has open, with the guest frozen if that is possible.
+fn snapshot_open_disks(
+    worker: &Worker,
+    spec: &VmSpec,
+    editor: &DiskEditor<'_>,
+    name: &str,
+) -> Result<()> {
+    let consistency =
+        while_frozen(worker, &spec.id, &spec.name, || editor.snapshot_open(&spec.disks, name))?;
+    if consistency == Consistency::Frozen {
+        worker.channel.report("the file systems were frozen");
+    }
     Ok(())
 }
 
@@ -178,12 +190,12 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
             disk.name()
         ));
     }
-    intent::record(worker, id, Action::Rollback, name)?;
+    intent::begin(worker, id, Action::Rollback, name)?;
     intent::finish(worker, id)?;
 
-    // The hook takes the lock at a start.
+    // libvirt runs peerage's hook at a start, and the hook fails unless it gets the VM's lock.
     drop(lock);
-    let has_memory = read_record(worker, id, name)?.memory;
+    let has_memory = read_snapshot(worker, id, name)?.memory;
     let started = if has_memory {
         worker.hypervisor.revert_to_snapshot(id, name)
     } else if vm.live.is_some() {

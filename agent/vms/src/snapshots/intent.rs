@@ -1,16 +1,20 @@
-//! The write-ahead record of a change to a VM's snapshots, and the steps that finish it. Each step
-//! can be repeated, so a recovery runs them all again.
+//! Deletes a snapshot, or rolls back to one, in a way that survives a crash.
+//!
+//! An operation first writes an *intent* with [`begin`]: a file in the state directory that names
+//! the snapshot and the action. [`finish`] carries the intent out, and removes the file. Each step
+//! can be repeated, so a recovery simply calls [`finish`] again.
 
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::VmId;
 use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::snapshot::rolled_back_spec;
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::list::{SavedVm, read_records};
+use super::list::{LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
@@ -40,7 +44,7 @@ impl Stored for Intent {
 }
 
 /// Stores an intent for [`finish`]. The caller holds the VM's lock.
-pub(crate) fn record(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
+pub(crate) fn begin(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
     let intent = Intent { action, name: name.to_owned() };
     worker.state.write_json(id, SNAPSHOT_INTENT, &intent).map_err(interrupted)
 }
@@ -90,8 +94,8 @@ fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
         fail!(Busy, "libvirt is still working on the VM");
     }
 
-    let records = read_records(worker, id)?;
-    if records.iter().any(|(snapshot, _)| snapshot.name == name) {
+    let entries = libvirt_snapshots(worker, id)?;
+    if entries.iter().any(|entry| entry.snapshot.name == name) {
         worker.hypervisor.forget_snapshot(id, name)?;
     }
     let editor = DiskEditor::new(worker, id)?;
@@ -99,10 +103,10 @@ fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
         editor.delete_snapshot(disk, name)?;
     }
 
-    // A saved file is named after libvirt's record, which may be gone. So this removes every saved
-    // file that belongs to none of the remaining snapshots.
+    // The name of a `SavedVm` file has the snapshot's time, which a retry can no longer get from
+    // libvirt. So this removes every such file that belongs to none of the remaining snapshots.
     let mut kept_extensions = BTreeSet::new();
-    for (snapshot, _) in &records {
+    for LibvirtSnapshot { snapshot, .. } in &entries {
         if snapshot.name != name {
             kept_extensions.insert(SavedVm::extension(snapshot));
         }
@@ -117,35 +121,52 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
     info!(vm = %id, snapshot = name, "rolling back to the snapshot");
     let saved = SavedVm::read(worker, id, name)?;
-    let spec = rolled_back_spec(&vm.spec, &saved.spec)?;
+    let new_spec = rolled_back_spec(&vm.spec, &saved.spec)?;
     if vm.live.is_some() {
-        // libvirtd 11.3 dies if a console that was open during a revert gets input. So take the
-        // console from its user, and close it by disconnecting. This is only a precaution, whose
-        // failure must not block the rollback.
-        if let Err(error) = worker.hypervisor.take_console(id) {
-            warn!(vm = %id, %error, "cannot take the console");
-        }
-        worker.hypervisor.disconnect();
-        worker.hypervisor.destroy(id)?;
+        power_off(worker, id)?;
     }
 
     let editor = DiskEditor::new(worker, id)?;
     for disk in &saved.spec.disks {
         editor.apply_snapshot(disk, name)?;
     }
-    saved.files.replace_firmware(worker, &spec)?;
+    saved.files.replace_firmware(worker, &new_spec)?;
     info!(vm = %id, snapshot = name, "disks and firmware rolled back");
 
-    // Commit the snapshot's hardware as a transaction, for which `settle` defines the domain.
-    if let Some(record) = worker.state.read(id)? {
-        let committed = Record::committed(record.qemu_user, Some(vm.spec.clone()), spec);
-        worker.state.write(id, &committed)?;
-    }
-    settle(worker, id)?;
+    replace_spec(worker, &vm.spec, new_spec)?;
+    mark_as_current(worker, id, name)
+}
 
+/// Closes the VM's serial console, and stops the VM without a shutdown.
+fn power_off(worker: &Worker, id: &VmId) -> Result<()> {
+    // libvirtd 11.3 crashes if a console that was open during a revert gets input. Taking the
+    // console over ends its user's session, and disconnecting from libvirt then ends ours. This is
+    // only a precaution, whose failure must not block the rollback.
+    if let Err(error) = worker.hypervisor.take_console(id) {
+        warn!(vm = %id, %error, "cannot take the console");
+    }
+    worker.hypervisor.disconnect();
+    worker.hypervisor.destroy(id)
+}
+
+/// Stores `new` as the VM's spec, and updates libvirt's definition to match.
+///
+/// The disks are already rolled back, so there is no way back to `old`. The transaction is
+/// therefore written as committed, and [`settle`] completes it.
+fn replace_spec(worker: &Worker, old: &VmSpec, new: VmSpec) -> Result<()> {
+    let id = &old.id;
+    // A loaded VM has a record. It is read again only for QEMU's user.
+    if let Some(Record { qemu_user, .. }) = worker.state.read(id)? {
+        worker.state.write(id, &Record::committed(qemu_user, Some(old.clone()), new))?;
+    }
+    settle(worker, id)
+}
+
+/// Makes a snapshot libvirt's current one, which becomes the parent of the next snapshot.
+fn mark_as_current(worker: &Worker, id: &VmId, name: &str) -> Result<()> {
+    // `record_snapshot` also makes its snapshot current, so it is given the unchanged XML.
     let xml = worker.hypervisor.snapshot_xml(id, name)?;
-    // Recording the snapshot again only moves the VM's place in the tree of snapshots. A failure
-    // must not keep the VM from starting.
+    // An error would leave the intent in place, which keeps the VM from starting.
     if let Err(why) = worker.hypervisor.record_snapshot(id, &xml) {
         worker.channel.warn_of_error(id, &why);
     }

@@ -17,7 +17,7 @@ use crate::worker::Worker;
 /// Maximum number of snapshots of a VM. Each has a file in the state directory.
 const SNAPSHOTS_MAX: usize = 100;
 
-/// What a snapshot has outside of the disks.
+/// What a snapshot has outside of the disks. It is a file in the state directory.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedVm {
     /// The spec, with only the disks that have the snapshot.
@@ -35,13 +35,14 @@ impl SavedVm {
     /// Returns the extension of a snapshot's file. The extension includes the time in seconds, so
     /// that a later snapshot of the same name does not match a stale file.
     pub(crate) fn extension(snapshot: &Snapshot) -> String {
+        // A name that was given with virsh may be unsafe in a path, and is then left out.
         let name = snapshot.name.parse::<SnapshotName>().map(|name| name.to_string());
         format!("{SAVED_PREFIX}{}-{}", name.unwrap_or_default(), snapshot.time_ms / 1000)
     }
 
     pub(crate) fn read(worker: &Worker, id: &VmId, name: &str) -> Result<Self> {
-        let record = read_record(worker, id, name)?;
-        match worker.state.read_json(id, &Self::extension(&record))? {
+        let listed = read_snapshot(worker, id, name)?;
+        match worker.state.read_json(id, &Self::extension(&listed))? {
             Some(saved) => Ok(saved),
             None => fail!(Refused, "{FOREIGN}"),
         }
@@ -52,23 +53,33 @@ const FOREIGN: &str =
     "the snapshot was taken outside of peerage: roll back to it with `virsh snapshot-revert`";
 
 /// Returns libvirt's record of one snapshot.
-pub(crate) fn read_record(worker: &Worker, id: &VmId, name: &str) -> Result<Snapshot> {
+pub(crate) fn read_snapshot(worker: &Worker, id: &VmId, name: &str) -> Result<Snapshot> {
     let xml = worker.hypervisor.snapshot_xml(id, name)?;
     let (snapshot, _is_external) = parse_snapshot(&xml)?;
     Ok(snapshot)
 }
 
-/// Returns libvirt's records, each with whether it is external.
-pub(crate) fn read_records(worker: &Worker, id: &VmId) -> Result<Vec<(Snapshot, bool)>> {
-    let documents = worker.hypervisor.snapshots(id)?;
-    documents.iter().map(|xml| parse_snapshot(xml)).collect()
+/// A snapshot as libvirt lists it, whoever has taken it.
+pub(crate) struct LibvirtSnapshot {
+    pub(crate) snapshot: Snapshot,
+    /// Whether it uses separate files. peerage takes only snapshots inside of the qcow2 disks.
+    pub(crate) is_external: bool,
+}
+
+pub(crate) fn libvirt_snapshots(worker: &Worker, id: &VmId) -> Result<Vec<LibvirtSnapshot>> {
+    let mut snapshots = Vec::new();
+    for xml in worker.hypervisor.snapshots(id)? {
+        let (snapshot, is_external) = parse_snapshot(&xml)?;
+        snapshots.push(LibvirtSnapshot { snapshot, is_external });
+    }
+    Ok(snapshots)
 }
 
 /// Returns a VM's snapshots, with the reasons why it cannot get another one.
 pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
     let id = &vm.spec.id;
     let mut snapshots = Vec::new();
-    for (snapshot, _is_external) in read_records(worker, id)? {
+    for LibvirtSnapshot { snapshot, .. } in libvirt_snapshots(worker, id)? {
         let is_ours = worker.state.has(id, &SavedVm::extension(&snapshot))?;
         let problem = if is_ours { None } else { Some(FOREIGN.to_owned()) };
         snapshots.push(Snapshot { problem, ..snapshot });
