@@ -1,5 +1,7 @@
 //! The checks at each start of a VM, whether the agent, virsh or the host's boot starts it.
 //!
+//! libvirt runs this hook as root on the VM's host, twice for each start: with the operation
+//! `prepare` before it launches QEMU, and with `started` after that. An error aborts the start.
 //! libvirt holds the domain's lock meanwhile, so nothing here may call libvirt.
 
 use std::io;
@@ -39,41 +41,60 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     let state = StateDir(state_path.into());
     let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
 
-    // The hook runs twice: at `prepare` before QEMU is launched, and at `started` after that.
     let is_preparing = operation == "prepare";
     let _lock = if is_preparing {
         Some(state.lock(&id, LockMode::Exclusive, Duration::ZERO)?)
     } else {
         None
     };
-    let Some(Record { spec, other, qemu_user }) = state.read(&id)? else { return Ok(()) };
-    if let Some(phase) = find_lock(&state, &id)?
-        && !migration_allows_start(phase, &domain)
+    // peerage does not manage a domain that has no record.
+    let Some(record) = state.read(&id)? else { return Ok(()) };
+    let spec = check_startable(&state, &id, &record, &domain)?;
+    if is_preparing {
+        prepare(spec, &domain, record.qemu_user)
+    } else {
+        finish_start(&state, &id, spec, &domain)
+    }
+}
+
+/// Returns the VM's spec, unless a migration or an interrupted operation forbids a start.
+fn check_startable<'r>(
+    state: &StateDir,
+    id: &VmId,
+    record: &'r Record,
+    domain: &Domain,
+) -> Result<&'r VmSpec> {
+    if let Some(phase) = find_lock(state, id)?
+        && !migration_allows_start(phase, domain)
     {
         fail!(Busy, "the VM is being migrated: see `peerage guest migration list`");
     }
 
-    // The disks and the firmware state may be from different points in time.
-    let is_mixed = is_rolling_back(&state, &id)? || state.has(&id, STAGED_FIRMWARE)?;
-    let spec = match spec {
-        Some(spec) if transaction_allows_start(&spec, other.as_ref(), &domain) && !is_mixed => spec,
+    // During a rollback or a restore, the disks and the firmware may be from different times.
+    let is_mixed = is_rolling_back(state, id)? || state.has(id, STAGED_FIRMWARE)?;
+    match &record.spec {
+        Some(spec)
+            if transaction_allows_start(spec, record.other.as_ref(), domain) && !is_mixed =>
+        {
+            Ok(spec)
+        }
         _ => fail!(
             Busy,
             "an operation on the VM was interrupted: the agent finishes or undoes it, see \
              `peerage doctor`"
         ),
-    };
-    if is_preparing {
-        return prepare(&spec, &domain, qemu_user);
     }
+}
 
-    check_open_files(&LocalSystem, &spec, &domain)?;
+/// Checks the files that QEMU has opened, sets the VLANs, and stores the firmware that was chosen.
+fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> Result<()> {
+    check_open_files(&LocalSystem, spec, domain)?;
     for port in &domain.ports {
         set_vlan(port)?;
     }
     if spec.platform.loader.is_none() && domain.platform.loader.is_some() {
         // If this fails, the next start tries again.
-        if let Err(error) = pin_firmware(&state, &id, &domain) {
+        if let Err(error) = pin_firmware(state, id, domain) {
             warn!(vm = %id, %error, "cannot record the firmware");
         }
     }
@@ -132,6 +153,11 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
         files::open(cd, OFlags::RDONLY)?;
     }
 
+    check_bridges(spec, domain)
+}
+
+/// Checks that the bridge of each network card exists, and supports the card's VLAN tag.
+fn check_bridges(spec: &VmSpec, domain: &Domain) -> Result<()> {
     for Port { nic, .. } in &domain.ports {
         let is_on_bridge =
             spec.nics.iter().any(|card| !card.is_libvirt_network && card.network == nic.network);

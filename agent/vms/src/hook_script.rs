@@ -17,7 +17,8 @@ pub const HOOK: &str = "@vm-hook";
 
 const DIR: &str = "/etc/libvirt/hooks/qemu.d";
 
-/// Installs the script, unless libvirt has already loaded an identical script.
+/// Installs the script, unless libvirt has already loaded an identical script. An installation
+/// also reloads libvirt's daemon, and enables peerage's network unit.
 pub(crate) fn install(state: &StateDir) -> Result<()> {
     let script = include_str!("hook.sh")
         .replace("@BINARY@", &shell_quote(&installed_binary().at("peerage")?))
@@ -43,6 +44,12 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
         kill_process(pid, Signal::HUP).at("libvirt")?;
     }
 
+    enable_network_unit();
+    fs::write(&loaded_copy, script).at(&loaded_copy)
+}
+
+/// Makes systemd set up the bridges at each boot.
+fn enable_network_unit() {
     // Without this, only the agent's unit pulls in the network unit, and a VM would find no bridge
     // at a boot with the agent disabled. A failure is ignored, because a host may have neither
     // systemd nor the unit.
@@ -56,7 +63,6 @@ pub(crate) fn install(state: &StateDir) -> Result<()> {
     if let Err(error) = enabled {
         warn!(%error, "cannot enable the network unit");
     }
-    fs::write(&loaded_copy, script).at(&loaded_copy)
 }
 
 fn shell_quote(path: &Path) -> String {

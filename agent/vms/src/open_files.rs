@@ -17,16 +17,26 @@ use rustix::process::Pid;
 
 use crate::host_system::HostSystem;
 
-/// Checks that QEMU has opened the files that were inspected, which another host could have
-/// replaced since. A symbolic link shows as a missing file, and a data file as an additional one
-/// with the direct I/O of its disk. It reads only /proc, so a file server cannot delay it.
+/// How QEMU has opened a file. Direct I/O distinguishes disk data from files such as logs.
+#[derive(PartialEq)]
+enum IoMode {
+    Direct,
+    Buffered,
+}
+
+/// Checks that QEMU has opened the files that were inspected.
+///
+/// If a file was replaced by a symbolic link, /proc shows the link's target, so the expected path
+/// is missing. If it was replaced by a qcow2 image with an external data file, /proc shows that
+/// file in addition. No file on a storage is read, so a file server cannot delay the check.
 pub(crate) fn check_open_files(
     system: &dyn HostSystem,
     spec: &VmSpec,
     domain: &Domain,
 ) -> Result<()> {
-    let Some(qemu) = system.qemu_pid(&domain.name) else { return Ok(()) };
-    let Some(open_files) = read_open_files(qemu) else { return Ok(()) };
+    // There is nothing to compare if the process is gone, or /proc does not show its files.
+    let Some(pid) = system.qemu_pid(&domain.name) else { return Ok(()) };
+    let Some(open_files) = read_open_files(pid) else { return Ok(()) };
     match find_replaced_file(spec, domain, open_files) {
         Some(path) => fail!(
             Refused,
@@ -42,7 +52,7 @@ pub(crate) fn check_open_files(
 fn find_replaced_file(
     spec: &VmSpec,
     domain: &Domain,
-    open_files: BTreeMap<PathBuf, bool>,
+    open_files: BTreeMap<PathBuf, IoMode>,
 ) -> Option<PathBuf> {
     let storage_paths = paths_on_storages(spec);
     let mut expected: BTreeSet<PathBuf> = storage_paths.iter().map(PathBuf::from).collect();
@@ -64,8 +74,8 @@ fn find_replaced_file(
     if domain.disks.iter().any(|drive| drive.path.is_empty()) {
         return None;
     }
-    for (path, is_direct) in open_files {
-        if is_direct && !expected.contains(&path) {
+    for (path, mode) in open_files {
+        if mode == IoMode::Direct && !expected.contains(&path) {
             return Some(path);
         }
     }
@@ -86,15 +96,16 @@ fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
 }
 
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
-fn read_open_files(qemu: Pid) -> Option<BTreeMap<PathBuf, bool>> {
-    let process_dir = Path::new("/proc").join(qemu.as_raw_nonzero().to_string());
+fn read_open_files(pid: Pid) -> Option<BTreeMap<PathBuf, IoMode>> {
+    let process_dir = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let mut files = BTreeMap::new();
     for descriptor in fs::read_dir(process_dir.join("fd")).ok()?.flatten() {
         let fdinfo = process_dir.join("fdinfo").join(descriptor.file_name());
+        // QEMU may have closed the descriptor since it was listed.
         let Some(flags) = read_open_flags(&fdinfo) else { continue };
         let Ok(path) = fs::read_link(descriptor.path()) else { continue };
         let is_direct = flags & OFlags::DIRECT.bits() != 0;
-        files.insert(path, is_direct);
+        files.insert(path, if is_direct { IoMode::Direct } else { IoMode::Buffered });
     }
     if files.is_empty() { None } else { Some(files) }
 }
