@@ -1,5 +1,8 @@
 //! The internal snapshots and dirty bitmaps of a VM's qcow2 disks. They are reached through QMP
 //! while QEMU has a disk open, and with qemu-img otherwise.
+//!
+//! A dirty bitmap tracks the blocks that were written since a backup, for the next incremental
+//! one. A *node* here is a block node: the name by which QMP addresses an open image.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,6 +99,11 @@ impl<'a> DiskEditor<'a> {
         Ok(())
     }
 
+    /// Removes all of peerage's bitmaps.
+    pub(crate) fn remove_own_bitmaps(&self, disk: &Disk) -> Result<()> {
+        self.remove_bitmaps(disk, |_| true)
+    }
+
     fn remove_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
         match self.node(disk) {
             Some(node) => {
@@ -134,12 +142,12 @@ impl<'a> DiskEditor<'a> {
     /// Removes peerage's dirty bitmaps first. They would not record the rollback, so QEMU refuses
     /// to roll back a disk that has one.
     pub(crate) fn apply_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
-        self.remove_bitmaps(disk, |_| true)?;
+        self.remove_own_bitmaps(disk)?;
         self.edit(disk, ImageEdit::ApplySnapshot(name))
     }
 
-    /// Deletes a snapshot, if the disk has it. A disk that is lost is skipped, since the snapshots
-    /// must go before a restore in place.
+    /// Deletes a snapshot, if the disk has it. A missing or damaged disk is skipped with a warning:
+    /// restoring a backup over that disk is only possible once the VM has no snapshots.
     pub(crate) fn delete_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         if !self.is_open(disk)
             && let Err(why) = volumes::open(self.worker, &disk.chain)

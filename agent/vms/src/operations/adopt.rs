@@ -1,4 +1,8 @@
-//! Takes over a domain that root has named. Its disks stay where they are.
+//! Makes an existing libvirt domain a VM that peerage manages. Its disks stay where they are.
+//!
+//! The agent alone may not do that: `peerage guest adopt`, run as root on the VM's host, first
+//! writes a permit. The adoption stores a [`Record`] with the derived spec, and replaces the
+//! domain's definition. [`settle`] ends that transaction, or an earlier one that was interrupted.
 
 use std::time::Duration;
 
@@ -68,20 +72,14 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     let record = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
     worker.state.write(id, &record).map_err(interrupted)?;
     info!(vm = %id, "adoption committed");
-    let defined = define(worker, &spec);
-    if let Err(error) = &defined {
+    if let Err(error) = define(worker, &spec) {
         warn!(vm = %id, %error, "cannot define the adopted domain");
-    }
-    // The adoption is undone only if libvirt certainly still has the former definition.
-    if let Err(error) = defined
-        && let Ok(Some(current)) = worker.hypervisor.state(id)
-        && current.xml == state.xml
-    {
-        match &old_record {
-            Some(old_record) => worker.state.write(id, old_record).map_err(interrupted)?,
-            None => worker.state.remove(id).map_err(interrupted)?,
+        // A failed call may have taken effect. Unless it certainly has not, the adoption goes on,
+        // and `clean_up` defines the domain again.
+        if has_definition(worker, id, &state.xml) {
+            restore_record(worker, id, old_record.as_ref()).map_err(interrupted)?;
+            return Err(error);
         }
-        return Err(error);
     }
 
     if let Err(why) = clean_up(worker, &spec, old) {
@@ -93,9 +91,23 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     Vm::load(worker, id)?.details(worker)
 }
 
+/// Returns whether libvirt confirms that `xml` is the domain's definition.
+fn has_definition(worker: &Worker, id: &VmId, xml: &str) -> bool {
+    matches!(worker.hypervisor.state(id), Ok(Some(current)) if current.xml == xml)
+}
+
+/// Undoes an adoption. A domain that was unmanaged has no `old_record`.
+fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Result<()> {
+    match old_record {
+        Some(record) => worker.state.write(id, record),
+        None => worker.state.remove(id),
+    }
+}
+
 /// Removes the outdated copies of the spec and the outdated claims, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
-    // The copies may be those of another host, which `settle` would not replace.
+    // The storages keep copies of the spec, which another host may have written. `settle` would
+    // not replace those, so all copies are removed first.
     spec_copies::remove_stale(worker, spec, None)?;
     if let Some(old) = old {
         dependents::release(old, Some(spec))?;

@@ -25,28 +25,8 @@ pub(super) fn read_spec(
     old: Option<&VmSpec>,
 ) -> Result<VmSpec> {
     let mut domain = Domain::parse(&state.xml)?;
-    let mut obstacles = find_obstacles(state, &domain);
 
-    // A disk that root has detached keeps its data, and stays the VM's. So all disks begin as
-    // detached, and `adopt_disk` attaches those that the domain has.
-    let mut disks = match old {
-        Some(old) => old.disks.clone(),
-        None => Vec::new(),
-    };
-    for disk in &mut disks {
-        disk.is_detached = true;
-        disk.address = None;
-    }
-    for drive in domain.disks.iter().filter(|drive| !drive.path.is_empty()) {
-        if let Err(error) = adopt_disk(worker, id, drive, &mut disks) {
-            obstacles.push(error.message);
-        }
-    }
-    if !obstacles.is_empty() {
-        fail!(Refused, "{} cannot be adopted: {}", domain.name, obstacles.join("; "));
-    }
-
-    disks.sort_by_key(|disk| disk.index);
+    let disks = adopt_disks(worker, id, state, &domain, old)?;
     for (port, index) in domain.ports.iter_mut().zip(0..) {
         port.nic.index = index;
     }
@@ -87,6 +67,39 @@ pub(super) fn read_spec(
     Ok(spec)
 }
 
+/// Returns the VM's disks, or fails with all obstacles of the domain and of its disks at once.
+fn adopt_disks(
+    worker: &Worker,
+    id: &VmId,
+    state: &DomainState,
+    domain: &Domain,
+    old: Option<&VmSpec>,
+) -> Result<Vec<Disk>> {
+    let mut obstacles = find_obstacles(state, domain);
+
+    // A disk that root has detached keeps its data, and stays the VM's. So all disks begin as
+    // detached, and `adopt_disk` attaches those that the domain has.
+    let mut disks = match old {
+        Some(old) => old.disks.clone(),
+        None => Vec::new(),
+    };
+    for disk in &mut disks {
+        disk.is_detached = true;
+        disk.address = None;
+    }
+    for drive in domain.disks.iter().filter(|drive| !drive.path.is_empty()) {
+        if let Err(error) = adopt_disk(worker, id, drive, &mut disks) {
+            obstacles.push(error.message);
+        }
+    }
+    if !obstacles.is_empty() {
+        fail!(Refused, "{} cannot be adopted: {}", domain.name, obstacles.join("; "));
+    }
+
+    disks.sort_by_key(|disk| disk.index);
+    Ok(disks)
+}
+
 /// Returns the reasons against adopting a domain, before its disks are inspected.
 fn find_obstacles(state: &DomainState, domain: &Domain) -> Vec<String> {
     let mut obstacles = Vec::new();
@@ -125,6 +138,7 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
         None => Some(rand::random()),
     };
 
+    // A known disk keeps its base images, provided that its volume still matches them.
     let mut chain = match old_disk {
         Some(disk) if volumes::observed_size(worker, &disk.chain).is_ok() => disk.chain,
         _ => {
@@ -195,10 +209,11 @@ fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileR
     // libvirt follows symbolic links to the files outside of storages, so no other host may write
     // there.
     if Mount::containing(&files::mount_table()?, path).is_some_and(|mount| mount.is_remote()) {
+        let (content_type, _directory) = purpose.content();
         fail!(
             Refused,
             "{path} is on a share: make that an active storage with the content type {}",
-            purpose.content().0
+            content_type
         );
     }
     let (parent, name) = path.rsplit_once('/').unwrap_or_default();

@@ -23,47 +23,17 @@ use crate::worker::Worker;
 /// Plans, checks and applies a change. Returns the VM as it is afterwards, or as it would be after
 /// a dry run.
 pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
-    let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+    let (mut vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     let on_edits = if changes.force { ExternalEdits::Discard } else { ExternalEdits::Refuse };
     vm.check_unchanged(on_edits)?;
-    let mut old = vm.spec;
+    refresh_sizes(worker, &mut vm.spec, changes)?;
+    let old = &vm.spec;
     let live = vm.live.as_ref();
-    for disk in &mut old.disks {
-        if changes.grow_disks.iter().any(|growth| growth.disk == disk.name()) {
-            // Someone may have grown the disk with virsh. Starting from the recorded size could
-            // then shrink it.
-            disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
-        }
-    }
 
-    let host = Host::new(worker)?.replacing(Some(&old));
-    let mut plan = plan_change(&host, &old, live, changes)?;
-    space::check_plan(worker, &mut plan, Some(&old))?;
-
-    let removed: Vec<&Disk> =
-        old.disks.iter().filter(|disk| plan.spec.disk_on(&disk.volume_id()).is_none()).collect();
-    let deleted = if changes.keep_disks { &[] } else { &removed[..] };
-    let becomes_template = plan.spec.template && !old.template;
-    // A revert would miss a deleted disk, and would change the data of a template's linked clones.
-    if vm.has_snapshots && (!deleted.is_empty() || becomes_template) {
-        fail!(
-            Refused,
-            "{} has snapshots: delete them first, with `peerage guest snapshot remove`",
-            old.name
-        );
-    }
-    check_deletable(worker, id, deleted)?;
-    warn_of_removed_disks(&mut plan, &removed, changes);
-    if vm.has_snapshots && !removed.is_empty() {
-        plan.warnings.push(
-            "the VM can no longer be rolled back to the snapshots that include a removed disk"
-                .to_owned(),
-        );
-    }
-    if old.template && !plan.spec.template {
-        let volumes: Vec<_> = old.disks.iter().map(|disk| &disk.chain.volume).collect();
-        dependents::check_unused(worker, &volumes, Some(id))?;
-    }
+    let host = Host::new(worker)?.replacing(Some(old));
+    let mut plan = plan_change(&host, old, live, changes)?;
+    space::check_plan(worker, &mut plan, Some(old))?;
+    check_data_loss(worker, &vm, &mut plan, changes)?;
 
     let changes_cd = changes.iso.is_some() || changes.eject;
     if worker.context.is_dry_run {
@@ -78,31 +48,91 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     for warning in &plan.warnings {
         worker.channel.warn(warning);
     }
-    let mut transaction =
-        Transaction::begin(worker, Some(&old), plan, host.capabilities.qemu_user)?;
+    let removed = removed_disks(old, &plan.spec);
+    let mut transaction = Transaction::begin(worker, Some(old), plan, host.capabilities.qemu_user)?;
     if changes.keep_disks {
         transaction.kept_volumes = removed.iter().map(|disk| disk.volume_id()).collect();
     }
-    let spec = transaction.run(|spec| {
-        for disk in &mut spec.disks {
-            if grows(&old, disk) {
-                grow_disk(worker, id, disk, live)?;
-            }
-        }
-        Ok(())
-    })?;
+    let spec = transaction.run(|spec| grow_disks(worker, &vm, spec))?;
 
     if changes_cd && let Some(live) = live {
         warn_if_not_applied(worker, id, change_medium(worker, &spec, live));
     }
-    // A guest learns of growth by the storage only now, since a rollback zeroes the new space.
-    for disk in &spec.disks {
+    announce_growth(worker, &vm, &spec);
+    Vm::load(worker, id)?.details(worker)
+}
+
+/// Reads the current size of each disk that is to grow.
+fn refresh_sizes(worker: &Worker, old: &mut VmSpec, changes: &VmChanges) -> Result<()> {
+    for disk in &mut old.disks {
+        if changes.grow_disks.iter().any(|growth| growth.disk == disk.name()) {
+            // Someone may have grown the disk with virsh. Starting from the recorded size could
+            // then shrink it.
+            disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
+        }
+    }
+    Ok(())
+}
+
+fn removed_disks<'s>(old: &'s VmSpec, new: &VmSpec) -> Vec<&'s Disk> {
+    old.disks.iter().filter(|disk| new.disk_on(&disk.volume_id()).is_none()).collect()
+}
+
+/// Refuses a plan that would damage a snapshot or another VM. Adds warnings about removed disks.
+fn check_data_loss(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChanges) -> Result<()> {
+    let old = &vm.spec;
+    let id = &old.id;
+    let removed = removed_disks(old, &plan.spec);
+
+    let deleted = if changes.keep_disks { &[] } else { &removed[..] };
+    let becomes_template = plan.spec.template && !old.template;
+    // A revert would miss a deleted disk, and would change the data of a template's linked clones.
+    if vm.has_snapshots && (!deleted.is_empty() || becomes_template) {
+        fail!(
+            Refused,
+            "{} has snapshots: delete them first, with `peerage guest snapshot remove`",
+            old.name
+        );
+    }
+    check_deletable(worker, id, deleted)?;
+
+    warn_of_removed_disks(plan, &removed, changes);
+    if vm.has_snapshots && !removed.is_empty() {
+        plan.warnings.push(
+            "the VM can no longer be rolled back to the snapshots that include a removed disk"
+                .to_owned(),
+        );
+    }
+
+    // A template that becomes a VM writes to its disks, so no linked clone may depend on them.
+    if old.template && !plan.spec.template {
+        let volumes: Vec<_> = old.disks.iter().map(|disk| &disk.chain.volume).collect();
+        dependents::check_unused(worker, &volumes, Some(id))?;
+    }
+
+    Ok(())
+}
+
+/// Grows each disk that is larger in `new` than the VM has it.
+fn grow_disks(worker: &Worker, vm: &Vm, new: &mut VmSpec) -> Result<()> {
+    for disk in &mut new.disks {
+        if grows(&vm.spec, disk) {
+            grow_disk(worker, &vm.spec.id, disk, vm.live.as_ref())?;
+        }
+    }
+    Ok(())
+}
+
+/// Tells a running QEMU the new size of each volume that its storage has grown. This must follow
+/// the commit, because a rollback would zero what the guest has written to the new space.
+fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec) {
+    let id = &vm.spec.id;
+    for disk in &new.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
-        if is_grown_by_storage && grows(&old, disk) && is_open(live, disk) {
+        if is_grown_by_storage && grows(&vm.spec, disk) && is_open(vm.live.as_ref(), disk) {
             warn_if_not_applied(worker, id, resize_live(worker, id, disk));
         }
     }
-    Vm::load(worker, id)?.details(worker)
 }
 
 fn warn_of_removed_disks(plan: &mut Plan, removed: &[&Disk], changes: &VmChanges) {
@@ -140,7 +170,7 @@ fn is_open(live: Option<&Domain>, disk: &Disk) -> bool {
 fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>) -> Result<()> {
     worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
     // QEMU refuses to resize an image with a bitmap that a crash has invalidated.
-    DiskEditor::new(worker, id)?.remove_bitmaps(disk, |_| true)?;
+    DiskEditor::new(worker, id)?.remove_own_bitmaps(disk)?;
     if disk.capabilities().live_growth == LiveGrowth::ByQemu && is_open(live, disk) {
         resize_live(worker, id, disk)?;
     } else {

@@ -37,7 +37,8 @@ pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Res
     let host = Host::new(worker)?;
     let plan = plan_creation(&host, name, options)?;
     let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
-    build(worker, &host, plan, |_| Ok(()), final_state)
+    let no_last_step = |_: &VmSpec| Ok(());
+    build(worker, &host, plan, no_last_step, final_state)
 }
 
 pub(crate) fn clone(
@@ -90,16 +91,7 @@ pub(crate) fn build(
         worker.channel.warn(warning);
     }
 
-    // Check again under the lock, which is held until the transaction's record reserves the name.
-    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
-    check_room(worker, &name, &domains)?;
-    let vm_lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-    let transaction = Transaction::begin(worker, None, plan, host.capabilities.qemu_user)?;
-    drop(names_lock);
-    let spec = transaction.run(|spec| last_step(spec))?;
-    // The hook takes the VM's lock at a start.
-    drop(vm_lock);
-
+    let spec = run_transaction(worker, host, plan, &domains, last_step)?;
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));
     let starts = final_state == FinalState::Running;
     if starts && let Err(why) = worker.hypervisor.start(&id) {
@@ -108,7 +100,25 @@ pub(crate) fn build(
     Ok(VmDetails { running: starts, ..spec.to_details() })
 }
 
+/// Reserves the name, and creates the VM. The VM's lock ends on return, because a start needs it.
+fn run_transaction(
+    worker: &Worker,
+    host: &Host<'_>,
+    plan: Plan,
+    domains: &[(VmId, String)],
+    last_step: impl FnOnce(&VmSpec) -> Result<()>,
+) -> Result<VmSpec> {
+    // Check again under the lock, which is held until the transaction's record reserves the name.
+    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    check_room(worker, &plan.spec.name, domains)?;
+    let _vm_lock = worker.state.lock(&plan.spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+    let transaction = Transaction::begin(worker, None, plan, host.capabilities.qemu_user)?;
+    drop(names_lock);
+    transaction.run(|spec| last_step(spec))
+}
+
 /// Checks that the name is free, also among the VMs that are being created, and the number of VMs.
+/// `domains` has the UUID and the name of each of libvirt's domains.
 pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]) -> Result<()> {
     let ids = worker.state.list(RECORD_EXTENSION)?;
     let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);

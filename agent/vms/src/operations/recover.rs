@@ -1,4 +1,7 @@
 //! Finishes or undoes the work of workers that have died.
+//!
+//! The agent requests a recovery on its own host, for example after an `Interrupted` error. The
+//! reply also lists the removed VMs, each of which has left an empty file as its tombstone.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +14,7 @@ use tracing::warn;
 
 use super::upload;
 use crate::backup_export;
-use crate::migration_journal::has_workers;
+use crate::migration_journal;
 use crate::state::{LOCK, LockMode, SNAPSHOT_INTENT, TOMBSTONE, UPLOAD};
 use crate::transaction::settle;
 use crate::worker::Worker;
@@ -47,6 +50,15 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         }
     }
 
+    let removed = sweep_tombstones(worker)?;
+    is_busy |= migration_journal::has_workers(state);
+    let has_migrations = !state.list(MIGRATION_EXTENSION)?.is_empty();
+    Ok(VmOutcome::Recovered { removed, problems, is_busy, has_migrations })
+}
+
+/// Deletes the expired tombstones, and returns the removed VMs that still have one.
+fn sweep_tombstones(worker: &Worker) -> Result<Vec<VmId>> {
+    let state = &worker.state;
     let mut removed = Vec::new();
     for id in state.list(TOMBSTONE)? {
         if state.age(&id, TOMBSTONE).is_some_and(|age| age > TOMBSTONE_LIFETIME) {
@@ -59,9 +71,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         }
     }
 
-    is_busy |= has_workers(state);
-    let has_migrations = !state.list(MIGRATION_EXTENSION)?.is_empty();
-    Ok(VmOutcome::Recovered { removed, problems, is_busy, has_migrations })
+    Ok(removed)
 }
 
 /// Returns whether a VM's tombstone counts. The tombstone is written before the removal's commit.

@@ -60,7 +60,8 @@ pub(crate) fn remove(
     }
 
     worker.channel.check_cancelled()?;
-    // The tombstone counts only once the record has no spec.
+    // A recovery reports each VM with a tombstone to the agent as removed. It ignores the
+    // tombstone while the record has a spec, so a crash between these two writes is harmless.
     worker.state.write_file(id, TOMBSTONE, &[])?;
     worker.state.write(id, &Record::removed(former.clone())).map_err(interrupted)?;
     info!(vm = %id, "removal committed");

@@ -1,4 +1,7 @@
 //! Receives an image into a hidden file, which gets its name once it has passed all checks.
+//!
+//! The agent sends the data in frames. A journal in the state directory names the image, so that a
+//! recovery can remove the hidden file if this process dies.
 
 use std::fs::{self, File};
 use std::num::NonZeroU64;
@@ -54,9 +57,11 @@ pub(crate) fn receive(
     }
 
     let file = locations::image_file(worker, image)?;
+    // The state directory names its files by UUID, so an upload gets one as if it were a VM.
     let id = VmId::from_random(rand::random());
     let upload = Upload { worker, image, partial: partial_file(&file, &id), size };
     upload.check_name_is_free(&file)?;
+    // An image of unknown size only needs some free space now, and is checked as it arrives.
     upload.check_limit(size.unwrap_or_default())?;
     upload.check_space(size.unwrap_or(1))?;
     if worker.context.is_dry_run {
@@ -68,18 +73,15 @@ pub(crate) fn receive(
     let journal = serde_json::to_vec(&file).at(&id)?;
     worker.state.write_file(&id, UPLOAD, &journal).map_err(interrupted)?;
     let stored = upload.store(frames, &file, expected);
-    let cleaned_up = clean_up(worker, &id);
-    if let Err(error) = &cleaned_up {
-        warn!(%image, %error, "cannot clean up after the upload");
-    }
-    // Once the image is stored, a failed cleanup is left to a recovery.
-    if let Err(cause) = &stored
-        && let Err(why) = cleaned_up
-    {
-        fail!(
-            Interrupted,
-            "{cause}; undoing the operation has failed too, and will be retried: {why}"
-        );
+    if let Err(why) = clean_up(worker, &id) {
+        warn!(%image, error = %why, "cannot clean up after the upload");
+        // Once the image is stored, a failed cleanup is left to a recovery.
+        if let Err(cause) = &stored {
+            fail!(
+                Interrupted,
+                "{cause}; undoing the operation has failed too, and will be retried: {why}"
+            );
+        }
     }
     stored
 }
@@ -142,7 +144,7 @@ impl Upload<'_> {
             }
             self.check_limit(length + frame.len() as u64)?;
             hash.update(&frame);
-            // The holes of a raw image stay holes.
+            // Skipping zeros keeps the file sparse. The header is always written, for `inspect`.
             if length < HEADER_BYTES as u64 || !is_all_zero(&frame) {
                 file.write_all_at(&frame, length).at(image)?;
             }
@@ -156,6 +158,13 @@ impl Upload<'_> {
             }
         }
 
+        self.finish_file(&file, length)?;
+        Ok(HEXLOWER.encode(hash.finish().as_ref()))
+    }
+
+    /// Checks that all data has arrived, and makes the file durable and readable.
+    fn finish_file(&self, file: &File, length: u64) -> Result<()> {
+        let image = self.image;
         if let Some(size) = self.size
             && size != length
         {
@@ -165,8 +174,8 @@ impl Upload<'_> {
         file.sync_all().at(image)?;
         // QEMU's user differs between hosts, so everyone may read the file. This can fail on an SMB
         // share, which has fixed modes. QEMU's access is checked when a VM gets the image.
-        let _ = fchmod(&file, 0o644.into());
-        Ok(HEXLOWER.encode(hash.finish().as_ref()))
+        let _ = fchmod(file, 0o644.into());
+        Ok(())
     }
 
     /// Starts the writeback of the bytes from `start` to `end`, and checks the space for the rest.
