@@ -3,6 +3,9 @@
 //! QEMU exports the disks that it has open, in a pull-mode backup job of libvirt, and qemu-nbd the
 //! others. libvirt's records of checkpoints exist only during the job, since a crash or a migration
 //! would make them disagree with the disks.
+//!
+//! A backup uses this on the VM's host. A *bitmap* tracks the blocks that were written since a
+//! backup, and a *checkpoint* is libvirt's name for one bitmap in each disk.
 
 use std::fs::{self, DirBuilder, File};
 use std::net::Shutdown;
@@ -12,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{ByteSize, Consistency, DataChannel, VmErrorKind, VmId};
-use peerage_vm::backup::{PullBackup, checkpoint_xml};
+use peerage_vm::backup::{OpenDisk, PullBackup, checkpoint_xml};
 use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
@@ -67,7 +70,7 @@ pub(crate) struct Export<'a> {
     worker: &'a Worker,
     editor: &'a DiskEditor<'a>,
     spec: &'a VmSpec,
-    /// The bitmap of the changes to export.
+    /// For an incremental backup, the dirty bitmap that the previous backup has started.
     since: Option<&'a str>,
     journal: Journal,
     _lock: File,
@@ -97,10 +100,10 @@ impl<'a> Export<'a> {
         Ok(Self { worker, editor, spec, since, journal, _lock })
     }
 
-    /// Fixes the point in time, from which `bitmap` records the writes.
+    /// Fixes the instant that the export shows. A new dirty bitmap with the name `bitmap` tracks
+    /// the writes from then on.
     pub(crate) fn begin(&self, bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
-        let Self { worker, journal, since, .. } = self;
-        let id = &self.spec.id;
+        let journal = &self.journal;
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
         }
@@ -118,21 +121,34 @@ impl<'a> Export<'a> {
             return Ok(Consistency::Stopped);
         }
 
+        self.begin_job(&open_disks, bitmap, freeze)
+    }
+
+    /// Starts libvirt's backup job, in which QEMU exports the disks that it has open.
+    fn begin_job(
+        &self,
+        open_disks: &[(&Disk, &OpenDisk)],
+        bitmap: Option<&str>,
+        freeze: Freeze,
+    ) -> Result<Consistency> {
+        let Self { worker, journal, since, .. } = self;
+        let id = &self.spec.id;
         self.check_scratch_space()?;
         let sockets = Sockets::in_dir(&journal.qemu_sockets, &self.spec.name);
         if let Some(record) = worker.state.read(id)? {
             sockets.give_to_qemu(record.qemu_user)?;
         }
+        // libvirt exports a bitmap only if it knows a checkpoint of that name.
         if let Some(name) = since {
-            let xml = checkpoint_xml(name, &open_disks);
+            let xml = checkpoint_xml(name, open_disks);
             worker.hypervisor.backup_jobs().record_checkpoint(id, &xml)?;
         }
 
         let socket = &sockets.path(DataChannel::Mirror);
         let job =
-            PullBackup { disks: &open_disks, socket, scratch_dir: &journal.scratch, since: *since };
+            PullBackup { disks: open_disks, socket, scratch_dir: &journal.scratch, since: *since };
         let job_xml = job.to_xml();
-        let checkpoint = bitmap.map(|name| checkpoint_xml(name, &open_disks));
+        let checkpoint = bitmap.map(|name| checkpoint_xml(name, open_disks));
         let begin_job =
             || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
         if freeze == Freeze::IfPossible {
@@ -172,7 +188,16 @@ impl<'a> Export<'a> {
             return read_export(&sockets, DataChannel::Mirror, bitmap, read);
         }
 
-        // QEMU does not have the disk open, so qemu-nbd serves it while `read` runs.
+        self.read_closed_disk(disk, read)
+    }
+
+    /// Serves a disk with qemu-nbd while `read` runs. If `read` fails, the whole operation is
+    /// cancelled, which is what stops qemu-nbd.
+    fn read_closed_disk<T>(
+        &self,
+        disk: &Disk,
+        read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
+    ) -> Result<T> {
         let sockets = Sockets::in_dir(&self.journal.own_sockets, "vm");
         let channel = &self.worker.channel;
         let since = self.since;
@@ -264,6 +289,7 @@ fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
     let hypervisor = &worker.hypervisor;
     let deadline = Instant::now() + BACKUP_JOB_TIMEOUT;
     while is_job_running(worker, id, journal)? {
+        // An abort can fail because the job has just ended, so its error counts only at the end.
         let aborted = hypervisor.abort_job(id);
         if Instant::now() > deadline {
             aborted?;

@@ -42,7 +42,8 @@ impl Channel {
     }
 
     /// Starts reading, and returns the frames. After a cancellation the process has `grace` to end,
-    /// which it exceeds only if a storage or libvirt hangs.
+    /// which it exceeds only if a storage or libvirt hangs. The reading thread then exits the
+    /// whole process.
     pub(crate) fn start(
         socket: UnixStream,
         grace: Duration,
@@ -74,6 +75,7 @@ impl Channel {
     /// Sends a short event with a socket.
     pub(crate) fn send_socket(&self, event: &VmEvent, socket: BorrowedFd<'_>) {
         let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        // As in `send`, the work goes on if the agent is gone.
         let _ = send_with_fd(&self.socket, &encode(event), socket);
     }
 

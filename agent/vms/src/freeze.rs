@@ -3,6 +3,7 @@
 //! A mark is on disk from before the freeze until the guest agent has confirmed the thaw, so that a
 //! recovery thaws the guest of a worker that has died.
 
+use std::fs::File;
 use std::thread;
 use std::time::Duration;
 
@@ -30,7 +31,9 @@ const THAW_INTERVAL: Duration = Duration::from_secs(1);
 /// The QEMU process whose guest may be frozen.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct FreezeMark {
+    /// The name of the VM.
     name: String,
+    /// The host's boot ID, since a PID can recur after a reboot.
     boot: String,
     pid: Option<i32>,
 }
@@ -52,14 +55,14 @@ impl FreezeMark {
 }
 
 /// Runs `work` on a running VM, with its file systems frozen if that is possible.
+/// Otherwise `work` runs all the same, and the result is [`Consistency::Crash`].
 pub(crate) fn while_frozen(
     worker: &Worker,
     id: &VmId,
     name: &str,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<Consistency> {
-    let _lock =
-        worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, LOCK_TIMEOUT)?;
+    let _lock = lock_mark(worker, id, LOCK_TIMEOUT)?;
     if let Some(why) = find_obstacle(worker, id) {
         worker.channel.report(why);
         work()?;
@@ -89,6 +92,11 @@ pub(crate) fn while_frozen(
     Ok(consistency)
 }
 
+/// Takes the lock that keeps a recovery from thawing a guest whose worker is still alive.
+fn lock_mark(worker: &Worker, id: &VmId, wait: Duration) -> Result<File> {
+    worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, wait)
+}
+
 /// Returns the reason not to attempt a freeze, if there is one.
 fn find_obstacle(worker: &Worker, id: &VmId) -> Option<&'static str> {
     match ask_guest(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S) {
@@ -105,8 +113,7 @@ pub(crate) fn recover(worker: &Worker, id: &VmId) -> Result<()> {
     if !worker.state.has(id, FREEZE)? {
         return Ok(());
     }
-    let _lock =
-        worker.state.lock(format_args!("{id}.{FREEZE}"), LockMode::Exclusive, Duration::ZERO)?;
+    let _lock = lock_mark(worker, id, Duration::ZERO)?;
     // The mark applies only while the same QEMU process runs.
     match worker.state.read_json::<FreezeMark>(id, FREEZE)? {
         Some(mark) if mark == FreezeMark::new(worker, &mark.name) => {

@@ -21,15 +21,23 @@ use serde::{Deserialize, Serialize};
 use crate::durable;
 use crate::error::{AtPath as _, optional};
 
-/// The extensions of the files, whose names are UUIDs.
+// A file is named `UUID.extension`. These are the extensions.
 pub(crate) const LOCK: &str = "lock";
+/// The cloud-init disk.
 pub(crate) const SEED: &str = "seed.img";
+/// A domain's definition from before its adoption.
 pub(crate) const ORIGINAL_XML: &str = "xml";
+/// An empty file that a removed VM leaves.
 pub(crate) const TOMBSTONE: &str = "removed";
+/// The journal of an image's upload.
 pub(crate) const UPLOAD: &str = "upload";
+/// The journal of a backup's NBD export.
 pub(crate) const EXPORT: &str = "export";
+/// Exists while the guest's file systems may be frozen.
 pub(crate) const FREEZE: &str = "freeze";
+/// The journal of a change to the snapshots.
 pub(crate) const SNAPSHOT_INTENT: &str = "intent";
+/// The UEFI variables and TPM state that a restore writes after its commit.
 pub(crate) const STAGED_FIRMWARE: &str = "firmware";
 /// The prefix of the extension of the file that is saved with each snapshot.
 pub(crate) const SAVED_PREFIX: &str = "snapshot-";

@@ -1,8 +1,11 @@
-//! The small files that belong to a VM: its cloud-init disk, its UEFI variables and its TPM's
-//! state.
+//! The small files that belong to a VM: its cloud-init disk (the *seed*), and its *firmware state*,
+//! which is its UEFI variables (NVRAM) and its TPM's state.
 //!
-//! QEMU's migration stream has the latter two as well, but the target writes them only once the VM
-//! runs. A crash before that would lose them.
+//! Snapshots and backups save the firmware state. A restore *stages* it: the contents wait in the
+//! state directory, and replace the VM's files only once the restored disks are committed.
+//!
+//! A migration sends all three files. QEMU's migration stream has the firmware state as well, but
+//! the target writes that only once the VM runs. A crash before that would lose it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -56,23 +59,19 @@ pub(crate) struct StateFiles(BTreeMap<Kind, String>);
 
 /// The contents that the source of a migration has sent so far.
 #[derive(Default)]
-pub(crate) struct SentFiles(BTreeMap<Kind, Vec<u8>>);
+pub(crate) struct SentFiles {
+    contents: BTreeMap<Kind, Vec<u8>>,
+}
 
 impl SentFiles {
     /// Returns the files that have changed since the last call.
     pub(crate) fn read_changes(&mut self, worker: &Worker, spec: &VmSpec) -> Result<StateFiles> {
         let mut changes = StateFiles::default();
         for (kind, file) in locations(worker, spec) {
-            let Some(opened) = open_existing(&file)? else { continue };
-            let mut bytes = Vec::new();
-            let path = file.path();
-            let length = opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)?;
-            if length as u64 > FILE_BYTES_MAX {
-                fail!(Refused, "{path} is too large to be copied");
-            }
-            if self.0.get(&kind) != Some(&bytes) {
-                changes.0.insert(kind, BASE64.encode(&bytes));
-                self.0.insert(kind, bytes);
+            let Some(bytes) = read_existing(&file)? else { continue };
+            if self.contents.get(&kind) != Some(&bytes) {
+                changes.insert(kind, &bytes);
+                self.contents.insert(kind, bytes);
             }
         }
         Ok(changes)
@@ -82,7 +81,13 @@ impl SentFiles {
 impl StateFiles {
     /// Reads the UEFI variables and the TPM's state.
     pub(crate) fn read_firmware(worker: &Worker, spec: &VmSpec) -> Result<Self> {
-        SentFiles::default().read_changes(worker, &without_seed(spec))
+        let mut firmware = Self::default();
+        for (kind, file) in locations(worker, &without_seed(spec)) {
+            if let Some(bytes) = read_existing(&file)? {
+                firmware.insert(kind, &bytes);
+            }
+        }
+        Ok(firmware)
     }
 
     /// Makes these the only firmware state of a stopped VM.
@@ -114,8 +119,8 @@ impl StateFiles {
         Ok(Self(files))
     }
 
-    /// Drops the UEFI variables unless `spec` has their firmware, and checks that they can be
-    /// written.
+    /// Drops the UEFI variables if `spec` names no firmware build, since they fit only the build
+    /// that wrote them. Otherwise checks their image header.
     pub(crate) fn fit_to(&mut self, spec: &VmSpec) -> Result<()> {
         if spec.platform.loader.is_none() {
             self.0.remove(&Kind::Nvram);
@@ -130,6 +135,10 @@ impl StateFiles {
     pub(crate) fn stage(self, worker: &Worker, spec: &VmSpec) -> Result<()> {
         let staged = StagedFirmware { disks: spec.disks.clone(), files: self };
         worker.state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
+    }
+
+    fn insert(&mut self, kind: Kind, bytes: &[u8]) {
+        self.0.insert(kind, BASE64.encode(bytes));
     }
 
     fn decode(&self, kind: Kind) -> Option<Vec<u8>> {
@@ -159,6 +168,18 @@ impl StateFiles {
         }
         Ok(())
     }
+}
+
+/// Reads a file, if it exists. A VM that has never run has no firmware state.
+fn read_existing(file: &FileRef) -> Result<Option<Vec<u8>>> {
+    let Some(opened) = open_existing(file)? else { return Ok(None) };
+    let mut bytes = Vec::new();
+    let path = file.path();
+    let length = opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)?;
+    if length as u64 > FILE_BYTES_MAX {
+        fail!(Refused, "{path} is too large to be copied");
+    }
+    Ok(Some(bytes))
 }
 
 fn write_in_place(file: &FileRef, bytes: &[u8]) -> Result<()> {
@@ -200,6 +221,7 @@ fn check_nvram(spec: &VmSpec, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// Returns a spec for which [`locations`] lists only the firmware state.
 fn without_seed(spec: &VmSpec) -> VmSpec {
     VmSpec { cloud_init: None, ..spec.clone() }
 }

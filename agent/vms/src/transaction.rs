@@ -5,6 +5,9 @@
 //! `spec`, and deletes what only its `other` has. That rule is the same before and after the
 //! commit, so one function rolls back, rolls forward, and recovers from a crash.
 //!
+//! A *spec* is peerage's description of a VM. A *claim* is a file on a storage that tells all hosts
+//! which images a VM depends on. The *hook* is the check that libvirt runs at each start.
+//!
 //! # States
 //!
 //! | state     | `spec`  | `other` | what [`settle`] does |
@@ -190,11 +193,11 @@ impl<'w> Transaction<'w> {
 
 /// Ends a VM's transaction, if it has one. The caller holds the VM's lock.
 pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
-    let Some(Record { spec, other: Some(other), qemu_user }) = worker.state.read(id)? else {
+    let Some(Record { spec, other: Some(discarded), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
     info!(vm = %id, "settling the transaction");
-    let settled = apply_record(worker, id, spec, other, qemu_user);
+    let settled = apply_record(worker, id, spec, discarded, qemu_user);
     match &settled {
         Ok(()) => info!(vm = %id, "transaction settled"),
         Err(error) => warn!(vm = %id, %error, "cannot settle the transaction"),
@@ -202,12 +205,12 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     settled
 }
 
-/// Makes the host match `spec`, deletes what only `other` has, and clears `other` in the record.
+/// Makes the host match `spec`, deletes what only `discarded` has, and ends the transaction.
 fn apply_record(
     worker: &Worker,
     id: &VmId,
     spec: Option<VmSpec>,
-    other: VmSpec,
+    discarded: VmSpec,
     qemu_user: QemuUser,
 ) -> Result<()> {
     // The record's writer may have failed to sync it. If a power failure then undid the commit, the
@@ -215,11 +218,11 @@ fn apply_record(
     worker.state.sync()?;
 
     let state = worker.hypervisor.state(id)?;
-    let garbage = garbage_disks(&other, spec.as_ref());
+    let garbage = garbage_disks(&discarded, spec.as_ref());
     if let Some(live) = parse_live_domain(state.as_ref())?
         && (spec.is_none() || uses_any(&live, &garbage))
     {
-        fail!(Refused, "{} is running with disks that are to be deleted: stop it", other.name);
+        fail!(Refused, "{} is running with disks that are to be deleted: stop it", discarded.name);
     }
 
     // The definition changes first, so that it never names a deleted volume.
@@ -229,22 +232,17 @@ fn apply_record(
     } else if state.is_some() {
         worker.hypervisor.undefine(id)?;
     }
-    for disk in garbage {
-        info!(vm = %id, volume = disk.path(), "deleting a volume");
-        worker.channel.report(format_args!("deleting the volume {}", disk.path()));
-        worker.driver(&disk.chain.volume).remove()?;
-    }
-    spec_copies::remove_stale(worker, &other, spec.as_ref())?;
-    dependents::release(&other, spec.as_ref())?;
+    delete_garbage(worker, &discarded, spec.as_ref())?;
 
     let Some(spec) = spec else {
         // The VM is removed, or its creation is rolled back.
-        if let Some(nvram) = &other.platform.nvram {
+        if let Some(nvram) = &discarded.platform.nvram {
             durable::unlink(&nvram.path)?;
         }
         return worker.state.remove(id);
     };
-    for disk in volumes::unzeroed(&spec, &other) {
+    // An interrupted growth may have left the data of deleted volumes in a disk's new space.
+    for disk in volumes::unzeroed(&spec, &discarded) {
         let driver = worker.driver(&disk.chain.volume);
         driver.zero_new_space(worker.driver_context(), disk.chain.size)?;
     }
@@ -252,10 +250,25 @@ fn apply_record(
     worker.state.write(id, &Record::settled(qemu_user, spec))
 }
 
-/// Returns the disks of `other` that the committed spec does not have.
-pub(crate) fn garbage_disks<'s>(other: &'s VmSpec, committed: Option<&VmSpec>) -> Vec<&'s Disk> {
-    let Some(committed) = committed else { return other.disks.iter().collect() };
-    other.disks.iter().filter(|disk| committed.disk_on(&disk.volume_id()).is_none()).collect()
+/// Deletes the volumes, the copies of the spec and the claims that only `discarded` needs.
+fn delete_garbage(worker: &Worker, discarded: &VmSpec, committed: Option<&VmSpec>) -> Result<()> {
+    for disk in garbage_disks(discarded, committed) {
+        info!(vm = %discarded.id, volume = disk.path(), "deleting a volume");
+        worker.channel.report(format_args!("deleting the volume {}", disk.path()));
+        worker.driver(&disk.chain.volume).remove()?;
+    }
+    spec_copies::remove_stale(worker, discarded, committed)?;
+    dependents::release(discarded, committed)?;
+    Ok(())
+}
+
+/// Returns the disks of `discarded` that the committed spec does not have.
+pub(crate) fn garbage_disks<'s>(
+    discarded: &'s VmSpec,
+    committed: Option<&VmSpec>,
+) -> Vec<&'s Disk> {
+    let Some(committed) = committed else { return discarded.disks.iter().collect() };
+    discarded.disks.iter().filter(|disk| committed.disk_on(&disk.volume_id()).is_none()).collect()
 }
 
 fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {

@@ -1,4 +1,7 @@
 //! A managed VM: its spec, together with what libvirt and the storages say of it now.
+//!
+//! The *spec* is peerage's own description of the VM, from which libvirt's *definition* is
+//! generated. Root can edit the definition with virsh, so operations first compare the two.
 
 use peerage_guest::vm::{VmDetails, VmId};
 use peerage_vm::domain::Domain;
@@ -129,6 +132,7 @@ impl Vm {
 
     /// Checks that the spec has every disk of the definition and of the running VM.
     pub(crate) fn check_own_disks(&self) -> Result<()> {
+        // During a transaction, the definition may be that of either spec.
         if self.is_unsettled {
             return Ok(());
         }
@@ -172,6 +176,14 @@ impl Vm {
             );
         }
 
+        warnings.extend(self.storage_warnings(worker));
+        warnings.extend(self.network_warnings(worker));
+        warnings.dedup();
+        warnings
+    }
+
+    fn storage_warnings(&self, worker: &Worker) -> Vec<String> {
+        let mut warnings = Vec::new();
         for storage in self.spec.disks.iter().filter_map(|disk| disk.chain.volume.storage()) {
             if worker.context.storages.iter().all(|active| active.id != storage) {
                 warnings.push(format!(
@@ -180,7 +192,11 @@ impl Vm {
                 ));
             }
         }
+        warnings
+    }
 
+    fn network_warnings(&self, worker: &Worker) -> Vec<String> {
+        let mut warnings = Vec::new();
         for nic in self.spec.nics.iter().filter(|nic| !nic.is_libvirt_network) {
             match worker.system.find_bridge(&nic.network) {
                 Ok(bridge) if nic.mtu.is_none_or(|mtu| mtu == bridge.mtu) => {}
@@ -193,12 +209,12 @@ impl Vm {
                 Err(error) => warnings.push(error.message),
             }
         }
-        warnings.dedup();
         warnings
     }
 
     /// Returns the items in which the definition differs from the spec.
     pub(crate) fn edits(&self) -> Result<Option<String>> {
+        // During a transaction, the definition may be that of either spec.
         if self.is_unsettled {
             return Ok(None);
         }
