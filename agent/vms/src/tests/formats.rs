@@ -30,7 +30,7 @@ const SOURCES: &[&str] = &[
     include_str!("../snapshots/list.rs"),
     include_str!("../state.rs"),
     include_str!("../state_files.rs"),
-    include_str!("../storage/dependents.rs"),
+    include_str!("../storage/claims.rs"),
     include_str!("../../../../proto/guest/src/vm/backup.rs"),
     include_str!("../../../../proto/guest/src/vm/details.rs"),
     include_str!("../../../../proto/guest/src/vm/migration.rs"),
