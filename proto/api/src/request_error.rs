@@ -39,6 +39,8 @@ pub enum ErrorCause {
     UnknownRoute,
     /// The VM exists, but peerage has neither created nor adopted it.
     UnmanagedVm,
+    /// A node cannot provide a storage, a network or an operation. The message names that node.
+    UnavailableOnNode,
     /// A cause that a newer version has introduced.
     #[serde(other)]
     Unknown,

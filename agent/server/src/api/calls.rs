@@ -299,7 +299,7 @@ fn explain_missing_route(error: RequestError, name: &str) -> RequestError {
         format!("{name} runs an older version, which does not support this"),
     )
     .hint(format!("upgrade peerage on {name}"))
-    .into()
+    .caused_by(ErrorCause::UnavailableOnNode)
 }
 
 fn unreadable_error(code: ErrorCode, name: &str, error: &dyn Display) -> RequestError {

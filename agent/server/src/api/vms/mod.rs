@@ -18,20 +18,20 @@ use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
 
 use self::planner::Planner;
-use super::{Agent, ApiResult, Handle, Serve, Target};
+use super::{Agent, ApiResult, Handle, Target};
 
 const AUDIT: Privilege = Privilege::GuestAudit;
 
-impl Serve<GetVmHost> for Agent {
-    async fn serve(&self, caller: &Caller, request: GetVmHost) -> ApiResult<VmHost> {
+impl Handle<GetVmHost> for Agent {
+    async fn handle(&self, caller: &Caller, request: GetVmHost) -> RequestResult<VmHost> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = GetVmHost { node: other.id.to_string() };
-            return self.ask_upgraded(caller, other, &request).await;
+            return self.forward(caller, other, &request).await;
         }
 
         self.authorize_vm_host(caller)?;
         let planner = Planner::new(self, caller, &[]).await?;
-        planner.offer().await.cloned()
+        Ok(planner.offer().await?.clone())
     }
 }
 

@@ -6,18 +6,18 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use futures_util::future::{TryFutureExt as _, join_all};
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost};
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_model::access::Caller;
 use tokio::time::timeout;
 
 use super::create::named_storages;
 use super::planner::storage_path;
 use crate::api::members::list_members;
-use crate::api::{Agent, ApiResult, Serve as _};
+use crate::api::{Agent, ApiResult, Handle as _};
 
 /// Maximum number of nodes that are asked for their free memory at once.
 const BATCH_NODES_MAX: usize = 32;
@@ -45,11 +45,11 @@ pub(super) struct NodeChoice {
 #[derive(Default)]
 struct Rejections {
     /// Nodes that run VMs, but on which the dry run failed. Their reasons matter most.
-    by_dry_run: Vec<(String, ApiError)>,
+    by_dry_run: Vec<(String, RequestError)>,
     /// Nodes on which `GetVmHost` failed.
-    unavailable: Vec<(String, ApiError)>,
+    unavailable: Vec<(String, RequestError)>,
     /// Nodes that lack a storage, are in maintenance, or are not alive.
-    not_asked: Vec<(String, ApiError)>,
+    not_asked: Vec<(String, RequestError)>,
 }
 
 impl Agent {
@@ -58,7 +58,7 @@ impl Agent {
         &self,
         caller: &Caller,
         request: &CreateVm,
-    ) -> ApiResult<NodeChoice> {
+    ) -> RequestResult<NodeChoice> {
         let mut rejections = Rejections::default();
         let candidates = self.candidate_nodes(caller, request, &mut rejections).await?;
         self.check_vm_name(caller, &request.name).await?;
@@ -79,7 +79,8 @@ impl Agent {
         };
         timeout(SEARCH_TIMEOUT, search).await.unwrap_or_else(|_| {
             Err(ApiError::new(ErrorCode::Failed, "no node for this VM was found in time")
-                .hint("name its node, as in NODE/NAME"))
+                .hint("name its node, as in NODE/NAME")
+                .into())
         })
     }
 
@@ -125,7 +126,9 @@ impl Agent {
                 candidates.push(member);
                 continue;
             };
-            rejections.not_asked.push((member.name, ApiError::new(ErrorCode::Refused, reason)));
+            let error =
+                ApiError::new(ErrorCode::Refused, reason).caused_by(ErrorCause::UnavailableOnNode);
+            rejections.not_asked.push((member.name, error));
         }
         candidates.sort_by_key(|member| Reverse(free_memory_bytes(member)));
 
@@ -147,7 +150,7 @@ impl Agent {
         let mut offers = Vec::new();
         for member in batch {
             let request = GetVmHost { node: member.id.clone() };
-            offers.push(with_timeout(member, self.serve(caller, request)));
+            offers.push(with_timeout(member, self.handle(caller, request)));
         }
         let mut hosts = Vec::new();
         for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
@@ -166,7 +169,7 @@ impl Agent {
         let mut dry_runs = Vec::new();
         for (member, _) in &hosts {
             let dry_run = self.create_vm_on(caller, &member.id, probe.clone());
-            dry_runs.push(with_timeout(member, dry_run.err_into::<ApiError>()));
+            dry_runs.push(with_timeout(member, dry_run));
         }
         // `buffered` yields the results in the order of `hosts`.
         let mut results = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
@@ -196,43 +199,44 @@ fn free_memory_bytes(member: &Member) -> Option<u64> {
 
 async fn with_timeout<T>(
     member: &Member,
-    request: impl Future<Output = ApiResult<T>>,
-) -> ApiResult<T> {
+    request: impl Future<Output = RequestResult<T>>,
+) -> RequestResult<T> {
     timeout(NODE_TIMEOUT, request).await.unwrap_or_else(|_| {
-        Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name)))
+        Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name))
+            .into())
     })
 }
 
 impl Rejections {
     /// Returns the error that all nodes have in common, or else an error that lists the first few
     /// reasons, with the code and the hint of the first.
-    fn into_error(self) -> ApiError {
-        let asked_count = self.by_dry_run.len() + self.unavailable.len();
+    fn into_error(self) -> RequestError {
         let rejections = [self.by_dry_run, self.unavailable, self.not_asked].concat();
         let first_error = rejections.first().map(|(_, error)| error);
         if let Some(first) = first_error
-            && rejections.iter().all(|(_, error)| error == first)
+            && rejections.iter().all(|(_, other)| other.error == first.error)
         {
             return first.clone();
         }
 
         let mut reasons = Vec::new();
-        for (position, (node, error)) in rejections.iter().enumerate().take(REASONS_MAX) {
-            // This node has worded these reasons, and has named the other node in them.
-            let is_own_reason = position >= asked_count || error.code == ErrorCode::NodeUnreachable;
-            if is_own_reason {
-                reasons.push(error.message.clone());
-            } else {
-                reasons.push(format!("{node}: {error}"));
-            }
+        for (node, error) in rejections.iter().take(REASONS_MAX) {
+            reasons.push(describe_rejection(node, error));
         }
         let reasons = reasons.join("; ");
         let message = format!("no node can run this VM: {reasons}");
-        match first_error {
-            Some(first) => {
-                ApiError { hint: first.hint.clone(), ..ApiError::new(first.code, message) }
-            }
-            None => ApiError::new(ErrorCode::Refused, message),
+        let mut summary = ApiError::new(ErrorCode::Refused, message);
+        if let Some(first) = first_error {
+            summary.code = first.code;
+            summary.hint.clone_from(&first.hint);
         }
+        summary.into()
     }
+}
+
+/// Returns an error's message after the name of its node, unless that kind of error names the node.
+fn describe_rejection(node: &str, error: &RequestError) -> String {
+    let names_node = error.cause == Some(ErrorCause::UnavailableOnNode)
+        || error.code == ErrorCode::NodeUnreachable;
+    if names_node { error.message.clone() } else { format!("{node}: {error}") }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use peerage_api::vms::{DiskOptions, ImageRef, NicOptions, VmDetails, VmHost, VmTask};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
 use peerage_services::vms::{VmSettings, vm_error};
@@ -92,35 +92,41 @@ impl<'a> Planner<'a> {
         self.offer.get_or_try_init(|| describe).await
     }
 
-    fn check_storage(&self, id: &str, purpose: StorageUse) -> ApiResult<()> {
+    fn check_storage(&self, id: &str, purpose: StorageUse) -> RequestResult<()> {
         self.visibility.authorize_use(&storage_path(id))?;
-        self.settings.storage(id)?.check_use(purpose).map_err(vm_error)
+        // An undefined storage is an error of the request, and an inactive one of this node.
+        self.settings.defined_storage(id)?;
+        let storage = self.settings.storage(id).map_err(unavailable_here)?;
+        storage.check_use(purpose).map_err(vm_error)?;
+        Ok(())
     }
 
     /// Returns the bridge of a network, or `None` if no document describes it on this node.
-    fn find_bridge(&self, name: &str) -> ApiResult<Option<&str>> {
+    fn find_bridge(&self, name: &str) -> RequestResult<Option<&str>> {
         let Some(network) = self.settings.network(name) else {
             self.visibility.authorize_use(&network_path(name))?;
             return Ok(None);
         };
         self.visibility.authorize_use(&network_path(&network.id))?;
-        self.settings.check_network(network)?;
+        self.settings.check_network(network).map_err(unavailable_here)?;
         Ok(Some(network.bridge.as_str()))
     }
 
-    pub(super) fn check_image(&self, image: &ImageRef) -> ApiResult<()> {
+    pub(super) fn check_image(&self, image: &ImageRef) -> RequestResult<()> {
         self.check_storage(image.storage(), StorageUse::of(&image.name()))
     }
 
     /// Checks that a storage can hold disks, and that the caller may use it. Unless a privilege is
     /// missing, the error lists the alternatives.
-    pub(super) async fn check_disk_storage(&self, id: &str) -> ApiResult<()> {
+    pub(super) async fn check_disk_storage(&self, id: &str) -> RequestResult<()> {
         let Err(error) = self.check_storage(id, StorageUse::Disks) else { return Ok(()) };
         if error.code == ErrorCode::Forbidden {
             return Err(error);
         }
         match join_names(&self.offer().await?.storages) {
-            Some(names) => Err(error.hint(format!("these storages can hold disks there: {names}"))),
+            Some(names) => {
+                Err(with_hint(error, format!("these storages can hold disks there: {names}")))
+            }
             None => Err(error),
         }
     }
@@ -130,7 +136,7 @@ impl<'a> Planner<'a> {
         &mut self,
         disks: &mut [DiskOptions],
         preferred: Option<&str>,
-    ) -> ApiResult<()> {
+    ) -> RequestResult<()> {
         for disk in disks.iter() {
             if let Some(id) = &disk.storage {
                 self.check_disk_storage(id).await?;
@@ -150,7 +156,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns `preferred` if it is usable for disks, or else the storage with the most free space.
-    async fn default_storage(&mut self, preferred: Option<&str>) -> ApiResult<String> {
+    async fn default_storage(&mut self, preferred: Option<&str>) -> RequestResult<String> {
         if let Some(id) = preferred
             && self.check_storage(id, StorageUse::Disks).is_ok()
         {
@@ -160,17 +166,18 @@ impl<'a> Planner<'a> {
         let Some(id) = self.offer().await?.storages.first().cloned() else {
             let node = &self.context.node;
             let message = format!("{node} has no active storage for disks that you may use");
-            return Err(ApiError::new(ErrorCode::Refused, message).hint(
+            let error = ApiError::new(ErrorCode::Refused, message).hint(
                 "a storage needs the content type images, and you need settings.use on it: see \
                  `peerage guide vms`",
-            ));
+            );
+            return Err(unavailable_here(error));
         };
         self.notes.push(format!("the storage {id} was chosen, because it has the most free space"));
         Ok(id)
     }
 
     /// Checks a network, and returns the name of its bridge.
-    pub(super) async fn resolve_network(&self, name: &str) -> ApiResult<String> {
+    pub(super) async fn resolve_network(&self, name: &str) -> RequestResult<String> {
         let error = match self.find_bridge(name) {
             Ok(Some(bridge)) => return Ok(bridge.to_owned()),
             Err(error) if error.code == ErrorCode::Forbidden => return Err(error),
@@ -187,7 +194,7 @@ impl<'a> Planner<'a> {
                     "{node} has no network {name:?}: it must be a vnet or bridge that is enabled \
                      there, or be among the `bridges` in [vms] of the helper's allowlist"
                 );
-                ApiError::new(ErrorCode::NotFound, message)
+                unavailable_here(ApiError::new(ErrorCode::NotFound, message))
             }
         };
 
@@ -195,7 +202,7 @@ impl<'a> Planner<'a> {
             Some(names) => format!("these networks are active there: {names}"),
             None => "`peerage network list` shows the state of each network".to_owned(),
         };
-        Err(error.hint(hint))
+        Err(with_hint(error, hint))
     }
 
     /// Checks the networks and VLANs of a plan that are not among those of the VM.
@@ -255,6 +262,16 @@ impl<'a> Planner<'a> {
         };
         VmTask { node, task, plan, notes }
     }
+}
+
+/// Marks an error whose message names this node, so that placement does not add the name again.
+fn unavailable_here(error: ApiError) -> RequestError {
+    error.caused_by(ErrorCause::UnavailableOnNode)
+}
+
+fn with_hint(mut rejection: RequestError, hint: String) -> RequestError {
+    rejection.error = rejection.error.hint(hint);
+    rejection
 }
 
 /// Joins the first few names for a hint. Returns `None` if there are no names.

@@ -83,6 +83,9 @@ fn node_with_the_most_free_memory_that_can_run_the_vm_is_chosen() {
     place(json!({"image": "nas1/b.raw"}))
         .unwrap_err()
         .assert_contains(&["pve-2: there is no nas1/b.raw", "pve-3 is in maintenance"]);
+    place(json!({"nets": [{"network": "br2"}]}))
+        .unwrap_err()
+        .assert_contains(&["this VM: pve-2 has no network", "; pve-1 has no network"]);
 }
 
 #[test]
