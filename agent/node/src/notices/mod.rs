@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use peerage_host::clock::Clock;
-use peerage_types::notice::{ActiveNotices, NoticeReport, NoticeText, NoticeTopic};
+use peerage_types::notice::{ActiveNotices, NoticeKind, NoticeReport, NoticeText, NoticeTopic};
 use peerage_types::time::HumanDuration;
 use serde_json::json;
 use tokio::sync::watch;
@@ -121,15 +121,21 @@ impl Notices {
 
     /// Removes notices whose subject no longer exists. The event says that the notice ended, not
     /// that the problem was fixed.
-    pub fn forget<T: Copy + Into<NoticeTopic>>(&self, topics: &[T]) {
-        let forgotten: Vec<NoticeTopic> = topics.iter().copied().map(T::into).collect();
+    pub fn forget(&self, kinds: &[NoticeKind]) {
+        let topics: Vec<NoticeTopic> = kinds.iter().flat_map(|kind| kind.topics()).collect();
+        self.forget_topics(&topics);
+    }
+
+    /// Like [`Notices::forget`], for single topics.
+    #[doc(hidden)]
+    pub fn forget_topics(&self, topics: &[NoticeTopic]) {
         self.parts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .retain(|(topic, _), _| !forgotten.contains(topic));
+            .retain(|(topic, _), _| !topics.contains(topic));
         let mut stood = Vec::new();
         self.active.send_if_modified(|board| {
-            stood = board.forget(&forgotten);
+            stood = board.forget_topics(topics);
             !stood.is_empty()
         });
         for topic in stood {

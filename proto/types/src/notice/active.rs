@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{NoticeTopic, SharedNotice};
+use super::{NoticeKind, NoticeTopic, SharedNotice};
 use crate::log_throttle::RepeatSchedule;
 use crate::redact::redact;
 use crate::time::Now;
@@ -150,14 +150,25 @@ impl ActiveNotices {
         })
     }
 
-    /// Removes the notices of these topics without reporting their end, for when they no longer
-    /// apply. Returns the topics that were active.
-    pub fn forget<T: Copy + Into<NoticeTopic>>(&mut self, topics: &[T]) -> Vec<T> {
+    /// Removes all notices of these kinds without reporting their end, for when they no longer
+    /// apply. Returns the kinds that were active.
+    pub fn forget(&mut self, kinds: &[NoticeKind]) -> Vec<NoticeKind> {
         let mut forgotten = Vec::new();
-        for &requested in topics {
-            let topic: NoticeTopic = requested.into();
-            if self.0.remove(&topic).is_some() {
-                forgotten.push(requested);
+        for &kind in kinds {
+            if !self.forget_topics(&kind.topics()).is_empty() {
+                forgotten.push(kind);
+            }
+        }
+        forgotten
+    }
+
+    /// Like [`forget`](Self::forget), for single topics.
+    #[doc(hidden)]
+    pub fn forget_topics(&mut self, topics: &[NoticeTopic]) -> Vec<NoticeTopic> {
+        let mut forgotten = Vec::new();
+        for topic in topics {
+            if self.0.remove(topic).is_some() {
+                forgotten.push(*topic);
             }
         }
         forgotten
@@ -226,6 +237,17 @@ mod tests {
     }
 
     #[test]
+    fn forgetting_a_kind_removes_all_its_topics() {
+        let mut notices = ActiveNotices::default();
+        for topic in [DISK, NoticeTopic::Migration, NoticeTopic::VmRecovery] {
+            notices.set(topic, Some(disk_full_text("x")), at_secs(0));
+        }
+        assert!(notices.forget(&[]).is_empty());
+        assert_eq!(notices.forget(&[NoticeKind::Engines]), [NoticeKind::Engines]);
+        assert_eq!(notices.to_shared(), [SharedNotice::new(DISK, "x")]);
+    }
+
+    #[test]
     fn grade_change_is_reported_again() {
         let mut notices = ActiveNotices::default();
         notices.set(DISK, Some(disk_full_text("nearly full")), at_secs(0));
@@ -265,7 +287,7 @@ mod tests {
         }
         let topics: Vec<_> = notices.by_topic().map(|(topic, _)| topic).collect();
         assert_eq!(topics, [NoticeTopic::Peers, NoticeTopic::Clock, NoticeTopic::Name]);
-        let forgotten = notices.forget(&[NoticeTopic::Peers, NoticeTopic::Disk]);
+        let forgotten = notices.forget_topics(&[NoticeTopic::Peers, NoticeTopic::Disk]);
         assert_eq!(forgotten, [NoticeTopic::Peers]);
         assert_eq!(notices.set(NoticeTopic::Peers, None, at_secs(1)), None);
     }

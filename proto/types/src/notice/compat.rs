@@ -139,6 +139,12 @@ impl NoticeKind {
             Self::Backups => NoticeTopic::Backups,
         }
     }
+
+    /// Returns the topics that are reported under this kind.
+    #[doc(hidden)]
+    pub fn topics(self) -> Vec<NoticeTopic> {
+        NoticeTopic::ALL.iter().copied().filter(|topic| topic.kind() == self.as_str()).collect()
+    }
 }
 
 impl From<NoticeKind> for NoticeTopic {
