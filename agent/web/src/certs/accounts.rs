@@ -266,6 +266,8 @@ fn render_account_form(
     let is_open = !submitted.eab_kid.is_empty()
         || !submitted.ca.is_empty()
         || ["eab_kid", "ca"].iter().any(|field| FieldError::is_about(error, field));
+    // At `ca`, this code means an untrusted server. Any other is about the text in the field.
+    let is_failure = rejection.is_some_and(|rejection| rejection.code == ErrorCode::Failed);
     let directories = html! {
         select #directory name="directory" {
             @for name in open_directories() { option value=(name) selected[submitted.directory == name] { (directory_title(name)) } }
@@ -290,7 +292,11 @@ fn render_account_form(
                     (render_field("ca", labels.roots, "", &html! {
                         @let is_invalid = FieldError::is_about(error, "ca");
                         textarea #ca name="ca" rows="4" spellcheck="false" autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] { (submitted.ca) }
-                        @if is_invalid { p.err role="alert" { i.g.fail aria-hidden="true" {} (labels.untrusted_ca) } }
+                        @if is_invalid && is_failure {
+                            p.err role="alert" { i.g.fail aria-hidden="true" {} (labels.untrusted_ca) }
+                        } @else {
+                            (FieldError::render_at(view, error, "ca", "ca"))
+                        }
                     }))
                 }
             }
