@@ -65,3 +65,9 @@ pub fn is_unknown_route(hint: &str) -> bool {
 pub fn is_unmanaged_vm(message: &str) -> bool {
     message.contains(r"peerage does not manage the VM")
 }
+
+/// Returns whether an error says that the user may not read a file. Callers of the released
+/// `doctor::run` pass such an error without a code of its own.
+pub fn is_permission_denied(message: &str) -> bool {
+    message.contains(r"Permission denied")
+}

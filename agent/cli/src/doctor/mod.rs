@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use peerage_api::doctor::{CheckNode, Finding};
 use peerage_api::members::{Feature, ListMembers, Member, MemberState};
 use peerage_api::node::GetStatus;
-use peerage_api::{ApiError, Detailed, ErrorCode, Exit};
+use peerage_api::{ApiError, Detailed, ErrorCode, Exit, released};
 
 use super::config::Setting;
 use super::findings::{Row, fail_on_failures, print_rows};
@@ -83,10 +83,9 @@ async fn diagnose(
         ));
     }
     if let Some(host) = &host {
-        local.extend(host.settings.as_ref().err().map(|error| match error.code {
-            ErrorCode::Forbidden => not_checked("the configuration", error),
-            _ => failure("config", error, "correct the file; `peerage config show` checks it"),
-        }));
+        if let Err(error) = &host.settings {
+            local.push(config_finding(error));
+        }
         local.extend((host.check)(
             !status.as_ref().is_err_and(|error| error.code == ErrorCode::Unreachable),
         ));
@@ -118,6 +117,15 @@ async fn diagnose(
         ));
     }
     fail_on_failures(&rows)
+}
+
+/// Reports a configuration that could not be loaded. A file that this user may not read can still
+/// be correct, so it is only skipped.
+fn config_finding(error: &ApiError) -> Finding {
+    if error.code == ErrorCode::Forbidden || released::is_permission_denied(&error.message) {
+        return not_checked("the configuration", error);
+    }
+    failure("config", error, "correct the file; `peerage config show` checks it")
 }
 
 fn failure(check: &str, error: &ApiError, default_remedy: &str) -> Finding {
@@ -157,4 +165,17 @@ fn not_checked(what: &str, error: &ApiError) -> Finding {
         format!("{what} could not be checked: {}", error.message),
         error.hint.as_deref().unwrap_or("run this again as root, when all nodes answer"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_configuration_is_skipped_by_its_code_or_its_released_text() {
+        let check = |code, message: &str| config_finding(&ApiError::new(code, message)).check;
+        assert_eq!(check(ErrorCode::Forbidden, "unreadable"), "skipped");
+        assert_eq!(check(ErrorCode::BadRequest, "Permission denied (os error 13)"), "skipped");
+        assert_eq!(check(ErrorCode::BadRequest, "invalid"), "config");
+    }
 }
