@@ -1,21 +1,22 @@
-//! Handlers that make, list, verify, delete and restore backups.
+//! Handlers that make, list, verify and delete the backups of VMs.
+//!
+//! Each forwards its request to the node that it names, where a worker process reads the storage.
 
 use std::cmp::Reverse;
 
 use futures_util::future::join_all;
 use peerage_api::snapshots::AcceptedJob;
 use peerage_api::vm_backups::{
-    BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, RestoreVm, VerifyVmBackup, VmBackup,
-    VmBackupList,
+    BackUpVm, BackupRef, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup, VmBackupList,
 };
-use peerage_api::vms::{VmTask, vm_resource};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
-use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse, VmRequest};
+use peerage_api::vms::vm_resource;
+use peerage_api::{ApiError, ErrorCode};
+use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse};
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 
 use super::AUDIT;
-use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, storage_path};
-use crate::api::{Agent, ApiResult, Handle, Serve, Target, VisibilityFilter};
+use super::planner::storage_path;
+use crate::api::{Agent, ApiResult, Serve, Target, VisibilityFilter};
 
 /// What a task does to a stored backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,64 +148,6 @@ impl Serve<RemoveVmBackup> for Agent {
     }
 }
 
-impl Handle<RestoreVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
-        if let Target::There(other) = self.resolve_target(&request.node)? {
-            let request = RestoreVm { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
-        }
-
-        let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;
-        let visibility = self.visibility_filter(caller);
-        let is_in_place = options.in_place;
-        if is_in_place {
-            let vm = vm_resource(&node, &uuid);
-            visibility.authorize(AUDIT.on(vm))?;
-            visibility.authorize(Privilege::GuestModify.on(vm))?;
-            if options.start {
-                visibility.authorize(Privilege::GuestPower.on(vm))?;
-            }
-        } else {
-            visibility.authorize_new_vm(&node, options.start)?;
-        }
-
-        let id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
-        let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
-        let planner = Planner::new(self, caller, &sections).await?.with_source_storage(&id.storage);
-        if let Some(storage) = &options.storage {
-            planner.check_disk_storage(storage).await?;
-        }
-        if let Some(network) = &mut options.network
-            && network.as_str() != "none"
-        {
-            *network = planner.resolve_network(network).await?;
-        }
-        let request = VmRequest::Backup(BackupRequest::Restore(id, options));
-        let plan = planner.plan(&request).await?;
-
-        let mut original = None;
-        if is_in_place {
-            original = Some(self.read_local_vm(caller, &plan.id).await?);
-        } else if let Ok(name) = plan.name.parse() {
-            self.check_vm_name(caller, &name).await?;
-        }
-
-        // Storages and networks that the options leave open come from the backup, so only the plan
-        // names them. Those that the original VM already uses need no check.
-        for disk in &plan.disks {
-            let is_already_used = match &original {
-                Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
-                None => false,
-            };
-            if !is_already_used {
-                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
-            }
-        }
-        planner.check_new_networks(&plan, original.as_ref()).await?;
-        Ok(planner.submit(request, plan, dry_run).await)
-    }
-}
-
 impl Agent {
     /// Returns the storage that is named, or else those for backups on this node that the caller
     /// may use.
@@ -228,7 +171,7 @@ impl Agent {
     }
 
     /// Returns a backup on this node, if the caller may see it.
-    async fn find_backup(&self, caller: &Caller, id: BackupRef) -> ApiResult<VmBackup> {
+    pub(super) async fn find_backup(&self, caller: &Caller, id: BackupRef) -> ApiResult<VmBackup> {
         let visibility = self.visibility_filter(caller);
         visibility.authorize_use(&storage_path(&id.storage))?;
 

@@ -1,13 +1,11 @@
-//! Handlers that create and clone a VM.
+//! The handler that creates a VM. The node that gets the request chooses the VM's node, unless the
+//! request names one. The VM's node then fills in the default disk, storage and network.
 
-use peerage_api::members::MemberState;
-use peerage_api::target::Target as Selector;
-use peerage_api::vms::{CloneVm, CreateVm, DiskOptions, ImageRef, VmName, VmOptions, VmTask};
-use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_api::RequestResult;
+use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
-use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
@@ -32,55 +30,6 @@ impl Handle<CreateVm> for Agent {
             task.notes.insert(0, note);
         }
         Ok(task)
-    }
-}
-
-impl Handle<CloneVm> for Agent {
-    async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
-        let visibility = self.visibility_filter(caller);
-        visibility.authorize_new_vm(&request.node, request.options.start)?;
-        if let Target::There(other) = self.resolve_target(&request.node)? {
-            let request = CloneVm { node: other.id.to_string(), ..request };
-            return self.forward(caller, other, &request).await;
-        }
-
-        let CloneVm { node, uuid, name, options, dry_run } = request;
-        let source = self.read_local_vm(caller, &uuid).await?;
-        let mut paths: Vec<String> =
-            source.nets.iter().map(|nic| network_path(&nic.network)).collect();
-        if let Some(id) = &options.storage {
-            paths.push(storage_path(id));
-        }
-        let planner = Planner::for_vm(self, caller, &source, paths).await?;
-
-        for disk in &source.disks {
-            if disk.detached {
-                continue;
-            }
-            let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
-            if let Some(id) = target_storage {
-                planner.check_disk_storage(id).await?;
-            }
-        }
-        for nic in &source.nets {
-            planner.resolve_network(&nic.network).await?;
-        }
-
-        let request = VmRequest::Clone(uuid, name.clone(), Box::new(options));
-        let (plan, ()) =
-            tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
-
-        // The worker decides what else a clone inherits, so its plan is authorized too.
-        visibility.authorize_new_vm(&node, plan.onboot)?;
-        for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
-            visibility.authorize_use(&storage_path(id))?;
-        }
-        if let Some(iso) = &plan.iso
-            && let Ok(image) = iso.parse::<ImageRef>()
-        {
-            planner.check_image(&image)?;
-        }
-        Ok(planner.submit(request, plan, dry_run).await)
     }
 }
 
@@ -135,47 +84,6 @@ impl Agent {
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
         Ok(planner.submit(request, plan, dry_run).await)
-    }
-
-    /// Refuses the name of a libvirt VM on any node that answers. This is no lock: two nodes can
-    /// still create the same name at once, and their VMs then differ by node or UUID.
-    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> RequestResult<()> {
-        let mut nodes = self.matching_nodes(&Selector::default());
-        nodes.retain(|node| node.state == MemberState::Alive);
-        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
-        let Some((holder, _)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
-        // That VM may just have been removed, so refresh its node's inventory and look again.
-        self.guests.refresh(holder);
-        let Some((holder, key)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
-
-        let vm = Resource::Guest {
-            node: &holder.to_string(),
-            engine: Engine::Libvirt.as_str(),
-            key: &key,
-        };
-        let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(vm)).is_ok();
-        let message = match nodes.iter().find(|node| node.id == holder) {
-            Some(node) if is_visible => format!("{} already has a VM named {name}", node.name),
-            _ => format!("the name {name} belongs to another VM"),
-        };
-        Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name").at("name"))
-    }
-
-    /// Returns the node and the ID of a libvirt VM with this name. Ignores stale inventories.
-    async fn find_vm_named(&self, nodes: &[NodeId], name: &VmName) -> Option<(NodeId, String)> {
-        let guests_by_node = self.guests.fetch_guests(nodes).await;
-        for (node, node_guests) in &guests_by_node {
-            if node_guests.age.is_some() {
-                continue;
-            }
-            for guest in &node_guests.inventory.guests {
-                if guest.engine == Engine::Libvirt && guest.name.eq_ignore_ascii_case(name.as_str())
-                {
-                    return Some((*node, guest.id.clone()));
-                }
-            }
-        }
-        None
     }
 }
 

@@ -3,13 +3,19 @@
 //! Any node passes a request on to the VM's node. That node authorizes it, fills in the defaults,
 //! has a worker check it in a dry run, and only then starts its job.
 
+mod backup_coverage;
+mod backup_job_changes;
 mod backup_jobs;
 mod backups;
 mod change;
+mod clone;
 mod create;
 mod mac_addresses;
+mod names;
 mod placement;
 mod planner;
+mod rejections;
+mod restore;
 
 use peerage_api::RequestResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};

@@ -10,12 +10,13 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost};
-use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
+use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestResult};
 use peerage_model::access::Caller;
 use tokio::time::timeout;
 
 use super::create::named_storages;
 use super::planner::storage_path;
+use super::rejections::Rejections;
 use crate::api::members::list_members;
 use crate::api::{Agent, ApiResult, Handle as _};
 
@@ -31,25 +32,11 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the whole search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Maximum number of nodes whose reasons an error lists.
-const REASONS_MAX: usize = 3;
-
 /// The node that was chosen for a new VM.
 pub(super) struct NodeChoice {
     pub(super) node_id: String,
     /// Explains the choice to the user.
     pub(super) note: String,
-}
-
-/// The names of the nodes that were passed over, each with the reason.
-#[derive(Default)]
-struct Rejections {
-    /// Nodes that run VMs, but on which the dry run failed. Their reasons matter most.
-    by_dry_run: Vec<(String, RequestError)>,
-    /// Nodes on which `GetVmHost` failed.
-    unavailable: Vec<(String, RequestError)>,
-    /// Nodes that lack a storage, are in maintenance, or are not alive.
-    not_asked: Vec<(String, RequestError)>,
 }
 
 impl Agent {
@@ -205,38 +192,4 @@ async fn with_timeout<T>(
         Err(ApiError::new(ErrorCode::NodeUnreachable, format!("{} does not answer", member.name))
             .into())
     })
-}
-
-impl Rejections {
-    /// Returns the error that all nodes have in common, or else an error that lists the first few
-    /// reasons, with the code and the hint of the first.
-    fn into_error(self) -> RequestError {
-        let rejections = [self.by_dry_run, self.unavailable, self.not_asked].concat();
-        let first_error = rejections.first().map(|(_, error)| error);
-        if let Some(first) = first_error
-            && rejections.iter().all(|(_, other)| other.error == first.error)
-        {
-            return first.clone();
-        }
-
-        let mut reasons = Vec::new();
-        for (node, error) in rejections.iter().take(REASONS_MAX) {
-            reasons.push(describe_rejection(node, error));
-        }
-        let reasons = reasons.join("; ");
-        let message = format!("no node can run this VM: {reasons}");
-        let mut summary = ApiError::new(ErrorCode::Refused, message);
-        if let Some(first) = first_error {
-            summary.code = first.code;
-            summary.hint.clone_from(&first.hint);
-        }
-        summary.into()
-    }
-}
-
-/// Returns an error's message after the name of its node, unless that kind of error names the node.
-fn describe_rejection(node: &str, error: &RequestError) -> String {
-    let names_node = error.cause == Some(ErrorCause::UnavailableOnNode)
-        || error.code == ErrorCode::NodeUnreachable;
-    if names_node { error.message.clone() } else { format!("{node}: {error}") }
 }

@@ -1,0 +1,98 @@
+//! The handler for backup coverage: which jobs select each VM, and whether its backups are current.
+//!
+//! Any node can answer, because the jobs and each VM's latest results (its `BackupRecord`) are
+//! replicated. No storage is read.
+
+use peerage_api::guests::Guest;
+use peerage_api::target::Target;
+use peerage_api::vm_backups::{
+    BackupCoverage, GetBackupCoverage, JobFilter, LastVmBackup, VmCoverage, assess,
+};
+use peerage_crdt::Replica;
+use peerage_host::clock::rfc3339;
+use peerage_model::access::Caller;
+use peerage_model::guests::Engine;
+use peerage_model::vm_backups::{BackupJob, BackupRecord};
+
+use crate::api::failure::{require_membership, write_error_to_api};
+use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
+
+/// A backup job with its parsed filter, so that the filter is parsed once for all VMs.
+struct ParsedJob<'a> {
+    id: &'a String,
+    job: &'a BackupJob,
+    filter: JobFilter,
+}
+
+impl Serve<GetBackupCoverage> for Agent {
+    async fn serve(&self, caller: &Caller, _: GetBackupCoverage) -> ApiResult<BackupCoverage> {
+        let membership = require_membership(&self.node)?;
+        let visibility = self.visibility_filter(caller);
+        let now_ms = self.now_ms();
+        let tree = self.fetch_guest_tree(caller, &Target::default()).await;
+        let missing =
+            tree.iter().filter(|host| !host.known).map(|host| host.name.clone()).collect();
+        let guests: Vec<Guest> = tree
+            .into_iter()
+            .flat_map(|host| host.guests)
+            .filter(|guest| guest.engine == Engine::Libvirt)
+            .collect();
+
+        let read = move |replica: &Replica| {
+            let jobs = BackupJob::all(replica);
+            let records: Vec<(BackupRecord, Guest)> = guests
+                .into_iter()
+                .map(|guest| (BackupRecord::of(replica, &guest.key), guest))
+                .collect();
+            (jobs, records)
+        };
+        let (jobs, records) = membership.replica.read(read).await.map_err(write_error_to_api)?;
+
+        let mut parsed_jobs = Vec::new();
+        for (id, job) in &jobs {
+            if let Ok(filter) = JobFilter::of(job) {
+                parsed_jobs.push(ParsedJob { id, job, filter });
+            }
+        }
+        let mut vms = Vec::new();
+        for (record, guest) in records {
+            if let Some(vm) = visibility.vm_coverage(guest, record, &parsed_jobs, now_ms) {
+                vms.push(vm);
+            }
+        }
+        vms.sort_by_key(|vm| vm.state);
+        Ok(BackupCoverage { vms, missing })
+    }
+}
+
+impl VisibilityFilter {
+    /// Returns the state of a VM's backups, or `None` if the guest's key is not a UUID.
+    fn vm_coverage(
+        &self,
+        guest: Guest,
+        record: BackupRecord,
+        jobs: &[ParsedJob<'_>],
+        now_ms: u64,
+    ) -> Option<VmCoverage> {
+        let matching_jobs: Vec<(&String, &BackupJob)> = jobs
+            .iter()
+            .filter(|parsed| parsed.filter.matches(&guest))
+            .map(|parsed| (parsed.id, parsed.job))
+            .collect();
+        let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
+        let newest = record.last.into_iter().max_by_key(|(_, backup)| backup.time_ms);
+        Some(VmCoverage {
+            uuid: guest.key.parse().ok()?,
+            node: guest.node,
+            node_id: guest.node_id,
+            name: guest.name,
+            jobs: matching_jobs.into_iter().map(|(id, _)| id.clone()).collect(),
+            state,
+            problem,
+            last: newest.map(|(storage, backup)| LastVmBackup {
+                time: rfc3339(backup.time_ms),
+                storage: self.redact_storage_id(storage),
+            }),
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Validates a change of a backup job, and computes the job that results. The handlers in
+//! `backup_jobs` call this inside their transaction, and write the result.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use peerage_api::vm_backups::{JobFilter, JobOptions};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_cluster::roster::Roster;
+use peerage_crdt::Replica;
+use peerage_guest::vm::{StorageUse, VmStorage};
+use peerage_model::backup_schedule::BackupStorage;
+use peerage_model::vm_backups::{BackupJob, JOBS_MAX};
+
+use super::planner::storage_path;
+use crate::api::ApiResult;
+
+const DEFAULT_SCHEDULE: &str = "02:00";
+const COMMENT_BYTES_MAX: usize = 1024;
+
+pub(super) enum JobChange {
+    Add(JobOptions),
+    Set(JobOptions),
+    Run,
+    Remove,
+}
+
+/// Returns the job that a change starts from: the stored job, or the defaults for a new job.
+pub(super) fn job_before_change(
+    mut jobs: BTreeMap<String, BackupJob>,
+    id: &str,
+    change: &JobChange,
+) -> RequestResult<BackupJob> {
+    // The ID is not validated yet, so messages show only its start.
+    let shown = format!("{id:.80}");
+    let JobChange::Add(options) = change else {
+        return jobs.remove(id).ok_or_else(|| {
+            let message =
+                format!("there is no backup job {shown:?}: see `peerage guest backup-job list`");
+            ApiError::new(ErrorCode::NotFound, message).into()
+        });
+    };
+
+    if !BackupJob::is_valid_id(id) {
+        return Err(invalid(format!(
+            "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and \
+             underscores"
+        ))
+        .at("job"));
+    }
+    if jobs.contains_key(id) {
+        let message =
+            format!("the backup job {id} already exists: change it, or choose another ID");
+        return Err(ApiError::new(ErrorCode::Refused, message).at("job"));
+    }
+    if jobs.len() >= JOBS_MAX {
+        let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
+        return Err(ApiError::new(ErrorCode::Refused, message).into());
+    }
+    let Some(storage) = options.storage.clone() else {
+        return Err(
+            invalid("a new backup job needs a storage: name one with --storage").at("storage")
+        );
+    };
+
+    Ok(BackupJob {
+        schedule: DEFAULT_SCHEDULE.parse().map_err(invalid)?,
+        target: "all".to_owned(),
+        exclude: String::new(),
+        storage,
+        location: String::new(),
+        retention: Default::default(),
+        verify_days: 0,
+        freeze: true,
+        enabled: true,
+        comment: String::new(),
+        since_ms: 0,
+        requested_ms: 0,
+    })
+}
+
+/// Returns the job with the options applied, if the result is valid.
+pub(super) fn apply_options(
+    old: BackupJob,
+    options: JobOptions,
+    now_ms: u64,
+) -> RequestResult<BackupJob> {
+    let mut schedule = old.schedule.clone();
+    if let Some(text) = options.schedule {
+        schedule = text.parse().map_err(|why| invalid(why).at("schedule"))?;
+    }
+    let mut retention = old.retention;
+    if let Some(text) = options.retention {
+        retention = text.parse().map_err(|why| invalid(why).at("retention"))?;
+    }
+    // The schedule counts from now if the job is new, was disabled, or is rescheduled.
+    let schedule_continues = old.enabled && old.since_ms > 0 && schedule == old.schedule;
+
+    let job = BackupJob {
+        since_ms: if schedule_continues { old.since_ms } else { now_ms },
+        schedule,
+        target: trimmed_or(options.target, old.target),
+        exclude: trimmed_or(options.exclude, old.exclude),
+        storage: trimmed_or(options.storage, old.storage),
+        retention,
+        verify_days: options.verify_days.unwrap_or(old.verify_days),
+        freeze: options.freeze.unwrap_or(old.freeze),
+        enabled: options.enabled.unwrap_or(old.enabled),
+        comment: trimmed_or(options.comment, old.comment),
+        // Disabling a job also ends a requested run that keeps failing.
+        requested_ms: if options.enabled == Some(false) { 0 } else { old.requested_ms },
+        location: old.location,
+    };
+
+    JobFilter::of(&job).map_err(invalid)?;
+    peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
+    if job.comment.len() > COMMENT_BYTES_MAX {
+        return Err(invalid(format!("the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes"))
+            .at("comment"));
+    }
+    Ok(job)
+}
+
+fn trimmed_or(new: Option<String>, old: String) -> String {
+    match new {
+        Some(text) => text.trim().to_owned(),
+        None => old,
+    }
+}
+
+/// Returns the digest of a storage's location, if it can take the backups of VMs.
+pub(super) fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
+    let storage = BackupStorage::find(id, replica, roster).map_err(|why| {
+        invalid(why).hint(
+            "specify a storage that holds files and has the content type backup; \
+             `peerage storage list` lists the storages",
+        )
+    })?;
+    VmStorage::from_fields(id, &storage.fields.into_iter().collect())
+        .check_use(StorageUse::Backups)
+        .map_err(invalid)?;
+    Ok(storage.location)
+}
+
+fn invalid(why: impl Display) -> ApiError {
+    ApiError::new(ErrorCode::BadRequest, why.to_string())
+}

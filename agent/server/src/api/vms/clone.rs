@@ -1,0 +1,58 @@
+//! The handler that clones a VM or a template, on the node of that source.
+
+use peerage_api::RequestResult;
+use peerage_api::vms::{CloneVm, ImageRef, VmTask};
+use peerage_guest::vm::VmRequest;
+use peerage_model::access::Caller;
+
+use super::planner::{Planner, network_path, storage_path};
+use crate::api::{Agent, Handle, Target};
+
+impl Handle<CloneVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
+        let visibility = self.visibility_filter(caller);
+        visibility.authorize_new_vm(&request.node, request.options.start)?;
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = CloneVm { node: other.id.to_string(), ..request };
+            return self.forward(caller, other, &request).await;
+        }
+
+        let CloneVm { node, uuid, name, options, dry_run } = request;
+        let source = self.read_local_vm(caller, &uuid).await?;
+        let mut paths: Vec<String> =
+            source.nets.iter().map(|nic| network_path(&nic.network)).collect();
+        if let Some(id) = &options.storage {
+            paths.push(storage_path(id));
+        }
+        let planner = Planner::for_vm(self, caller, &source, paths).await?;
+
+        for disk in &source.disks {
+            if disk.detached {
+                continue;
+            }
+            let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
+            if let Some(id) = target_storage {
+                planner.check_disk_storage(id).await?;
+            }
+        }
+        for nic in &source.nets {
+            planner.resolve_network(&nic.network).await?;
+        }
+
+        let request = VmRequest::Clone(uuid, name.clone(), Box::new(options));
+        let (plan, ()) =
+            tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
+
+        // The worker decides what else a clone inherits, so its plan is authorized too.
+        visibility.authorize_new_vm(&node, plan.onboot)?;
+        for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
+            visibility.authorize_use(&storage_path(id))?;
+        }
+        if let Some(iso) = &plan.iso
+            && let Ok(image) = iso.parse::<ImageRef>()
+        {
+            planner.check_image(&image)?;
+        }
+        Ok(planner.submit(request, plan, dry_run).await)
+    }
+}

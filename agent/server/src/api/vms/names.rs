@@ -1,0 +1,58 @@
+//! Checks that the name of a new VM is unused in the cluster, for a create, a clone or a restore.
+//!
+//! There is no registry of names. The check searches the nodes' inventories: their lists of guests,
+//! which this node fetches and caches.
+
+use peerage_api::members::MemberState;
+use peerage_api::target::Target as Selector;
+use peerage_api::vms::VmName;
+use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_model::access::{Caller, Resource};
+use peerage_model::guests::Engine;
+use peerage_types::id::NodeId;
+
+use super::AUDIT;
+use crate::api::Agent;
+
+impl Agent {
+    /// Refuses the name of a libvirt VM on any node that answers. This is no lock: two nodes can
+    /// still create the same name at once, and their VMs then differ by node or UUID.
+    pub(super) async fn check_vm_name(&self, caller: &Caller, name: &VmName) -> RequestResult<()> {
+        let mut nodes = self.matching_nodes(&Selector::default());
+        nodes.retain(|node| node.state == MemberState::Alive);
+        let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+        let Some((holder, _)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
+        // That VM may just have been removed, so refresh its node's inventory and look again.
+        self.guests.refresh(holder);
+        let Some((holder, key)) = self.find_vm_named(&ids, name).await else { return Ok(()) };
+
+        let vm = Resource::Guest {
+            node: &holder.to_string(),
+            engine: Engine::Libvirt.as_str(),
+            key: &key,
+        };
+        let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(vm)).is_ok();
+        let message = match nodes.iter().find(|node| node.id == holder) {
+            Some(node) if is_visible => format!("{} already has a VM named {name}", node.name),
+            _ => format!("the name {name} belongs to another VM"),
+        };
+        Err(ApiError::new(ErrorCode::Refused, message).hint("choose another name").at("name"))
+    }
+
+    /// Returns the node and the ID of a libvirt VM with this name. Ignores stale inventories.
+    async fn find_vm_named(&self, nodes: &[NodeId], name: &VmName) -> Option<(NodeId, String)> {
+        let guests_by_node = self.guests.fetch_guests(nodes).await;
+        for (node, node_guests) in &guests_by_node {
+            if node_guests.age.is_some() {
+                continue;
+            }
+            for guest in &node_guests.inventory.guests {
+                if guest.engine == Engine::Libvirt && guest.name.eq_ignore_ascii_case(name.as_str())
+                {
+                    return Some((*node, guest.id.clone()));
+                }
+            }
+        }
+        None
+    }
+}

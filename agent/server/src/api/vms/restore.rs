@@ -1,0 +1,69 @@
+//! The handler that restores a backup, either as a new VM or in place: over the original VM.
+
+use peerage_api::RequestResult;
+use peerage_api::vm_backups::{BackupRef, RestoreVm};
+use peerage_api::vms::{VmTask, vm_resource};
+use peerage_guest::vm::{BackupRequest, VmRequest};
+use peerage_model::access::{Caller, Privilege};
+
+use super::AUDIT;
+use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
+use crate::api::{Agent, Handle, Target};
+
+impl Handle<RestoreVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = RestoreVm { node: other.id.to_string(), ..request };
+            return self.forward(caller, other, &request).await;
+        }
+
+        let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;
+        let visibility = self.visibility_filter(caller);
+        let is_in_place = options.in_place;
+        if is_in_place {
+            let vm = vm_resource(&node, &uuid);
+            visibility.authorize(AUDIT.on(vm))?;
+            visibility.authorize(Privilege::GuestModify.on(vm))?;
+            if options.start {
+                visibility.authorize(Privilege::GuestPower.on(vm))?;
+            }
+        } else {
+            visibility.authorize_new_vm(&node, options.start)?;
+        }
+
+        let id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
+        let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
+        let planner = Planner::new(self, caller, &sections).await?.with_source_storage(&id.storage);
+        if let Some(storage) = &options.storage {
+            planner.check_disk_storage(storage).await?;
+        }
+        if let Some(network) = &mut options.network
+            && network.as_str() != "none"
+        {
+            *network = planner.resolve_network(network).await?;
+        }
+        let request = VmRequest::Backup(BackupRequest::Restore(id, options));
+        let plan = planner.plan(&request).await?;
+
+        let mut original = None;
+        if is_in_place {
+            original = Some(self.read_local_vm(caller, &plan.id).await?);
+        } else if let Ok(name) = plan.name.parse() {
+            self.check_vm_name(caller, &name).await?;
+        }
+
+        // Storages and networks that the options leave open come from the backup, so only the plan
+        // names them. Those that the original VM already uses need no check.
+        for disk in &plan.disks {
+            let is_already_used = match &original {
+                Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
+                None => false,
+            };
+            if !is_already_used {
+                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+            }
+        }
+        planner.check_new_networks(&plan, original.as_ref()).await?;
+        Ok(planner.submit(request, plan, dry_run).await)
+    }
+}
