@@ -3,6 +3,8 @@
 //! Any node can answer, because the jobs and each VM's latest results (its `BackupRecord`) are
 //! replicated. No storage is read.
 
+use std::collections::BTreeMap;
+
 use peerage_api::guests::Guest;
 use peerage_api::target::Target;
 use peerage_api::vm_backups::{
@@ -30,7 +32,7 @@ impl Serve<GetBackupCoverage> for Agent {
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
         let tree = self.fetch_guest_tree(caller, &Target::default()).await;
-        let missing =
+        let unknown_nodes =
             tree.iter().filter(|host| !host.known).map(|host| host.name.clone()).collect();
         let guests: Vec<Guest> = tree
             .into_iter()
@@ -48,12 +50,7 @@ impl Serve<GetBackupCoverage> for Agent {
         };
         let (jobs, records) = membership.replica.read(read).await.map_err(write_error_to_api)?;
 
-        let mut parsed_jobs = Vec::new();
-        for (id, job) in &jobs {
-            if let Ok(filter) = JobFilter::of(job) {
-                parsed_jobs.push(ParsedJob { id, job, filter });
-            }
-        }
+        let parsed_jobs = parse_filters(&jobs);
         let mut vms = Vec::new();
         for (record, guest) in records {
             if let Some(vm) = visibility.vm_coverage(guest, record, &parsed_jobs, now_ms) {
@@ -61,8 +58,19 @@ impl Serve<GetBackupCoverage> for Agent {
             }
         }
         vms.sort_by_key(|vm| vm.state);
-        Ok(BackupCoverage { vms, missing })
+        Ok(BackupCoverage { vms, missing: unknown_nodes })
     }
+}
+
+/// Leaves out a job whose filter is invalid, because such a job covers no VM.
+fn parse_filters(jobs: &BTreeMap<String, BackupJob>) -> Vec<ParsedJob<'_>> {
+    let mut parsed_jobs = Vec::new();
+    for (id, job) in jobs {
+        if let Ok(filter) = JobFilter::of(job) {
+            parsed_jobs.push(ParsedJob { id, job, filter });
+        }
+    }
+    parsed_jobs
 }
 
 impl VisibilityFilter {

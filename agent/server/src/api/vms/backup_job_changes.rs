@@ -13,7 +13,7 @@ use peerage_model::backup_schedule::BackupStorage;
 use peerage_model::vm_backups::{BackupJob, JOBS_MAX};
 
 use super::planner::storage_path;
-use crate::api::ApiResult;
+use crate::api::{ApiResult, VisibilityFilter};
 
 const DEFAULT_SCHEDULE: &str = "02:00";
 const COMMENT_BYTES_MAX: usize = 1024;
@@ -25,8 +25,44 @@ pub(super) enum JobChange {
     Remove,
 }
 
+/// Returns the job as a change leaves it, or for a removal, as it was. The caller must be allowed
+/// to use both its old and its new storage.
+pub(super) fn job_after_change(
+    id: &str,
+    change: JobChange,
+    replica: &Replica,
+    roster: &Roster,
+    visibility: &VisibilityFilter,
+    now_ms: u64,
+) -> RequestResult<BackupJob> {
+    let mut job = job_before_change(BackupJob::all(replica), id, &change)?;
+    visibility.authorize_use(&storage_path(&job.storage))?;
+
+    match change {
+        JobChange::Add(options) | JobChange::Set(options) => {
+            job = apply_options(job, options, now_ms)?;
+            visibility.authorize_use(&storage_path(&job.storage))?;
+            job.location = match storage_location(&job.storage, replica, roster) {
+                Ok(location) => location,
+                // A disabled job, such as an imported one, may precede its storage.
+                Err(_) if !job.enabled => String::new(),
+                Err(error) => return Err(error.at("storage")),
+            };
+        }
+        JobChange::Run => {
+            if let Some(why) = job.storage_problem(id, replica, roster) {
+                return Err(ApiError::new(ErrorCode::Refused, why).into());
+            }
+            // Each request gets a later time than the last, whatever the clock says.
+            job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
+        }
+        JobChange::Remove => {}
+    }
+    Ok(job)
+}
+
 /// Returns the job that a change starts from: the stored job, or the defaults for a new job.
-pub(super) fn job_before_change(
+fn job_before_change(
     mut jobs: BTreeMap<String, BackupJob>,
     id: &str,
     change: &JobChange,
@@ -80,11 +116,7 @@ pub(super) fn job_before_change(
 }
 
 /// Returns the job with the options applied, if the result is valid.
-pub(super) fn apply_options(
-    old: BackupJob,
-    options: JobOptions,
-    now_ms: u64,
-) -> RequestResult<BackupJob> {
+fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestResult<BackupJob> {
     let mut schedule = old.schedule.clone();
     if let Some(text) = options.schedule {
         schedule = text.parse().map_err(|why| invalid(why).at("schedule"))?;
@@ -94,7 +126,8 @@ pub(super) fn apply_options(
         retention = text.parse().map_err(|why| invalid(why).at("retention"))?;
     }
     // The schedule counts from now if the job is new, was disabled, or is rescheduled.
-    let schedule_continues = old.enabled && old.since_ms > 0 && schedule == old.schedule;
+    let is_new = old.since_ms == 0;
+    let schedule_continues = old.enabled && !is_new && schedule == old.schedule;
 
     let job = BackupJob {
         since_ms: if schedule_continues { old.since_ms } else { now_ms },
@@ -112,6 +145,7 @@ pub(super) fn apply_options(
         location: old.location,
     };
 
+    // The filters and the ID of the storage are parsed only to validate them.
     JobFilter::of(&job).map_err(invalid)?;
     peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
     if job.comment.len() > COMMENT_BYTES_MAX {
@@ -128,8 +162,9 @@ fn trimmed_or(new: Option<String>, old: String) -> String {
     }
 }
 
-/// Returns the digest of a storage's location, if it can take the backups of VMs.
-pub(super) fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
+/// Returns the digest of a storage's location, if it can take the backups of VMs. The job stores
+/// the digest, so that editing the storage cannot redirect its backups.
+fn storage_location(id: &str, replica: &Replica, roster: &Roster) -> ApiResult<String> {
     let storage = BackupStorage::find(id, replica, roster).map_err(|why| {
         invalid(why).hint(
             "specify a storage that holds files and has the content type backup; \

@@ -11,12 +11,12 @@ use peerage_crdt::Replica;
 use peerage_host::clock::rfc3339;
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 use peerage_model::vm_backups::BackupJob;
-use peerage_node::replica::Views;
+use peerage_node::replica::{Edits, Views};
 
 use super::AUDIT;
-use super::backup_job_changes::{JobChange, apply_options, job_before_change, storage_location};
+use super::backup_job_changes::{JobChange, job_after_change};
 use super::planner::storage_path;
-use crate::api::commit::commit_and_wait;
+use crate::api::commit::commit_with_details;
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::redaction::HIDDEN;
 use crate::api::{Agent, ApiResult, Handle, Serve, VisibilityFilter};
@@ -84,58 +84,28 @@ impl Agent {
         change: JobChange,
     ) -> RequestResult<BackupJobDetails> {
         let now_ms = self.now_ms();
-        let plan = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-            visibility.authorize_backup_jobs()?;
-            let mut job = job_before_change(BackupJob::all(replica), &id, &change)?;
-            let is_removal = matches!(change, JobChange::Remove);
-            visibility.authorize_use(&storage_path(&job.storage))?;
-
-            match change {
-                JobChange::Add(options) | JobChange::Set(options) => {
-                    job = apply_options(job, options, now_ms)?;
-                    visibility.authorize_use(&storage_path(&job.storage))?;
-                    job.location = match storage_location(&job.storage, replica, &views.roster) {
-                        Ok(location) => location,
-                        // A disabled job, such as an imported one, may precede its storage.
-                        Err(_) if !job.enabled => String::new(),
-                        Err(error) => return Err(error.at("storage")),
-                    };
-                }
-                JobChange::Run => {
-                    if let Some(why) = job.storage_problem(&id, replica, &views.roster) {
-                        return Err(ApiError::new(ErrorCode::Refused, why).into());
-                    }
-                    // Each request gets a later time than the last, whatever the clock says.
-                    job.requested_ms = now_ms.max(job.requested_ms.saturating_add(1));
-                }
-                JobChange::Remove => {}
-            }
-
-            let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
-            Ok((edit, visibility.job_details(id, job, replica, now_ms)))
-        };
-
-        // `decide` can return only edits or a plain error, so the rest leaves through a channel.
+        // The transaction returns only edits, so the job's details leave it through a channel.
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
-        let decide = move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
-            let planned: RequestResult<_> = plan(replica, views, visibility);
-            let (edits, response) = match planned {
-                Ok((edit, details)) => (Ok(vec![edit]), Ok(details)),
-                Err(rejection) => (Err(rejection.error.clone()), Err(rejection)),
-            };
-            // This fails only if the request was cancelled, and then nobody needs the response.
-            let _ = sender.send(response);
-            edits
+        let decide = move |replica: &Replica,
+                           views: &Views,
+                           visibility: &VisibilityFilter|
+              -> RequestResult<Edits> {
+            visibility.authorize_backup_jobs()?;
+            let is_removal = matches!(change, JobChange::Remove);
+            let job = job_after_change(&id, change, replica, &views.roster, visibility, now_ms)?;
+            let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
+            // This fails only if the request was cancelled, and then nobody needs the details.
+            let _ = sender.send(visibility.job_details(id, job, replica, now_ms));
+            Ok(vec![edit])
         };
 
         let visibility = self.visibility_filter(caller);
-        let committed = commit_and_wait(&self.node, &visibility, Wait::Local, None, decide).await;
-        let response = receiver.try_recv();
-        if let Ok(Err(rejection)) = response {
-            return Err(rejection);
-        }
-        committed?;
-        response.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?
+        let wait_timeout = None;
+        commit_with_details(&self.node, &visibility, Wait::Local, wait_timeout, Box::new(decide))
+            .await?;
+        receiver
+            .try_recv()
+            .map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()).into())
     }
 }
 
@@ -161,6 +131,7 @@ impl VisibilityFilter {
         }
     }
 
+    /// Converts a job for the API. A hidden storage also hides its problem, which could name it.
     fn job_details(
         &self,
         id: String,

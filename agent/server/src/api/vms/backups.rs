@@ -35,17 +35,7 @@ impl Serve<BackUpVm> for Agent {
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let node = self.node.name();
         let storages = self.backup_storages(caller, request.storage).await?;
-        let storage = match storages.as_slice() {
-            [only] => only.clone(),
-            [] => return Err(ApiError::new(ErrorCode::Refused, no_storage(&node))),
-            several => {
-                let message = format!(
-                    "{node} has several storages for backups: choose one of {} with --storage",
-                    several.join(", ")
-                );
-                return Err(ApiError::new(ErrorCode::BadRequest, message));
-            }
-        };
+        let storage = only_storage(&node, &storages)?;
 
         let order = BackupOrder {
             vm: vm.id,
@@ -91,18 +81,19 @@ impl Serve<ListVmBackups> for Agent {
             problems.push(no_storage(&node));
         }
         for (id, report) in storages.iter().zip(reports) {
-            match report {
-                Ok(report) => {
-                    if report.is_partial {
-                        problems.push(format!(
-                            "not all backups on {id} are listed: ask for one VM, by its name or \
-                             UUID"
-                        ));
-                    }
-                    backups.extend(report.backups);
+            let report = match report {
+                Ok(report) => report,
+                Err(error) => {
+                    problems.push(format!("{id}: {}", error.message));
+                    continue;
                 }
-                Err(error) => problems.push(format!("{id}: {}", error.message)),
+            };
+            if report.is_partial {
+                problems.push(format!(
+                    "not all backups on {id} are listed: ask for one VM, by its name or UUID"
+                ));
             }
+            backups.extend(report.backups);
         }
 
         let visibility = self.visibility_filter(caller);
@@ -162,6 +153,7 @@ impl Agent {
             return Ok(vec![id]);
         }
 
+        // This includes every enabled storage, even one that is full or otherwise not active.
         let mut storages = self.vms.settings().await?.context_with(|_| true).storages;
         storages.retain(|storage| {
             storage.check_use(StorageUse::Backups).is_ok()
@@ -217,6 +209,21 @@ impl VisibilityFilter {
         } else {
             is_allowed_everywhere(&self.policy, &self.caller, AUDIT)
                 && is_allowed_everywhere(&self.policy, &self.caller, privilege)
+        }
+    }
+}
+
+/// Returns the storage for a new backup. Fails unless there is exactly one to choose from.
+fn only_storage(node: &str, storages: &[String]) -> ApiResult<String> {
+    match storages {
+        [only] => Ok(only.clone()),
+        [] => Err(ApiError::new(ErrorCode::Refused, no_storage(node))),
+        several => {
+            let message = format!(
+                "{node} has several storages for backups: choose one of {} with --storage",
+                several.join(", ")
+            );
+            Err(ApiError::new(ErrorCode::BadRequest, message))
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Handlers that change, remove and adopt a VM.
+//!
+//! Each runs on the VM's node. It authorizes the request, gets a plan of the resulting VM from a
+//! dry run, and starts the job. To adopt is to take over a libvirt VM that peerage did not create.
 
 use peerage_api::vms::{
     AdoptVm, ChangeVm, GetVm, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
@@ -10,7 +13,7 @@ use peerage_model::access::{Caller, Privilege};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
-use crate::api::{Agent, ApiResult, Handle, Serve, Target};
+use crate::api::{Agent, ApiResult, Handle, Serve, Target, VisibilityFilter};
 
 impl Handle<ChangeVm> for Agent {
     async fn handle(&self, caller: &Caller, request: ChangeVm) -> RequestResult<VmTask> {
@@ -21,41 +24,14 @@ impl Handle<ChangeVm> for Agent {
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let visibility = self.visibility_filter(caller);
-        let new_onboot = match request.changes.onboot {
-            Some(onboot) => onboot,
-            // A template does not start at boot.
-            None if request.changes.template == Some(true) => false,
-            None => vm.onboot,
-        };
-        if new_onboot != vm.onboot {
+        if onboot_after(&vm, &request.changes) != vm.onboot {
             visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
         }
 
         let ChangeVm { uuid, mut changes, dry_run, .. } = request;
         let mut planner = Planner::for_vm(self, caller, &vm, used_paths(&changes)).await?;
-        for disk in &vm.disks {
-            let grows = changes.grow_disks.iter().any(|growth| growth.disk == disk.name);
-            if !grows {
-                continue;
-            }
-            match &disk.storage {
-                Some(id) => planner.check_disk_storage(id).await?,
-                // An adopted disk outside all storages takes the host's own space.
-                None => visibility.authorize_use("storage")?,
-            }
-        }
-        if let Some(iso) = &changes.iso {
-            planner.check_image(iso)?;
-        }
-        let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
-        planner.place_disks(&mut changes.add_disks, preferred_storage).await?;
-
-        for nic in &mut changes.add_nets {
-            nic.network = planner.resolve_network(&nic.network).await?;
-        }
-        for change in &mut changes.set_nets {
-            change.to.network = planner.resolve_network(&change.to.network).await?;
-        }
+        check_growing_disks(&planner, &visibility, &vm, &changes).await?;
+        resolve_devices(&mut planner, &vm, &mut changes).await?;
         let nics = added_and_changed_nics(&changes);
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, Some(&uuid)).await);
 
@@ -74,7 +50,8 @@ impl Serve<RemoveVm> for Agent {
 
         let RemoveVm { uuid, name, keep_disks, dry_run, .. } = request;
         let vm = self.read_local_vm(caller, &uuid).await?;
-        let planner = Planner::for_vm(self, caller, &vm, Vec::new()).await?;
+        let extra_paths = Vec::new();
+        let planner = Planner::for_vm(self, caller, &vm, extra_paths).await?;
         let request = if keep_disks {
             VmRequest::RemoveKeepingDisks(uuid, name)
         } else {
@@ -120,6 +97,60 @@ impl Agent {
         self.visibility_filter(caller).authorize(request.requirement())?;
         self.serve(caller, request).await
     }
+}
+
+/// Returns whether the VM will start at boot once the changes are applied.
+fn onboot_after(vm: &VmDetails, changes: &VmChanges) -> bool {
+    match changes.onboot {
+        Some(onboot) => onboot,
+        // A template does not start at boot.
+        None if changes.template == Some(true) => false,
+        None => vm.onboot,
+    }
+}
+
+/// Checks that the caller may take more space wherever a disk grows.
+async fn check_growing_disks(
+    planner: &Planner<'_>,
+    visibility: &VisibilityFilter,
+    vm: &VmDetails,
+    changes: &VmChanges,
+) -> RequestResult<()> {
+    for disk in &vm.disks {
+        let grows = changes.grow_disks.iter().any(|growth| growth.disk == disk.name);
+        if !grows {
+            continue;
+        }
+        match &disk.storage {
+            Some(id) => planner.check_disk_storage(id).await?,
+            // An adopted disk outside all storages takes the host's own space. That needs
+            // the right to use the whole section of storages.
+            None => visibility.authorize_use("storage")?,
+        }
+    }
+    Ok(())
+}
+
+/// Checks the new image, disks and networks. Fills in default storages, and replaces the name of
+/// each network by that of its bridge.
+async fn resolve_devices(
+    planner: &mut Planner<'_>,
+    vm: &VmDetails,
+    changes: &mut VmChanges,
+) -> RequestResult<()> {
+    if let Some(iso) = &changes.iso {
+        planner.check_image(iso)?;
+    }
+    let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
+    planner.place_disks(&mut changes.add_disks, preferred_storage).await?;
+
+    for nic in &mut changes.add_nets {
+        nic.network = planner.resolve_network(&nic.network).await?;
+    }
+    for change in &mut changes.set_nets {
+        change.to.network = planner.resolve_network(&change.to.network).await?;
+    }
+    Ok(())
 }
 
 /// Returns the paths of the storages and networks that the changes name.

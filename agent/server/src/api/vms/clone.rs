@@ -1,7 +1,7 @@
 //! The handler that clones a VM or a template, on the node of that source.
 
 use peerage_api::RequestResult;
-use peerage_api::vms::{CloneVm, ImageRef, VmTask};
+use peerage_api::vms::{CloneOptions, CloneVm, ImageRef, VmDetails, VmTask};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::Caller;
 
@@ -26,19 +26,9 @@ impl Handle<CloneVm> for Agent {
         }
         let planner = Planner::for_vm(self, caller, &source, paths).await?;
 
-        for disk in &source.disks {
-            if disk.detached {
-                continue;
-            }
-            let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
-            if let Some(id) = target_storage {
-                planner.check_disk_storage(id).await?;
-            }
-        }
-        for nic in &source.nets {
-            planner.resolve_network(&nic.network).await?;
-        }
+        check_devices(&planner, &source, &options).await?;
 
+        // A dry run in a worker process yields the plan: the clone as it would be.
         let request = VmRequest::Clone(uuid, name.clone(), Box::new(options));
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
@@ -55,4 +45,26 @@ impl Handle<CloneVm> for Agent {
         }
         Ok(planner.submit(request, plan, dry_run).await)
     }
+}
+
+/// Checks the storages that get the clone's disks, and the networks that the clone inherits.
+async fn check_devices(
+    planner: &Planner<'_>,
+    source: &VmDetails,
+    options: &CloneOptions,
+) -> RequestResult<()> {
+    for disk in &source.disks {
+        // A detached disk is not cloned.
+        if disk.detached {
+            continue;
+        }
+        let target_storage = options.storage.as_ref().or(disk.storage.as_ref());
+        if let Some(id) = target_storage {
+            planner.check_disk_storage(id).await?;
+        }
+    }
+    for nic in &source.nets {
+        planner.resolve_network(&nic.network).await?;
+    }
+    Ok(())
 }

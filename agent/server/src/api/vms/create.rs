@@ -16,7 +16,7 @@ impl Handle<CreateVm> for Agent {
         let mut placement_note = None;
         let node = match &request.node {
             Some(node) => node.clone(),
-            // A request is forwarded only once, so `--node` has made the choice.
+            // The user has sent the request here with `--node`, and it cannot be forwarded again.
             None if matches!(caller, Caller::Forwarded(_)) => self.id(),
             None => {
                 let choice = self.choose_node(caller, &request).await?;
@@ -53,24 +53,7 @@ impl Agent {
             options.disks.push(DiskOptions::default());
         }
         let mut planner = Planner::new(self, caller, &used_paths(&options)).await?;
-        if let Some(image) = &options.image {
-            planner.check_image(image)?;
-        }
-        if let Some(iso) = &options.iso {
-            planner.check_image(iso)?;
-        }
-
-        let image_storage = options.image.as_ref().map(|image| image.storage().to_owned());
-        let preferred_storage = options.disks[0].storage.clone().or(image_storage);
-        planner.place_disks(&mut options.disks, preferred_storage.as_deref()).await?;
-        match &mut options.nets {
-            None => options.nets = Some(planner.default_nets().await?),
-            Some(nets) => {
-                for nic in nets {
-                    nic.network = planner.resolve_network(&nic.network).await?;
-                }
-            }
-        }
+        resolve_devices(&mut planner, &mut options).await?;
 
         if let Some(membership) = self.node.membership()
             && membership.marks().maintenance(&membership.me).is_some()
@@ -78,7 +61,8 @@ impl Agent {
             planner.notes.push(format!("{} is in maintenance", self.node.name()));
         }
         let nics = options.nets.iter().flatten().collect();
-        planner.notes.extend(self.duplicate_mac_warnings(caller, nics, None).await);
+        let changed_vm = None;
+        planner.notes.extend(self.duplicate_mac_warnings(caller, nics, changed_vm).await);
 
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) =
@@ -102,6 +86,30 @@ impl VisibilityFilter {
     }
 }
 
+/// Checks the images, storages and networks in the options, and fills in those that are left open.
+/// The options must have a disk.
+async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> RequestResult<()> {
+    if let Some(image) = &options.image {
+        planner.check_image(image)?;
+    }
+    if let Some(iso) = &options.iso {
+        planner.check_image(iso)?;
+    }
+
+    let image_storage = options.image.as_ref().map(|image| image.storage().to_owned());
+    let preferred_storage = options.disks[0].storage.clone().or(image_storage);
+    planner.place_disks(&mut options.disks, preferred_storage.as_deref()).await?;
+    match &mut options.nets {
+        None => options.nets = Some(planner.default_nets().await?),
+        Some(nets) => {
+            for nic in nets {
+                nic.network = planner.resolve_network(&nic.network).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns the IDs of the storages that the options name.
 pub(super) fn named_storages(options: &VmOptions) -> Vec<&str> {
     let image_storages = options.image.iter().chain(&options.iso).map(ImageRef::storage);
@@ -109,7 +117,8 @@ pub(super) fn named_storages(options: &VmOptions) -> Vec<&str> {
     image_storages.chain(disk_storages).collect()
 }
 
-/// Returns the documents that the options name, and the sections from which a default is chosen.
+/// Returns the settings paths of the storages and networks that the VM may get. Where a default
+/// will be chosen, that is all of them.
 fn used_paths(options: &VmOptions) -> Vec<String> {
     let mut paths: Vec<String> = named_storages(options).into_iter().map(storage_path).collect();
     if options.disks.iter().any(|disk| disk.storage.is_none()) {

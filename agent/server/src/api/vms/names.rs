@@ -43,7 +43,8 @@ impl Agent {
     async fn find_vm_named(&self, nodes: &[NodeId], name: &VmName) -> Option<(NodeId, String)> {
         let guests_by_node = self.guests.fetch_guests(nodes).await;
         for (node, node_guests) in &guests_by_node {
-            if node_guests.age.is_some() {
+            let is_stale = node_guests.age.is_some();
+            if is_stale {
                 continue;
             }
             for guest in &node_guests.inventory.guests {

@@ -1,7 +1,8 @@
 //! Chooses the node of a new VM: the one with the most free memory on which its dry run passes.
 //!
-//! Gossip orders the nodes, and they are asked in batches. Even in a large cluster, the first batch
-//! is usually the only one.
+//! This runs on the node that gets a `CreateVm` without a node. It sorts the members by the free
+//! memory that they gossip, and asks them in batches: first for their current memory and networks
+//! (their *offer*), then for a dry run. The first batch is usually the only one.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _};
 use peerage_api::members::{Member, MemberState};
-use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost};
+use peerage_api::vms::{CloudInitOptions, CreateVm, GetVmHost, VmHost};
 use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestResult};
 use peerage_model::access::Caller;
 use tokio::time::timeout;
@@ -57,7 +58,7 @@ impl Agent {
         let search = async {
             let _permit = self.fan_out_permits.acquire().await;
             for batch in candidates.chunks(BATCH_NODES_MAX) {
-                let choice = self.choose_among(caller, batch, &probe, &mut rejections).await?;
+                let choice = self.choose_among(caller, batch, &probe, &mut rejections).await;
                 if let Some(choice) = choice {
                     return Ok(choice);
                 }
@@ -71,7 +72,8 @@ impl Agent {
         })
     }
 
-    /// Returns the nodes that the settings do not rule out, by descending free memory.
+    /// Returns the nodes that the settings do not rule out, by descending free memory. Adds the
+    /// others to `rejections`, except those on which the caller may not create a VM.
     async fn candidate_nodes(
         &self,
         caller: &Caller,
@@ -94,22 +96,18 @@ impl Agent {
             if member.state.is_gone() {
                 continue;
             }
+            // This node has formatted the ID itself, so it always parses.
             let Ok(node_id) = member.id.parse() else { continue };
             if let Err(error) = visibility.authorize_new_vm(&member.id, starts) {
                 denial = Some(error);
                 continue;
             }
 
-            let node = &member.name;
-            let missing_storage =
-                storages.iter().find(|id| !settings.is_storage_enabled(id, roster, &node_id));
-            let reason = if let Some(id) = missing_storage {
-                format!("the storage {id} is not enabled on {node}")
-            } else if member.maintenance.is_some() {
-                format!("{node} is in maintenance")
-            } else if member.state != MemberState::Alive {
-                format!("{node} does not answer")
-            } else {
+            let missing_storage = storages
+                .iter()
+                .copied()
+                .find(|id| !settings.is_storage_enabled(id, roster, &node_id));
+            let Some(reason) = reason_not_to_ask(&member, missing_storage) else {
                 candidates.push(member);
                 continue;
             };
@@ -133,20 +131,8 @@ impl Agent {
         batch: &[Member],
         probe: &CreateVm,
         rejections: &mut Rejections,
-    ) -> ApiResult<Option<NodeChoice>> {
-        let mut offers = Vec::new();
-        for member in batch {
-            let request = GetVmHost { node: member.id.clone() };
-            offers.push(with_timeout(member, self.handle(caller, request)));
-        }
-        let mut hosts = Vec::new();
-        for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
-            match offer {
-                Ok(offer) => hosts.push((member, offer)),
-                Err(error) => rejections.unavailable.push((member.name.clone(), error)),
-            }
-        }
-
+    ) -> Option<NodeChoice> {
+        let mut hosts = self.fetch_offers(caller, batch, rejections).await;
         hosts.sort_by_key(|(_, offer)| {
             // A node on which the VM would get no network card is the last resort.
             let lacks_network = probe.options.nets.is_none() && offer.networks.is_empty();
@@ -171,9 +157,45 @@ impl Agent {
                 "{node} was chosen, because it has the most free memory ({free}) of the nodes \
                  that can run this VM"
             );
-            return Ok(Some(NodeChoice { node_id: member.id.clone(), note }));
+            return Some(NodeChoice { node_id: member.id.clone(), note });
         }
-        Ok(None)
+        None
+    }
+
+    /// Asks all nodes of a batch for their offers. Adds those that fail to `rejections`.
+    async fn fetch_offers<'m>(
+        &self,
+        caller: &Caller,
+        batch: &'m [Member],
+        rejections: &mut Rejections,
+    ) -> Vec<(&'m Member, VmHost)> {
+        let mut offers = Vec::new();
+        for member in batch {
+            let request = GetVmHost { node: member.id.clone() };
+            offers.push(with_timeout(member, self.handle(caller, request)));
+        }
+        let mut hosts = Vec::new();
+        for (offer, member) in join_all(offers).await.into_iter().zip(batch) {
+            match offer {
+                Ok(offer) => hosts.push((member, offer)),
+                Err(error) => rejections.unavailable.push((member.name.clone(), error)),
+            }
+        }
+        hosts
+    }
+}
+
+/// Returns why a member cannot take the VM, if that is known without asking the member.
+fn reason_not_to_ask(member: &Member, missing_storage: Option<&str>) -> Option<String> {
+    let node = &member.name;
+    if let Some(id) = missing_storage {
+        Some(format!("the storage {id} is not enabled on {node}"))
+    } else if member.maintenance.is_some() {
+        Some(format!("{node} is in maintenance"))
+    } else if member.state != MemberState::Alive {
+        Some(format!("{node} does not answer"))
+    } else {
+        None
     }
 }
 

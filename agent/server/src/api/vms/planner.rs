@@ -1,4 +1,9 @@
 //! Prepares a request on the VM's node: chooses, authorizes and checks its storages and networks.
+//!
+//! A handler creates a [`Planner`], calls its checks, and then `plan` and `submit`. The terms are:
+//! - *worker*: the privileged process that works on libvirt and the disks.
+//! - *plan*: the VM as it would be after the request, according to a worker's dry run.
+//! - *document*: the cluster's settings for one storage or network, at a path like `storage/nas1`.
 
 use std::cmp::Reverse;
 
@@ -25,6 +30,7 @@ pub(super) struct Planner<'a> {
     agent: &'a Agent,
     visibility: VisibilityFilter,
     settings: VmSettings,
+    /// What the worker is told about this node, including the storages that it may access.
     context: VmContext,
     /// What the host offers to VMs. Reading it takes a worker, so it is read only when needed: to
     /// choose a default, to list alternatives in an error, or to check a bridge of the host.
@@ -42,7 +48,8 @@ pub(super) fn network_path(id: &str) -> String {
 }
 
 impl<'a> Planner<'a> {
-    /// Reads the settings, once the documents at `paths` are set up.
+    /// Reads the settings. If this node is still setting up a storage or a network at one of the
+    /// `paths`, this first waits for a limited time.
     pub(super) async fn new(
         agent: &'a Agent,
         caller: &Caller,
@@ -156,6 +163,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns `preferred` if it is usable for disks, or else the storage with the most free space.
+    /// The latter choice adds a note.
     async fn default_storage(&mut self, preferred: Option<&str>) -> RequestResult<String> {
         if let Some(id) = preferred
             && self.check_storage(id, StorageUse::Disks).is_ok()
@@ -188,13 +196,7 @@ impl<'a> Planner<'a> {
                 if offer.networks.iter().any(|network| network == name) {
                     return Ok(name.to_owned());
                 }
-                let node = &self.context.node;
-                let name = format!("{name:.80}");
-                let message = format!(
-                    "{node} has no network {name:?}: it must be a vnet or bridge that is enabled \
-                     there, or be among the `bridges` in [vms] of the helper's allowlist"
-                );
-                unavailable_here(ApiError::new(ErrorCode::NotFound, message))
+                self.unknown_network_error(name)
             }
         };
 
@@ -203,6 +205,17 @@ impl<'a> Planner<'a> {
             None => "`peerage network list` shows the state of each network".to_owned(),
         };
         Err(with_hint(error, hint))
+    }
+
+    fn unknown_network_error(&self, name: &str) -> RequestError {
+        let node = &self.context.node;
+        // The name is not validated, so the message shows only its start.
+        let name = format!("{name:.80}");
+        let message = format!(
+            "{node} has no network {name:?}: it must be a vnet or bridge that is enabled \
+             there, or be among the `bridges` in [vms] of the helper's allowlist"
+        );
+        unavailable_here(ApiError::new(ErrorCode::NotFound, message))
     }
 
     /// Checks the networks and VLANs of a plan that are not among those of the VM.
@@ -226,6 +239,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns one card on the first network that the caller may use, or no card if there is none.
+    /// Adds a note that says which.
     pub(super) async fn default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
         let Some(name) = self.offer().await?.networks.first().cloned() else {
             let node = &self.context.node;

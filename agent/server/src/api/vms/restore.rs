@@ -2,13 +2,13 @@
 
 use peerage_api::RequestResult;
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
-use peerage_api::vms::{VmTask, vm_resource};
+use peerage_api::vms::{VmDetails, VmTask, vm_resource};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
-use crate::api::{Agent, Handle, Target};
+use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
 
 impl Handle<RestoreVm> for Agent {
     async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
@@ -17,31 +17,24 @@ impl Handle<RestoreVm> for Agent {
             return self.forward(caller, other, &request).await;
         }
 
-        let RestoreVm { node, storage, uuid, backup, mut options, dry_run } = request;
-        let visibility = self.visibility_filter(caller);
-        let is_in_place = options.in_place;
-        if is_in_place {
-            let vm = vm_resource(&node, &uuid);
-            visibility.authorize(AUDIT.on(vm))?;
-            visibility.authorize(Privilege::GuestModify.on(vm))?;
-            if options.start {
-                visibility.authorize(Privilege::GuestPower.on(vm))?;
-            }
-        } else {
-            visibility.authorize_new_vm(&node, options.start)?;
-        }
+        authorize_restore(&self.visibility_filter(caller), &request)?;
 
+        let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
+        let is_in_place = options.in_place;
         let id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
         let planner = Planner::new(self, caller, &sections).await?.with_source_storage(&id.storage);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
         }
+        // The network `none` leaves the network cards out.
         if let Some(network) = &mut options.network
             && network.as_str() != "none"
         {
             *network = planner.resolve_network(network).await?;
         }
+
+        // A dry run yields the plan: the VM as it would be after the restore.
         let request = VmRequest::Backup(BackupRequest::Restore(id, options));
         let plan = planner.plan(&request).await?;
 
@@ -54,16 +47,40 @@ impl Handle<RestoreVm> for Agent {
 
         // Storages and networks that the options leave open come from the backup, so only the plan
         // names them. Those that the original VM already uses need no check.
-        for disk in &plan.disks {
-            let is_already_used = match &original {
-                Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
-                None => false,
-            };
-            if !is_already_used {
-                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
-            }
-        }
+        check_new_storages(&planner, &plan, original.as_ref()).await?;
         planner.check_new_networks(&plan, original.as_ref()).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
+}
+
+/// Checks the privileges to overwrite the original VM, or to create a new one.
+fn authorize_restore(visibility: &VisibilityFilter, request: &RestoreVm) -> ApiResult<()> {
+    if !request.options.in_place {
+        return visibility.authorize_new_vm(&request.node, request.options.start);
+    }
+    let vm = vm_resource(&request.node, &request.uuid);
+    visibility.authorize(AUDIT.on(vm))?;
+    visibility.authorize(Privilege::GuestModify.on(vm))?;
+    if request.options.start {
+        visibility.authorize(Privilege::GuestPower.on(vm))?;
+    }
+    Ok(())
+}
+
+/// Checks the storages of a plan on which the original VM has no disk.
+async fn check_new_storages(
+    planner: &Planner<'_>,
+    plan: &VmDetails,
+    original: Option<&VmDetails>,
+) -> RequestResult<()> {
+    for disk in &plan.disks {
+        let is_already_used = match original {
+            Some(vm) => vm.disks.iter().any(|old_disk| old_disk.storage == disk.storage),
+            None => false,
+        };
+        if !is_already_used {
+            planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+        }
+    }
+    Ok(())
 }
