@@ -1,7 +1,8 @@
-//! `peerage guest adopt`.
+//! `peerage guest adopt`, which lets peerage manage a libvirt VM that it did not create.
 //!
-//! An adopted VM keeps disks that the allowlist does not cover, so the helper wants a permit that
-//! only root can write.
+//! The privileged helper normally touches only the paths in root's allowlist, and such a VM can have
+//! disks elsewhere. So this command runs as root on the VM's host, and writes a *permit*: a file
+//! that shows the helper that root agrees. Dropping the permit deletes the file.
 
 use std::path::PathBuf;
 
@@ -28,6 +29,7 @@ pub struct AdoptArgs {
 }
 
 pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Console) -> CliResult {
+    // This client talks to the local agent, whatever `--node` says.
     let local = &client.clone().through(None);
     let host = local.call(&GetStatus {}).await?.node;
     let (node, name) = args.name.split_once('/').unwrap_or((&host.name, &args.name));
@@ -47,7 +49,7 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
     let request = AdoptVm { uuid, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", local.call(&request)).await?;
     if args.job.detach && accepted.task.is_some() {
-        // The job has yet to read the permit, which expires by itself.
+        // The job reads the permit after this process exits, so keep the file. It expires later.
         std::mem::forget(permit);
     }
     args.job.report(VmAction::Adopt, &accepted, local, console).await

@@ -82,6 +82,7 @@ pub(super) async fn run_backup_command(
     let VmBackupArgs { command, guest, storage, full, no_freeze, job } = args;
     match command {
         None => {
+            // Without a subcommand, clap requires the VM.
             let (node, uuid) = select_vm(&guest.unwrap_or_default(), client).await?;
             job.run(&BackUpVm { node, uuid, storage, full, no_freeze }, client, console).await
         }
@@ -89,16 +90,7 @@ pub(super) async fn run_backup_command(
             // The arguments after `list` override those before it.
             let mut request =
                 ListVmBackups { node: on, storage: list_storage.or(storage), vm: vm.or(guest) };
-            // NODE/NAME is a VM that exists, so its node and UUID can be looked up.
-            if let Some(guest) = &request.vm
-                && guest.contains('/')
-            {
-                let (node, uuid) = select_vm(guest, client).await?;
-                if request.node.is_none() {
-                    request.node = Some(node);
-                }
-                request.vm = Some(uuid.to_string());
-            }
+            resolve_existing_vm(&mut request, client).await?;
             list_backups(&request, client, console).await
         }
         Some(VmBackupCommand::Status) => show_status(client, console).await,
@@ -117,6 +109,21 @@ pub(super) async fn run_backup_command(
             args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
         }
     }
+}
+
+/// Replaces a VM of the form NODE/NAME by its UUID, and makes its node the default. A bare name or
+/// UUID is not looked up, because that VM may be gone.
+async fn resolve_existing_vm(request: &mut ListVmBackups, client: &Client) -> CliResult {
+    let Some(guest) = &request.vm else { return Ok(()) };
+    if !guest.contains('/') {
+        return Ok(());
+    }
+    let (node, uuid) = select_vm(guest, client).await?;
+    if request.node.is_none() {
+        request.node = Some(node);
+    }
+    request.vm = Some(uuid.to_string());
+    Ok(())
 }
 
 async fn list_backups(

@@ -11,7 +11,7 @@ use super::devices::{
 };
 use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
-use super::remove::describe_loss;
+use super::remove::{describe_loss, require_terminal};
 use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
 use crate::confirm::Confirmation;
 use crate::guests::selector::{select_vm, usage_error};
@@ -88,14 +88,14 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         add_nets: args.add_net,
         set_nets: args.set_net,
         remove_nets: args.remove_net,
-        eject: args.iso == Some(OrNone(None)),
-        iso: args.iso.and_then(|OrNone(image)| image),
+        eject: args.iso == Some(OrNone::None),
+        iso: args.iso.and_then(OrNone::into_value),
         boot: args.boot,
         onboot: args.onboot,
         protection: args.protection,
         template: args.template,
         force: args.force,
-        ..args.hardware.0
+        ..args.hardware.request
     };
     if changes == VmChanges::default() {
         let error = usage_error("no change was given".to_owned());
@@ -131,7 +131,8 @@ async fn warn_of_disk_loss(
     } else {
         "this deletes these disks and their data"
     };
-    let loss = describe_loss(summary, &disks, console)?;
+    let loss = describe_loss(summary, &disks);
+    require_terminal(&loss, console)?;
     console.warn(loss.message);
     Ok(())
 }

@@ -107,7 +107,7 @@ pub(super) async fn create_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    if args.net.len() > 1 && args.net.contains(&OrNone(None)) {
+    if args.net.len() > 1 && args.net.contains(&OrNone::None) {
         return Err(usage_error("--net none cannot be combined with a card".to_owned()).into());
     }
 
@@ -115,7 +115,7 @@ pub(super) async fn create_vm(
     let nets = if args.net.is_empty() {
         None
     } else {
-        Some(args.net.into_iter().filter_map(|OrNone(net)| net).collect())
+        Some(args.net.into_iter().filter_map(OrNone::into_value).collect())
     };
     let options = VmOptions {
         image: args.image,
@@ -126,7 +126,7 @@ pub(super) async fn create_vm(
         cloud_init: args.cloud_init.read(console)?,
         onboot: args.onboot,
         start: args.start,
-        ..args.hardware.0
+        ..args.hardware.request
     };
 
     // If the name has no node, `--node` chooses the VM's node.

@@ -1,5 +1,6 @@
 //! Parses the values of the options for disks, network cards and the CD drive.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError};
@@ -27,7 +28,19 @@ pub(super) enum DeviceError {
 
 /// A value for which `none` may be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct OrNone<T>(pub(super) Option<T>);
+pub(super) enum OrNone<T> {
+    None,
+    Value(T),
+}
+
+impl<T> OrNone<T> {
+    pub(super) fn into_value(self) -> Option<T> {
+        match self {
+            Self::None => None,
+            Self::Value(value) => Some(value),
+        }
+    }
+}
 
 /// Parses `STORAGE:SIZE`, `SIZE` or `STORAGE`, followed by any other fields.
 pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
@@ -46,6 +59,7 @@ pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
     if let Some(size) = size {
         disk.size = Some(size.parse::<ByteSize>().map_err(DeviceError::Size)?);
     }
+    // The size is positional, so `size=` is not among the keys.
     let fields = DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE).collect();
     set_fields(&mut disk, fields, parts, DeviceError::Disk)?;
     Ok(disk)
@@ -81,16 +95,19 @@ pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
 /// Applies pairs of the form `KEY=VALUE`. An unknown or repeated key is a `syntax_error`.
 fn set_fields<'t, Options, Details>(
     options: &mut Options,
-    mut fields: Vec<&DeviceField<Options, Details>>,
+    fields: Vec<&DeviceField<Options, Details>>,
     pairs: impl Iterator<Item = &'t str>,
     syntax_error: DeviceError,
 ) -> Result<(), DeviceError> {
+    let mut seen_keys = BTreeSet::new();
     for pair in pairs {
         let Some((key, value)) = pair.split_once('=') else { return Err(syntax_error) };
-        let Some(position) = fields.iter().position(|field| field.name == key) else {
+        let Some(field) = fields.iter().find(|field| field.name == key) else {
             return Err(syntax_error);
         };
-        let field = fields.remove(position);
+        if !seen_keys.insert(key) {
+            return Err(syntax_error);
+        }
         (field.set)(options, value).map_err(DeviceError::Value)?;
     }
     Ok(())
@@ -98,10 +115,10 @@ fn set_fields<'t, Options, Details>(
 
 pub(super) fn parse_net_or_none(text: &str) -> Result<OrNone<NicOptions>, DeviceError> {
     if text == "none" {
-        return Ok(OrNone(None));
+        return Ok(OrNone::None);
     }
     let net = parse_net(text)?;
-    Ok(OrNone(Some(net)))
+    Ok(OrNone::Value(net))
 }
 
 /// Parses `CARD=NETWORK[,tag=N][,mac=M]`.
@@ -115,10 +132,10 @@ pub(super) fn parse_net_change(text: &str) -> Result<NicChange, DeviceError> {
 
 pub(super) fn parse_iso_or_none(text: &str) -> Result<OrNone<ImageRef>, DeviceError> {
     if text == "none" {
-        return Ok(OrNone(None));
+        return Ok(OrNone::None);
     }
     let image = text.parse::<ImageRef>().map_err(DeviceError::Image)?;
-    Ok(OrNone(Some(image)))
+    Ok(OrNone::Value(image))
 }
 
 #[cfg(test)]
@@ -161,6 +178,6 @@ mod tests {
             assert!(parse_net(text).is_err(), "{text}");
         }
         assert_eq!(parse_net_change("lan,tag=7"), Err(DeviceError::NetChange));
-        assert_eq!(parse_net_or_none("none"), Ok(OrNone(None)));
+        assert_eq!(parse_net_or_none("none"), Ok(OrNone::None));
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
         if let Some(value) = (field.get)(vm) {
             add(field.item.as_str(), &value);
         }
+        // The machine type is not in `VM_FIELDS`. Its row follows that of the CPU.
         if field.item == HardwareItem::Cpu {
             add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
         }

@@ -1,4 +1,9 @@
 //! The flags that `peerage guest create` and `set` derive from the table of hardware fields.
+//!
+//! `VM_FIELDS` describes options such as `--memory` and `--cores` once, for the CLI and the web UI.
+//! clap cannot derive flags from a table, so this module implements its traits by hand: `Args` adds
+//! a flag for each field, and `FromArgMatches` passes each value to the field's setter, which parses
+//! it into the request. That is `VmOptions` for `create`, and `VmChanges` for `set`.
 
 use clap::builder::PossibleValuesParser;
 use clap::error::ErrorKind;
@@ -8,11 +13,13 @@ use peerage_api::vms::{VmChanges, VmOptions};
 
 /// A request in which only the hardware fields are filled in.
 #[derive(Debug)]
-pub(super) struct HardwareFlags<R>(pub(super) R);
+pub(super) struct HardwareFlags<R> {
+    pub(super) request: R,
+}
 
 /// A request that has hardware fields.
 pub(super) trait HardwareRequest: Default + 'static {
-    /// Whether a flag that is left out can stand for a value.
+    /// Whether an omitted flag means its default. Otherwise it leaves the field unchanged.
     const HAS_DEFAULTS: bool;
 
     /// Returns how to set a field, or `None` if this request lacks it.
@@ -47,7 +54,7 @@ impl<R: HardwareRequest> Args for HardwareFlags<R> {
 
 impl<R: HardwareRequest> FromArgMatches for HardwareFlags<R> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut flags = Self(R::default());
+        let mut flags = Self { request: R::default() };
         flags.update_from_arg_matches(matches)?;
         Ok(flags)
     }
@@ -57,7 +64,7 @@ impl<R: HardwareRequest> FromArgMatches for HardwareFlags<R> {
             if let Some(setter) = R::setter(field)
                 && let Some(text) = matches.get_one::<String>(field.flag)
             {
-                (setter.set)(&mut self.0, text)
+                (setter.set)(&mut self.request, text)
                     .map_err(|why| clap::Error::raw(ErrorKind::ValueValidation, why))?;
             }
         }
@@ -79,7 +86,8 @@ fn flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
         return Some(arg.value_parser(PossibleValuesParser::new(values)));
     }
 
-    // The value is tried on an empty request, so that clap's error names the flag.
+    // Validates the text by setting it on a throwaway request, and keeps it as text. clap names the
+    // flag in an error only if that error comes from the flag's value parser.
     let set = setter.set;
     let check = move |text: &str| set(&mut R::default(), text).map(|()| text.to_owned());
     Some(arg.value_parser(check))
@@ -95,7 +103,7 @@ mod tests {
         let command = HardwareFlags::<R>::augment_args(Command::new("test").no_binary_name(true));
         let matches =
             command.try_get_matches_from(line.split_whitespace()).map_err(|error| error.kind())?;
-        Ok(HardwareFlags::<R>::from_arg_matches(&matches).unwrap().0)
+        Ok(HardwareFlags::<R>::from_arg_matches(&matches).unwrap().request)
     }
 
     #[test]

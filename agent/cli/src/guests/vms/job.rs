@@ -69,7 +69,8 @@ impl JobArgs {
         console: &mut Console,
     ) -> CliResult {
         let VmTask { node, task, plan, notes } = accepted;
-        if console.wants_json() && (self.detach || task.is_none()) {
+        let is_dry_run = task.is_none();
+        if console.wants_json() && (self.detach || is_dry_run) {
             return console.print_json(accepted);
         }
         for note in notes {
@@ -90,18 +91,23 @@ impl JobArgs {
         }
 
         let result: VmResult = follow_job(task, client, console).await?;
-        if action == VmAction::Create {
-            let next_step = if result.running {
-                format!("{guest} is running; see `peerage guest console {guest}`")
-            } else {
-                format!("start it with `peerage guest start {guest}`")
-            };
-            console.print_info(next_step);
-        }
-        if !result.pending.is_empty() {
-            let items = result.pending.join(", ");
-            console.print_info(format_args!("pending until it is stopped and started: {items}"));
-        }
+        print_next_steps(action, &guest, &result, console);
         if console.wants_json() { console.print_json(&VmReport { node, result }) } else { Ok(()) }
+    }
+}
+
+/// Says how to use a new VM, and which changes wait for a restart.
+fn print_next_steps(action: VmAction, guest: &str, result: &VmResult, console: &mut Console) {
+    if action == VmAction::Create {
+        let next_step = if result.running {
+            format!("{guest} is running; see `peerage guest console {guest}`")
+        } else {
+            format!("start it with `peerage guest start {guest}`")
+        };
+        console.print_info(next_step);
+    }
+    if !result.pending.is_empty() {
+        let items = result.pending.join(", ");
+        console.print_info(format_args!("pending until it is stopped and started: {items}"));
     }
 }

@@ -36,30 +36,30 @@ pub(super) async fn remove_vm(
         RemoveVm { node, uuid, name, keep_disks: args.keep_disks, dry_run: args.job.dry_run };
 
     if !request.dry_run && !args.confirmation.yes {
-        let checked = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
-        let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
-        let summary = format!("this deletes {}/{}{disks}", checked.node, request.name);
-        let loss = describe_loss(&summary, &checked.plan.disks, console)?;
-        if !console.confirm_by_name(&loss, &request.name)? {
-            let message = "that is not the VM's name: nothing was removed";
-            return Err(ApiError::new(ErrorCode::Refused, message).into());
-        }
+        confirm_removal(&request, client, console).await?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     args.job.report(VmAction::Remove, &accepted, client, console).await
 }
 
+/// Shows what a dry run would delete, and has the user type the VM's name.
+async fn confirm_removal(request: &RemoveVm, client: &Client, console: &mut Console) -> CliResult {
+    let checked = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
+    let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
+    let summary = format!("this deletes {}/{}{disks}", checked.node, request.name);
+    let loss = describe_loss(&summary, &checked.plan.disks);
+    require_terminal(&loss, console)?;
+    if !console.confirm_by_name(&loss, &request.name)? {
+        let message = "that is not the VM's name: nothing was removed";
+        return Err(ApiError::new(ErrorCode::Refused, message).into());
+    }
+    Ok(())
+}
+
 /// Lists the disks whose loss the user must confirm. The list is the message of an `ApiError`,
 /// because `Console::confirm_by_name` takes that type.
-///
-/// Fails if there is no terminal to ask on. Unlike a setting, a disk has no history to restore it
-/// from.
-pub(super) fn describe_loss(
-    summary: &str,
-    disks: &[DiskDetails],
-    console: &Console,
-) -> Result<ApiError, ApiError> {
+pub(super) fn describe_loss(summary: &str, disks: &[DiskDetails]) -> ApiError {
     let mut lines = vec![summary.to_owned()];
     for disk in disks {
         // The base of a linked disk is not deleted, so it is not listed.
@@ -67,9 +67,14 @@ pub(super) fn describe_loss(
         lines.push(format!("  {}: {}", disk.name, format_disk(&without_base)));
     }
 
-    let loss = ApiError::new(ErrorCode::Refused, lines.join("\n"));
-    if !console.can_prompt() {
-        return Err(loss.hint("nothing was changed; without a terminal, confirm with --yes"));
+    ApiError::new(ErrorCode::Refused, lines.join("\n"))
+}
+
+/// Fails with `loss` if there is no terminal to ask on. A deleted disk cannot be brought back, so a
+/// script must pass `--yes`.
+pub(super) fn require_terminal(loss: &ApiError, console: &Console) -> Result<(), ApiError> {
+    if console.can_prompt() {
+        return Ok(());
     }
-    Ok(loss)
+    Err(loss.clone().hint("nothing was changed; without a terminal, confirm with --yes"))
 }

@@ -43,30 +43,21 @@ pub struct RestoreVmArgs {
     job: JobArgs,
 }
 
+/// The node and the name of the restored VM, as far as the user has chosen them.
+struct Destination {
+    node: Option<String>,
+    name: Option<VmName>,
+}
+
 pub(super) async fn restore_vm(
     args: RestoreVmArgs,
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let mut node = args.on;
-    let mut name = args.name.as_deref();
-    if let Some(text) = name
-        && let Some((node_part, name_part)) = text.split_once('/')
-    {
-        if node.is_some() {
-            let message = "name the node either in NODE/NAME or with --on";
-            return Err(usage_error(message.to_owned()).into());
-        }
-        node = Some(node_part.to_owned());
-        name = Some(name_part);
-    }
-    let name = match name {
-        Some(text) => Some(text.parse::<VmName>().map_err(|why| usage_error(format!("{why}")))?),
-        None => None,
-    };
+    let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
 
-    // A VM that is gone may have had the same name as the VM to be replaced. So a restore in
-    // place puts the UUID of the existing VM into STORAGE/VM/TIME.
+    // The storage may also hold backups of a deleted VM of the same name. To rule those out, a
+    // restore in place replaces the name in STORAGE/VM/TIME by the UUID of the existing VM.
     let mut parts: Vec<String> = args.backup.split('/').map(str::to_owned).collect();
     if args.in_place
         && let [_storage, vm, ..] = parts.as_mut_slice()
@@ -90,17 +81,37 @@ pub(super) async fn restore_vm(
     console.print_info(format_args!("using the backup {label}"));
 
     if args.in_place && !request.dry_run && !args.confirmation.yes {
-        let checked = client.call(&RestoreVm { dry_run: true, ..request.clone() }).await?;
-        let loss = format!(
-            "this replaces the disks of {}/{}, and discards all changes since that backup",
-            checked.node, checked.plan.name
-        );
+        let loss = describe_replacement(&request, client).await?;
         args.confirmation.require(&loss, console)?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let action = if args.in_place { VmAction::Change } else { VmAction::Create };
     args.job.report(action, &accepted, client, console).await
+}
+
+/// Combines the argument `[NODE/]NAME` with the node of `--on`.
+fn parse_destination(argument: Option<&str>, on: Option<String>) -> Result<Destination, ApiError> {
+    let Some(argument) = argument else { return Ok(Destination { node: on, name: None }) };
+    let (node, name) = match argument.split_once('/') {
+        Some(_) if on.is_some() => {
+            let message = "name the node either in NODE/NAME or with --on";
+            return Err(usage_error(message.to_owned()));
+        }
+        Some((node, name)) => (Some(node.to_owned()), name),
+        None => (on, argument),
+    };
+    let name = name.parse::<VmName>().map_err(|why| usage_error(format!("{why}")))?;
+    Ok(Destination { node, name: Some(name) })
+}
+
+/// Checks a restore in place with a dry run, and returns the warning that the user must confirm.
+async fn describe_replacement(request: &RestoreVm, client: &Client) -> Result<String, ApiError> {
+    let checked = client.call(&RestoreVm { dry_run: true, ..request.clone() }).await?;
+    Ok(format!(
+        "this replaces the disks of {}/{}, and discards all changes since that backup",
+        checked.node, checked.plan.name
+    ))
 }
 
 /// Returns the libvirt VM with this name or UUID, if there is exactly one. Ignores stale data.
