@@ -94,6 +94,8 @@ fn name_is_refused_while_its_node_answers_and_otherwise_both_vms_live() {
     let first = create_vm(&fleet[0], "pve-2", "web", &json!({}));
     let again = fleet[0].client().post("vms", &json!({"node": "pve-1", "name": "WEB"}));
     again.unwrap_err().assert_contains(&["pve-2 already has a VM named WEB"]);
+    let without_node = fleet[0].client().request("POST", "vms", Some(&json!({"name": "web"})));
+    assert_eq!(without_node.unwrap().body["field"], "name");
     fleet[1].stop();
     let second = create_vm(&fleet[0], "pve-1", "web", &json!({}));
     fleet[1].restart();
