@@ -1,6 +1,6 @@
 //! `peerage guest adopt`, which lets peerage manage a libvirt VM that it did not create.
 //!
-//! The privileged helper normally touches only the paths in root's allowlist, and such a VM can have
+//! The privileged helper normally uses only the paths in root's allowlist, and such a VM can have
 //! disks elsewhere. So this command runs as root on the VM's host, and writes a *permit*: a file
 //! that shows the helper that root agrees. Dropping the permit deletes the file.
 

@@ -29,7 +29,7 @@ pub(super) async fn select_backup(
     client: &Client,
 ) -> Result<(String, VmBackup), ApiError> {
     let parts: Vec<&str> = text.split_terminator('/').collect();
-    // A backup's ID is its time without colons, so the greatest ID is the newest.
+    // A backup's name starts with its time without colons, so the greatest name is the newest.
     let (storage, vm, time_prefix) = match parts[..] {
         [storage, vm] if choice == Choice::Newest => (storage, vm, String::new()),
         [storage, vm, time] if !time.is_empty() => (storage, vm, time.replace(':', "")),

@@ -2,7 +2,7 @@
 //!
 //! `VM_FIELDS` describes options such as `--memory` and `--cores` once, for the CLI and the web UI.
 //! clap cannot derive flags from a table, so this module implements its traits by hand: `Args` adds
-//! a flag for each field, and `FromArgMatches` passes each value to the field's setter, which parses
+//! a flag for each field, and `FromArgMatches` gives each value to the field's setter, which parses
 //! it into the request. That is `VmOptions` for `create`, and `VmChanges` for `set`.
 
 use clap::builder::PossibleValuesParser;
