@@ -69,6 +69,8 @@ mod source_transfer;
 mod target;
 mod target_host;
 mod target_transfer;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::settlement::settle;
 pub(crate) use self::source::send;

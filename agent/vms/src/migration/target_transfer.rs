@@ -173,6 +173,6 @@ fn stopped_by(message: Message) -> VmError {
 
 /// Stores the VM's spec in this host's state directory.
 pub(super) fn write_record(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
-    let record = Record { qemu_user, spec: Some(spec.clone()), other: None };
+    let record = Record::settled(qemu_user, spec.clone());
     worker.state.write(&spec.id, &record)
 }

@@ -10,4 +10,5 @@ mod recovery;
 mod syncs;
 mod volume_ids;
 
-pub(crate) use fakes::machine::step;
+pub(crate) use fakes::host::TestHost;
+pub(crate) use fakes::machine::{Fault, step};
