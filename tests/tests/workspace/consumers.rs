@@ -35,7 +35,7 @@ const CONSUMERS: &[(&str, &[&str])] = &[
         &[
             "agent/cli/src/guests/guest.rs",
             "agent/services/src/apply/delivery.rs",
-            "agent/services/src/vms/migration/options.rs",
+            "agent/services/src/vms/migration_options.rs",
             "agent/services/src/vms/settings.rs",
             "agent/services/src/egress/proxy.rs",
             "agent/web/src/sign_in.rs",

@@ -7,6 +7,7 @@ mod backups;
 mod identity;
 mod job;
 mod migration;
+mod migration_options;
 mod recovery;
 mod settings;
 mod snapshots;
@@ -16,7 +17,8 @@ use std::sync::Arc;
 
 use peerage_node::node::Node;
 
-pub use self::migration::{MigrationOptions, MigrationOrder, Search};
+pub use self::migration::{MigrationOrder, Search};
+pub use self::migration_options::MigrationOptions;
 pub use self::settings::{VmNetwork, VmSettings};
 pub use self::worker::{unexpected_outcome, vm_error};
 use crate::apply::Programs;

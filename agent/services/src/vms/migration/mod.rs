@@ -9,7 +9,6 @@ mod entry;
 mod evacuation;
 mod events;
 mod incoming;
-mod options;
 mod outcome;
 mod outgoing;
 mod protocol;
@@ -23,6 +22,5 @@ mod watchdog;
 
 pub use self::candidates::Search;
 pub(super) use self::evacuation::WeakVms;
-pub use self::options::MigrationOptions;
 pub use self::outgoing::MigrationOrder;
 pub(super) use self::tracker::Tracker;

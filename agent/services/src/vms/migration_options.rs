@@ -14,7 +14,7 @@ pub struct MigrationOptions {
 
 impl MigrationOptions {
     /// Reads the settings from the document `options`.
-    pub(in crate::vms) fn from_options(options: &Value) -> Self {
+    pub(super) fn from_options(options: &Value) -> Self {
         let limit = |name: &str| options["bwlimit"][name].as_u64();
         let bwlimit = match limit("migration").or(limit("default")) {
             // As in Proxmox VE, 0 means unlimited. A `migration` of 0 also overrides `default`.
