@@ -47,6 +47,14 @@ pub enum ErrorCause {
 }
 
 impl RequestError {
+    /// Drops the field and the cause.
+    ///
+    /// This is not a `From` conversion, because programs rely on `ApiError` having none when they
+    /// let `?` infer an error type.
+    pub fn into_plain(self) -> ApiError {
+        self.error
+    }
+
     /// Creates an error that may be about a field.
     pub fn new(error: ApiError, field: Option<String>) -> Self {
         Self { error, field, cause: None }
@@ -128,12 +136,6 @@ impl Deref for RequestError {
 impl From<ApiError> for RequestError {
     fn from(error: ApiError) -> Self {
         Self { error, field: None, cause: None }
-    }
-}
-
-impl From<RequestError> for ApiError {
-    fn from(error: RequestError) -> Self {
-        error.error
     }
 }
 

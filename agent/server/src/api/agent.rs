@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 
 use futures_util::TryFutureExt as _;
+use peerage_api::RequestError;
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, Operation, RequestResult};
 use peerage_base::task::spawn;
@@ -198,7 +199,7 @@ impl Agent {
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record(caller, request).await.map_err(ApiError::from)
+        self.serve_and_record(caller, request).await.map_err(RequestError::into_plain)
     }
 
     /// Returns the visibility filter for the caller's current privileges.
@@ -222,7 +223,7 @@ where
         caller: &Caller,
         operation: O,
     ) -> impl Future<Output = ApiResult<Reply<O>>> + Send {
-        self.handle(caller, operation).err_into::<ApiError>()
+        self.handle(caller, operation).map_err(RequestError::into_plain)
     }
 
     fn serve_with_details(

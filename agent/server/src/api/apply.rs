@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use peerage_api::RequestError;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::settings::{Document, WrittenChange};
 use peerage_api::{ApiError, WaitOutcome};
@@ -30,7 +31,9 @@ async fn apply_documents(
 ) -> ApiResult<Applied> {
     let ApplyDocuments { documents, prune, dry_run, wait, timeout } = request;
     let wanted = documents.into_iter().map(document_edit).collect::<ApiResult<Edits>>()?;
-    check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit)))).await?;
+    check_templates(node, Vec::from_iter(wanted.iter().map(|(path, edit)| (path, edit))))
+        .await
+        .map_err(RequestError::into_plain)?;
     // Parsing rejects an empty path, which would otherwise prune all documents.
     let prune = prune.map(|path| Path::setting(path.trim_end_matches('/'))).transpose();
     let prune = prune.map_err(|e| bad_name_error(&e))?;

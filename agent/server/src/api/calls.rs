@@ -103,7 +103,7 @@ impl OutgoingCall {
     /// # Errors
     /// The error that the node returns, or any error of [`send`](Self::send).
     pub(super) async fn request<O: RemoteOperation>(self, operation: &O) -> ApiResult<Output<O>> {
-        self.request_with_details(operation).await.map_err(ApiError::from)
+        self.request_with_details(operation).await.map_err(RequestError::into_plain)
     }
 
     async fn request_with_details<O: RemoteOperation>(
@@ -253,7 +253,7 @@ impl Agent {
         node: OtherNode,
         operation: &O,
     ) -> ApiResult<Output<O>> {
-        self.forward(caller, node, operation).await.map_err(ApiError::from)
+        self.forward(caller, node, operation).await.map_err(RequestError::into_plain)
     }
 
     /// Like [`ask_upgraded`](Self::ask_upgraded), but keeps the field and the cause of an error.

@@ -48,7 +48,9 @@ pub(super) async fn commit_and_wait(
         Box::new(move |replica: &Replica, views: &Views, visibility: &VisibilityFilter| {
             decide(replica, views, visibility).map_err(RequestError::from)
         });
-    commit_with_details(node, visibility, wait, timeout, decide).await.map_err(ApiError::from)
+    commit_with_details(node, visibility, wait, timeout, decide)
+        .await
+        .map_err(RequestError::into_plain)
 }
 
 type Decision = Box<dyn FnOnce(&Replica, &Views, &VisibilityFilter) -> RequestResult<Edits> + Send>;

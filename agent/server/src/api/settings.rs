@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use peerage_api::RequestError;
 use peerage_api::commit_confirm::UnconfirmedChange;
 use peerage_api::settings::{
     Conflict, Document, Edit, FieldMeta, Fields, GetDocument, GetHistory, HistoryEntry,
@@ -256,7 +257,7 @@ impl Agent {
     /// # Errors
     /// The write would be rejected.
     pub async fn validate_write(&self, caller: &Caller, request: SetFields) -> ApiResult<()> {
-        self.validate_with_details(caller, request).await.map_err(ApiError::from)
+        self.validate_with_details(caller, request).await.map_err(RequestError::into_plain)
     }
 
     /// Like [`validate_write`](Self::validate_write), with an error that names its field.
@@ -428,7 +429,7 @@ async fn resolve_conflict(
         set: value.iter().map(|value| (field.clone(), value.clone())).collect(),
         ..replica::Edit::default()
     };
-    check_templates(node, [(&at, &given)]).await?;
+    check_templates(node, [(&at, &given)]).await.map_err(RequestError::into_plain)?;
     let decide = move |replica: &Replica, _: &Views, visibility: &VisibilityFilter| {
         let conflicts = replica.document(&at).map(replica::Document::conflicts).unwrap_or_default();
         let conflict = conflicts.into_iter().find(|conflict| conflict.field == field);

@@ -7,6 +7,7 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use peerage_api::RequestError;
 use peerage_api::{ApiError, ErrorCode, Operation, RequestResult, TaskSpec};
 use peerage_model::access::{Caller, Privilege, PrivilegeArea, Requirement, Resource, decide};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
@@ -84,7 +85,9 @@ impl Agent {
         Self: Serve<O>,
     {
         authorize_operation(&self.sign_in.rights().policy(), caller, &request)?;
-        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY).await.map_err(ApiError::from)
+        self.serve_and_record_unless(caller, request, &REFUSED_ENTRY)
+            .await
+            .map_err(RequestError::into_plain)
     }
 
     /// This is compiled for each operation, so all that does not depend on its type is in

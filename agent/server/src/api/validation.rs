@@ -37,7 +37,7 @@ pub(super) fn prepare_edits(
     edits: Edits,
     options: WriteOptions,
 ) -> ApiResult<Edits> {
-    prepare_with_details(replica, edits, options).map_err(ApiError::from)
+    prepare_with_details(replica, edits, options).map_err(RequestError::into_plain)
 }
 
 /// Like [`prepare_edits`], with an error that names its field.

@@ -8,6 +8,7 @@ mod writer;
 
 use std::sync::Arc;
 
+use peerage_api::RequestError;
 use peerage_api::images::{
     DownloadImage, Image, ImageList, ImageLocation, ImageName, ImageRef, ImageTask, StorageId,
     StoredImage, UploadImage,
@@ -65,7 +66,12 @@ impl Images {
     /// The storage is not active on this node, or the helper refuses.
     pub async fn list(&self, id: &StorageId) -> Result<ImageList, ApiError> {
         let ActiveStorage { location, context } = self.find_storage(id).await?;
-        match self.vms.query(VmRequest::ListImages(id.as_str().to_owned()), context).await? {
+        match self
+            .vms
+            .query(VmRequest::ListImages(id.as_str().to_owned()), context)
+            .await
+            .map_err(RequestError::into_plain)?
+        {
             VmOutcome::Images(images) => Ok(ImageList { location, images }),
             _ => Err(unexpected_outcome()),
         }

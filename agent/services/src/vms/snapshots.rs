@@ -1,5 +1,6 @@
 //! The snapshots of this node's guests: by a worker for libvirt, and otherwise by the engine.
 
+use peerage_api::RequestError;
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::snapshot::{SnapshotChange, SnapshotList};
@@ -57,7 +58,11 @@ impl Vms {
         change: SnapshotChange,
     ) -> Result<VmDetails, ApiError> {
         let context = self.settings().await?.context();
-        into_vm(self.query(VmRequest::ChangeSnapshots(id, change), context).await?)
+        into_vm(
+            self.query(VmRequest::ChangeSnapshots(id, change), context)
+                .await
+                .map_err(RequestError::into_plain)?,
+        )
     }
 
     /// Checks a change, starts its job, and returns the task ID.
@@ -74,7 +79,7 @@ impl Vms {
         if let Some(id) = vm_id(&guest) {
             self.plan_snapshot_change(id, change.clone()).await?;
         } else {
-            let snapshots = self.list_snapshots(&guest).await?;
+            let snapshots = self.list_snapshots(&guest).await.map_err(RequestError::into_plain)?;
             snapshots.check(&change).map_err(vm_error)?;
         }
 

@@ -121,7 +121,11 @@ impl Vms {
     /// # Errors
     /// The worker's error, or a timeout.
     pub async fn describe_host(&self, context: VmContext) -> Result<VmHost, ApiError> {
-        match self.query(VmRequest::DescribeHost, context).await? {
+        match self
+            .query(VmRequest::DescribeHost, context)
+            .await
+            .map_err(RequestError::into_plain)?
+        {
             VmOutcome::Host(host) => Ok(host),
             _ => Err(unexpected_outcome()),
         }

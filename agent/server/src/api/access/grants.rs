@@ -1,5 +1,6 @@
 //! Handlers that add, list and remove grants.
 
+use peerage_api::RequestError;
 use peerage_api::access::{self as api, AddGrant, ListGrants, RemoveGrant};
 use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_cluster::roster::Roster;
@@ -194,6 +195,9 @@ impl Serve<RemoveGrant> for Agent {
                 api::Grant { rests_until: until_ms.map(rfc3339), ..grant_to_api(grant, policy) };
             Ok((removed, vec![(path, ending)]))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }

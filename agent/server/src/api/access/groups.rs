@@ -1,5 +1,6 @@
 //! Handlers that list, add, change and remove groups and roles.
 
+use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, AddGroup, AddRole, Gone, ListGroups, ListRoles, RemoveGroup, RemoveRole, SetGroup,
     SetRole,
@@ -124,7 +125,10 @@ impl Serve<RemoveGroup> for Agent {
             let id = group.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }
 
@@ -262,6 +266,9 @@ impl Serve<RemoveRole> for Agent {
             let id = role.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }

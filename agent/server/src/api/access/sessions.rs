@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, CallerInfo, EndSession, GetSelf, HeldPrivilege, LinkMade, ListSessions, MakeLink,
 };
@@ -219,7 +220,8 @@ impl Serve<EndSession> for Agent {
             commit_access_edits(self, caller, request, move |tx, _| {
                 Ok(((), vec![end_session_edit(tx, user, id)]))
             })
-            .await?;
+            .await
+            .map_err(RequestError::into_plain)?;
         }
         self.sign_in.end_session(id);
         Ok(session)

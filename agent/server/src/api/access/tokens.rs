@@ -1,5 +1,6 @@
 //! Handlers that create, list and revoke API tokens.
 
+use peerage_api::RequestError;
 use peerage_api::access::{self as api, CreateToken, CreatedToken, ListTokens, RevokeToken};
 use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult, Span};
 use peerage_cluster::roster::Roster;
@@ -114,6 +115,9 @@ impl Serve<RevokeToken> for Agent {
             let edit = Token::revoke_edit(tx.audit_stamp);
             Ok((token_to_api(token, tx.policy), vec![(Subject::Token(token.id).path(), edit)]))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }

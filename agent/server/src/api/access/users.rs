@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use peerage_api::RequestError;
 use peerage_api::access::{
     self as api, AddUser, CanUser, ChangePassword, Gone, ListUsers, PasswordChanged, RemoveUser,
     SetPassword, SetUser, SignOut, SignedOut, Verdict,
@@ -184,7 +185,10 @@ impl Serve<RemoveUser> for Agent {
             let id = account.id.to_string();
             Ok((Gone { name, id, ended }, edits))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }
 
@@ -302,7 +306,10 @@ impl Serve<SignOut> for Agent {
             let name = account.name.shown.clone();
             Ok((SignedOut { name }, vec![user_edit(tx, account.id, &sign_out_update())]))
         };
-        Ok(commit_access_edits(self, caller, request, decide).await?.0)
+        Ok(commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?
+            .0)
     }
 }
 

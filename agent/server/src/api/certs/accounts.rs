@@ -1,5 +1,6 @@
 //! Handlers for ACME accounts.
 
+use peerage_api::RequestError;
 use peerage_api::certs::{
     AccountState, AcmeAccount, AddAccount, DeactivateAccount, Dropped, GetAccount, ListAccounts,
     RemoveAccount, RolloverAccount, UpdateAccount,
@@ -194,7 +195,7 @@ impl Serve<RolloverAccount> for Agent {
                 let begun = replica.document(&path).and_then(|document| document.value("next-key"));
                 Ok(begun.is_none().then_some((path, edit)).into_iter().collect())
             };
-            self.commit_cert_edits(caller, unless_begun).await?;
+            self.commit_cert_edits(caller, unless_begun).await.map_err(RequestError::into_plain)?;
         }
         let old = self.acme_account(&name)?.key;
         let settled = context.reconcile_account(&name).await;
@@ -256,7 +257,7 @@ impl Agent {
         fields: Value,
     ) -> ApiResult<AcmeAccount> {
         let edits = vec![(document_path(ACCOUNTS, name)?, json_to_edit(fields)?)];
-        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await.map_err(RequestError::into_plain)?;
         self.account_to_api(caller, name).await
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use peerage_api::RequestError;
 use peerage_api::certs::{Ca, CaRoot, GetCa, InitCa, RotateCa};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_cluster::secrets::{SecretExposure, exposed_secrets};
@@ -191,7 +192,7 @@ impl Agent {
                 .then_some(edits)
                 .ok_or_else(|| refused_error("the CA was just changed by someone else").into())
         });
-        stored.await?;
+        stored.await.map_err(RequestError::into_plain)?;
         self.serve(caller, GetCa {}).await
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use peerage_api::RequestError;
 use peerage_api::certs::Dropped;
 use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, RequestResult, Wait, is_sealed};
@@ -83,7 +84,7 @@ impl Agent {
             replica.document(&path).filter(|document| document.exists()).ok_or(missing)?;
             Ok(vec![(path, Edit { remove: true, ..Edit::default() })])
         };
-        self.commit_cert_edits(caller, removal).await?;
+        self.commit_cert_edits(caller, removal).await.map_err(RequestError::into_plain)?;
         Ok(Dropped { name })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use peerage_api::RequestError;
 use peerage_api::RequestResult;
 use peerage_api::certs::{
     Cert, Dropped, GetCert, ListCerts, OrderCert, Plan, PlanCert, RemoveCert, RevokeCert, SetCert,
@@ -125,7 +126,9 @@ impl Serve<OrderCert> for Agent {
         let slot =
             Slot { name: name.clone(), node: on.and(slots.first()).and_then(|slot| slot.node) };
         let edit = slot.edit([if renew { Entry::Renew(at_ms) } else { Entry::Retry(at_ms) }]);
-        self.commit_cert_edits(caller, |_, _| Ok(vec![edit])).await?;
+        self.commit_cert_edits(caller, |_, _| Ok(vec![edit]))
+            .await
+            .map_err(RequestError::into_plain)?;
         if renew {
             context
                 .emit_event(&name, &format!("is renewed at the request of {}", caller.actor().who));
@@ -170,7 +173,7 @@ impl Serve<RevokeCert> for Agent {
             .iter()
             .map(|(slot, revocation)| slot.edit([Entry::Revocation(revocation.clone())]))
             .collect();
-        self.commit_cert_edits(caller, |_, _| Ok(edits)).await?;
+        self.commit_cert_edits(caller, |_, _| Ok(edits)).await.map_err(RequestError::into_plain)?;
         context.emit_event(
             &name,
             &format!("is to be revoked at the request of {}", caller.actor().who),

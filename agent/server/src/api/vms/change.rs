@@ -3,6 +3,7 @@
 //! Each runs on the VM's node. It authorizes the request, gets a plan of the resulting VM from a
 //! dry run, and starts the job. To adopt is to take over a libvirt VM that peerage did not create.
 
+use peerage_api::RequestError;
 use peerage_api::vms::{
     AdoptVm, ChangeVm, GetVm, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
 };
@@ -57,7 +58,7 @@ impl Serve<RemoveVm> for Agent {
         } else {
             VmRequest::Remove(uuid, name)
         };
-        let plan = planner.plan(&request).await?;
+        let plan = planner.plan(&request).await.map_err(RequestError::into_plain)?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }
@@ -72,7 +73,7 @@ impl Serve<AdoptVm> for Agent {
             .authorize(AUDIT.on(vm_resource(&self.node.name(), &uuid)))?;
         let planner = Planner::new(self, caller, &[ALL_STORAGES.to_owned()]).await?;
         let request = VmRequest::Adopt(uuid);
-        let plan = planner.plan(&request).await?;
+        let plan = planner.plan(&request).await.map_err(RequestError::into_plain)?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
 }

@@ -232,7 +232,7 @@ impl<'a> Planner<'a> {
                 None => false,
             };
             if !is_already_used {
-                self.resolve_network(&nic.network).await?;
+                self.resolve_network(&nic.network).await.map_err(RequestError::into_plain)?;
             }
         }
         Ok(())

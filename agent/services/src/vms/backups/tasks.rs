@@ -2,6 +2,7 @@
 //!
 //! Each task runs a worker, and then writes what the worker reported to the VM's replicated record.
 
+use peerage_api::RequestError;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
     BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, VmBackup, VmContext, VmId,
@@ -90,7 +91,10 @@ impl Vms {
     pub async fn query_backups(&self, request: BackupRequest) -> Result<BackupReport, ApiError> {
         let context = self.backup_context(&request).await?;
         let expected = self.expected_backups(&request).await;
-        let outcome = self.query(VmRequest::Backup(request.clone()), context).await?;
+        let outcome = self
+            .query(VmRequest::Backup(request.clone()), context)
+            .await
+            .map_err(RequestError::into_plain)?;
         let report = into_report(outcome)?;
         self.correct_records(&request, expected, &report).await;
         Ok(report)

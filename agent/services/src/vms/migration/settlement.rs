@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use peerage_api::RequestError;
 use peerage_api::migration::Migration;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
@@ -88,7 +89,10 @@ impl Vms {
     /// Reads the records, which a worker may have written just before it died.
     pub(super) async fn load_migrations(&self) -> Result<(), ApiError> {
         let context = self.settings().await?.context();
-        let outcome = self.query(VmRequest::ListMigrations, context).await?;
+        let outcome = self
+            .query(VmRequest::ListMigrations, context)
+            .await
+            .map_err(RequestError::into_plain)?;
         let VmOutcome::Migrations(states) = outcome else {
             return Err(unexpected_outcome());
         };

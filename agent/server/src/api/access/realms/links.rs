@@ -1,5 +1,6 @@
 //! Links users to realms, and lists users with their links.
 
+use peerage_api::RequestError;
 use peerage_api::access::ListUsers;
 use peerage_api::realms::{LinkUser, UnlinkUser, UserDetails, UserRealm};
 use peerage_api::{ApiError, Detailed, ErrorCode};
@@ -62,7 +63,9 @@ impl Serve<LinkUser> for Agent {
             with_users(tx, &realm, |users| users.link(&name, &identity, request.replace))
                 .map_err(|error| ApiError::new(ErrorCode::Refused, error.to_string()).into())
         };
-        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+        let (id, policy) = commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }
@@ -91,7 +94,9 @@ impl Serve<UnlinkUser> for Agent {
             let realm = find_realm(tx.access, &request.realm).unwrap_or_default();
             Ok((account.id, with_users(tx, &realm, |users| users.unlink(account))))
         };
-        let (id, policy) = commit_access_edits(self, caller, request, decide).await?;
+        let (id, policy) = commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?;
         Ok(user_details(find_user(&policy.access, &id.to_string())?, &policy.access))
     }
 }

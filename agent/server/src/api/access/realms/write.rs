@@ -1,5 +1,6 @@
 //! Adds, changes and removes realms.
 
+use peerage_api::RequestError;
 use peerage_api::realms::{AddRealm, GroupRule, RealmDetails, RemoveRealm, SetRealm};
 use peerage_api::{ApiError, AtField as _, ErrorCode, RequestResult};
 use peerage_cluster::secrets::Sealer;
@@ -84,7 +85,9 @@ impl Serve<RemoveRealm> for Agent {
             let realm = find_realm(tx.access, &request.realm)?;
             Ok((realm.clone(), with_users(tx, &realm, |users| users.remove_realm())))
         };
-        let (realm, _) = commit_access_edits(self, caller, request, decide).await?;
+        let (realm, _) = commit_access_edits(self, caller, request, decide)
+            .await
+            .map_err(RequestError::into_plain)?;
         Ok(self.realm_to_api(caller, &realm))
     }
 }
