@@ -1,9 +1,11 @@
 //! The settings and the user with which a demo that stays up begins. They are ordinary writes.
 
+use peerage_proto::access::check_password;
 use peerage_proto::api::access::{AddGrant, AddGroup, AddUser};
 use peerage_proto::api::settings::SetFields;
 use serde_json::json;
 
+use super::DATA_CENTER;
 use super::node::Node;
 
 /// The name of the example user.
@@ -33,7 +35,7 @@ pub(super) async fn add_examples(node: &Node) -> anyhow::Result<String> {
         let set = serde_json::from_value(fields)?;
         client.call(&SetFields { path: path.to_owned(), set, ..SetFields::default() }).await?;
     }
-    let password = format!("{:020x}", rand::random::<u128>() >> 48);
+    let password = generate_password(node.name(), rand::random);
     client.call(&AddGroup { name: GROUP.to_owned(), ..AddGroup::default() }).await?;
     let name = USER.to_owned();
     let groups = vec![GROUP.to_owned()];
@@ -55,4 +57,27 @@ pub(super) async fn add_examples(node: &Node) -> anyhow::Result<String> {
         })
         .await?;
     Ok(password)
+}
+
+/// Returns a password that the policy accepts. About one random password in 500 happens to consist
+/// of numbers, repetitions and the user's name.
+fn generate_password(node: &str, mut random: impl FnMut() -> u128) -> String {
+    loop {
+        let password = format!("{:020x}", random() >> 48);
+        if check_password(&password, &[USER, DATA_CENTER, node]).is_ok() {
+            return password;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guessable_password_is_drawn_again() {
+        let mut draws = [0x664a_a295_2b2e_2ada_f58f_u128, 0xfbec_dbfa_cebf_daec_fbdb].into_iter();
+        let password = generate_password("pve-1", || draws.next().unwrap() << 48);
+        assert_eq!(password, "fbecdbfacebfdaecfbdb");
+    }
 }

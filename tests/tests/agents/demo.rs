@@ -103,7 +103,10 @@ fn spawn_and_wait_ready(temp: &Path) -> Child {
     let mut child = spawn_demo(&["--nodes", "2"], temp);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let is_ready = lines.any(|line| line.is_ok_and(|line| line.contains("--socket")));
-    assert!(is_ready, "it exited before printing how to reach the agents");
+    if !is_ready {
+        let stderr = child.wait_with_output().unwrap().stderr;
+        panic!("the demo exited early: {}", String::from_utf8_lossy(&stderr));
+    }
     assert!(!processes_using_dir(temp).is_empty(), "agents run");
     child
 }
