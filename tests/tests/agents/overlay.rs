@@ -44,32 +44,41 @@ fn gossip_reaches_unconnected_members() {
 mod system {
     use super::*;
 
-    #[test]
-    fn latency_to_unconnected_member_is_measured_on_demand() {
-        let fleet = Fleet::create_sparsely_connected(NODES);
-        let agent = fleet.iter().max_by_key(|agent| unconnected_members(agent).len()).unwrap();
-        let member = unconnected_members(agent).remove(0);
-        assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));
-        assert!(agent.run_cli(&["members"]).assert_exit(0).stdout.contains("not measured"));
+    mod long {
+        use super::*;
 
-        let name = member["name"].as_str().unwrap();
-        let links = agent.run_cli(&["--json", "links", name]).assert_exit(0).json();
-        assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
+        #[test]
+        fn latency_to_unconnected_member_is_measured_on_demand() {
+            let fleet = Fleet::create_sparsely_connected(NODES);
+            let agent = fleet.iter().max_by_key(|agent| unconnected_members(agent).len()).unwrap();
+            let member = unconnected_members(agent).remove(0);
+            assert_eq!((&member["state"], &member["rtt_ms"]), (&json!("alive"), &Value::Null));
+            assert!(agent.run_cli(&["members"]).assert_exit(0).stdout.contains("not measured"));
 
-        let paths = |command: &[&str]| -> Vec<Value> {
-            let rows = agent.run_cli(command).assert_exit(0).json();
-            let cells =
-                rows.as_array().unwrap().iter().flat_map(|row| row["to"].as_array().unwrap());
-            cells.map(|to| to["path"].clone()).collect()
-        };
-        assert!(paths(&["--json", "reachability"]).contains(&json!("-")));
-        let measured = || paths(&["--json", "reachability", "--measure"]);
-        until("the map is full", SOON, measured, |all| *all == vec!["direct"; NODES * (NODES - 1)]);
+            let name = member["name"].as_str().unwrap();
+            let links = agent.run_cli(&["--json", "links", name]).assert_exit(0).json();
+            assert!(links["path"] == "direct" && links["rtt_ms"].is_number(), "{links}");
 
-        let set = agent
-            .run_cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"])
-            .assert_exit(0)
-            .stderr;
-        assert!(fleet.iter().all(|agent| agent.document_fields("notes/b")["n"] == "two"), "{set}");
+            let paths = |command: &[&str]| -> Vec<Value> {
+                let rows = agent.run_cli(command).assert_exit(0).json();
+                let cells =
+                    rows.as_array().unwrap().iter().flat_map(|row| row["to"].as_array().unwrap());
+                cells.map(|to| to["path"].clone()).collect()
+            };
+            assert!(paths(&["--json", "reachability"]).contains(&json!("-")));
+            let measured = || paths(&["--json", "reachability", "--measure"]);
+            until("the map is full", SOON, measured, |all| {
+                *all == vec!["direct"; NODES * (NODES - 1)]
+            });
+
+            let set = agent
+                .run_cli(&["settings", "set", "notes/b", "n=two", "--wait", "all"])
+                .assert_exit(0)
+                .stderr;
+            assert!(
+                fleet.iter().all(|agent| agent.document_fields("notes/b")["n"] == "two"),
+                "{set}"
+            );
+        }
     }
 }

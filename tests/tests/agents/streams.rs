@@ -122,54 +122,58 @@ mod system {
     const CHANGES: u64 = 600;
     const CHANGE_BYTES: usize = 16 * 1024;
 
-    /// A slow consumer must not miss changes silently.
-    #[test]
-    fn slow_reader_gets_the_number_of_missed_changes() {
-        for (options, goes_on) in [(&[][..], false), (&["--on-gap", "continue"], true)] {
-            let agent = Agent::start("pve-1");
-            agent.create_cluster("north");
-            let mut watch = Follower::spawn_and_subscribe(
-                &agent,
-                &[&["settings", "watch", "--json"], options].concat(),
-            );
-
-            for n in 1..=CHANGES {
-                // Use a different value each time, because a write that changes nothing is skipped.
-                let text = n.to_string().repeat(CHANGE_BYTES / n.to_string().len());
-                agent.set_fields("much", json!({"n": n, "text": text}));
-            }
-            agent.set_fields("last", json!({"x": 0}));
-
-            let (mut received, mut missed) = (0, 0);
-            while let Some(item) = watch.next_item() {
-                let Some(gap) = item.get("gap") else {
-                    received += 1;
-                    if item["path"] == "last" {
-                        break;
-                    }
-                    assert_eq!(
-                        item["set"]["n"],
-                        received + missed,
-                        "each change is delivered or counted"
-                    );
-                    continue;
-                };
-                missed += gap["missed"].as_u64().unwrap();
-                assert!(gap["message"].as_str().unwrap().contains("missed"), "{gap}");
-                let [from, to] = ["from", "to"].map(|end| sequence_number(&gap[end]));
-                assert_eq!(to - from, missed, "one gap, and where it goes on: {gap}");
-            }
-            assert!(missed > 0, "nothing was missed: the test is too small");
-            if goes_on {
-                assert_eq!(received + missed, CHANGES + 1);
-            } else {
-                assert_eq!(watch.wait_for_exit_code(), Some(1), "it ends at the gap");
-            }
-        }
-    }
-
     /// Returns the sequence number of a stream position.
     fn sequence_number(id: &Value) -> u64 {
         id.as_str().unwrap().split_once('-').unwrap().1.parse().unwrap()
+    }
+
+    mod long {
+        use super::*;
+
+        /// A slow consumer must not miss changes silently.
+        #[test]
+        fn slow_reader_gets_the_number_of_missed_changes() {
+            for (options, goes_on) in [(&[][..], false), (&["--on-gap", "continue"], true)] {
+                let agent = Agent::start("pve-1");
+                agent.create_cluster("north");
+                let mut watch = Follower::spawn_and_subscribe(
+                    &agent,
+                    &[&["settings", "watch", "--json"], options].concat(),
+                );
+
+                for n in 1..=CHANGES {
+                    // Use a different value each time, because a write that changes nothing is skipped.
+                    let text = n.to_string().repeat(CHANGE_BYTES / n.to_string().len());
+                    agent.set_fields("much", json!({"n": n, "text": text}));
+                }
+                agent.set_fields("last", json!({"x": 0}));
+
+                let (mut received, mut missed) = (0, 0);
+                while let Some(item) = watch.next_item() {
+                    let Some(gap) = item.get("gap") else {
+                        received += 1;
+                        if item["path"] == "last" {
+                            break;
+                        }
+                        assert_eq!(
+                            item["set"]["n"],
+                            received + missed,
+                            "each change is delivered or counted"
+                        );
+                        continue;
+                    };
+                    missed += gap["missed"].as_u64().unwrap();
+                    assert!(gap["message"].as_str().unwrap().contains("missed"), "{gap}");
+                    let [from, to] = ["from", "to"].map(|end| sequence_number(&gap[end]));
+                    assert_eq!(to - from, missed, "one gap, and where it goes on: {gap}");
+                }
+                assert!(missed > 0, "nothing was missed: the test is too small");
+                if goes_on {
+                    assert_eq!(received + missed, CHANGES + 1);
+                } else {
+                    assert_eq!(watch.wait_for_exit_code(), Some(1), "it ends at the gap");
+                }
+            }
+        }
     }
 }

@@ -55,7 +55,6 @@ macro_rules! test_with_older_releases {
 test_with_latest_release!(
     new_nodes_join_old_cluster,
     old_nodes_join_new_cluster,
-    old_and_new_nodes_share_a_sparse_overlay,
     rolling_upgrade_under_load_loses_nothing
 );
 
@@ -416,10 +415,12 @@ mod long {
         console_names_the_node_or_helper_to_upgrade,
         new_nodes_join_old_cluster,
         old_nodes_join_new_cluster,
-        old_and_new_nodes_share_a_sparse_overlay,
         rolling_upgrade_under_load_loses_nothing,
         vm_administrator_spares_a_custom_role_and_binds_old_nodes
     );
+
+    test_with_releases!(old_and_new_nodes_share_a_sparse_overlay:
+        with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);
 
     test_with_releases!(rolling_upgrade_causes_no_false_positive:
         with_0_1 = RELEASE_0_1, with_0_2 = RELEASE_0_2, with_latest = LATEST_RELEASE);

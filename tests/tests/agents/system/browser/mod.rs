@@ -81,50 +81,6 @@ fn live_updates_preserve_pending_input() {
 }
 
 #[test]
-fn ui_previews_and_undoes_a_change() {
-    let fleet = populated_cluster();
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/settings/storages/nas1");
-    browser.fill_input("[id='field-server']", "192.0.2.7");
-    browser.click(".foot .btn.primary");
-    let diff = browser.wait_for_text(".diff", "192.0.2.7");
-    assert!(diff.contains("192.0.2.91") && !diff.contains("options"), "{diff}");
-    assert_eq!(
-        fleet[0].document_fields("storages/nas1")["server"],
-        "192.0.2.91",
-        "nothing is written yet"
-    );
-    // A concurrent change to another field must not be lost.
-    fleet[1].set_fields("storages/nas1", json!({"share": "media"}));
-    until(
-        "it is here",
-        SOON,
-        || fleet[0].document_fields("storages/nas1"),
-        |f| f["share"] == "media",
-    );
-    browser.click("button[name='seen']");
-    browser.wait_for_text(".receipt", "is saved");
-    assert_eq!(fleet[0].document_fields("storages/nas1")["server"], "192.0.2.7");
-    browser.save_screenshot("saved-plain");
-    browser.click(".receipt button");
-    browser.wait_for_text(".receipt", "is undone");
-    let server = || fleet[2].document_fields("storages/nas1")["server"].clone();
-    until("it is undone", SOON, server, |server| server == "192.0.2.91");
-
-    // Repeat without JavaScript.
-    browser.set_display_mode(DisplayMode::NoScript);
-    browser.open_page("/settings/storages/nas1");
-    browser.fill_input("[id='field-server']", "192.0.2.8");
-    browser.click(".foot .btn.primary");
-    browser.wait_for_text(".diff", "192.0.2.8");
-    browser.click("button[name='seen']");
-    browser.wait_for_text(".receipt", "is saved");
-    until("it is saved", SOON, server, |server| server == "192.0.2.8");
-    browser.click(".receipt button");
-    browser.wait_for_text(".receipt", "is undone");
-}
-
-#[test]
 fn ui_is_keyboard_navigable_and_shows_local_times() {
     let fleet = Fleet::create(2);
     let browser = Browser::start_signed_in(&fleet[0]);
@@ -477,5 +433,49 @@ mod long {
         );
         assert_eq!(first.members().len(), 1, "nobody has joined");
         browser.save_screenshot("join-checked-plain");
+    }
+
+    #[test]
+    fn ui_previews_and_undoes_a_change() {
+        let fleet = populated_cluster();
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/settings/storages/nas1");
+        browser.fill_input("[id='field-server']", "192.0.2.7");
+        browser.click(".foot .btn.primary");
+        let diff = browser.wait_for_text(".diff", "192.0.2.7");
+        assert!(diff.contains("192.0.2.91") && !diff.contains("options"), "{diff}");
+        assert_eq!(
+            fleet[0].document_fields("storages/nas1")["server"],
+            "192.0.2.91",
+            "nothing is written yet"
+        );
+        // A concurrent change to another field must not be lost.
+        fleet[1].set_fields("storages/nas1", json!({"share": "media"}));
+        until(
+            "it is here",
+            SOON,
+            || fleet[0].document_fields("storages/nas1"),
+            |f| f["share"] == "media",
+        );
+        browser.click("button[name='seen']");
+        browser.wait_for_text(".receipt", "is saved");
+        assert_eq!(fleet[0].document_fields("storages/nas1")["server"], "192.0.2.7");
+        browser.save_screenshot("saved-plain");
+        browser.click(".receipt button");
+        browser.wait_for_text(".receipt", "is undone");
+        let server = || fleet[2].document_fields("storages/nas1")["server"].clone();
+        until("it is undone", SOON, server, |server| server == "192.0.2.91");
+
+        // Repeat without JavaScript.
+        browser.set_display_mode(DisplayMode::NoScript);
+        browser.open_page("/settings/storages/nas1");
+        browser.fill_input("[id='field-server']", "192.0.2.8");
+        browser.click(".foot .btn.primary");
+        browser.wait_for_text(".diff", "192.0.2.8");
+        browser.click("button[name='seen']");
+        browser.wait_for_text(".receipt", "is saved");
+        until("it is saved", SOON, server, |server| server == "192.0.2.8");
+        browser.click(".receipt button");
+        browser.wait_for_text(".receipt", "is undone");
     }
 }

@@ -4,30 +4,6 @@ use peerage_tests::hosts::{HostKit, Site};
 use peerage_tests::wait::{LATER, until};
 
 #[test]
-fn network_is_back_after_a_reboot_without_the_agent() {
-    let Some(kit) = HostKit::detect() else { return };
-    let mut site = Site::with_cluster(&kit, 2);
-    site.for_each_parallel(|host| drop(host.shell("peerage helper allow network --yes")));
-    site[0].shell("peerage settings set network/overlay type=vxlan");
-    site[0].shell("peerage settings set network/lan type=vnet zone=overlay tag=7");
-    let status = || site[0].shell("peerage settings status network/lan 2>&1");
-    until("it is applied", LATER, status, |status| status.contains("applied on 2 of 2 nodes"));
-
-    site[1].shell("ip link delete dev lan");
-    until("it is back", LATER, || site[1].shell("ip link"), |links| links.contains("master lan"));
-
-    site[1].shell(
-        "systemctl mask --now peerage-hands.socket peerage-hands.service && \
-         ip link delete dev lan && ip link delete dev pvx7",
-    );
-    site[1].reboot();
-    site[1].wait_booted();
-    site[1].shell(
-        "ip link show dev pvx7 up | grep 'master lan' && bridge fdb show dev pvx7 | grep dst",
-    );
-}
-
-#[test]
 fn storage_becomes_a_libvirt_pool_and_docker_forwards_a_vnet() {
     let Some(kit) = HostKit::with_engines() else { return };
     let site = Site::with_cluster(&kit, 1);
@@ -46,4 +22,37 @@ fn storage_becomes_a_libvirt_pool_and_docker_forwards_a_vnet() {
     host.shell("peerage settings set network/local type=simple");
     host.shell("peerage settings set network/lan type=vnet zone=local");
     wait_for("iptables --list-rules", "-A PEERAGE-FORWARD -i lan -o lan -j ACCEPT");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn network_is_back_after_a_reboot_without_the_agent() {
+        let Some(kit) = HostKit::detect() else { return };
+        let mut site = Site::with_cluster(&kit, 2);
+        site.for_each_parallel(|host| drop(host.shell("peerage helper allow network --yes")));
+        site[0].shell("peerage settings set network/overlay type=vxlan");
+        site[0].shell("peerage settings set network/lan type=vnet zone=overlay tag=7");
+        let status = || site[0].shell("peerage settings status network/lan 2>&1");
+        until("it is applied", LATER, status, |status| status.contains("applied on 2 of 2 nodes"));
+
+        site[1].shell("ip link delete dev lan");
+        until(
+            "it is back",
+            LATER,
+            || site[1].shell("ip link"),
+            |links| links.contains("master lan"),
+        );
+
+        site[1].shell(
+            "systemctl mask --now peerage-hands.socket peerage-hands.service && \
+             ip link delete dev lan && ip link delete dev pvx7",
+        );
+        site[1].reboot();
+        site[1].wait_booted();
+        site[1].shell(
+            "ip link show dev pvx7 up | grep 'master lan' && bridge fdb show dev pvx7 | grep dst",
+        );
+    }
 }

@@ -30,36 +30,6 @@ while (sysread F, $request, 1 << 20) {
 const NFS: &str = "peerage settings set storage/nas1 type=nfs server=10.0.0.9 export=/tank path=/mnt/nas-1 content=iso";
 
 #[test]
-fn unreachable_or_hung_share_blocks_nothing() {
-    let Some(site) = site_with_mock_mounts() else { return };
-    let host = &site[0];
-    host.shell(&format!("touch /srv/away && {NFS}"));
-    wait_for_storage_status(host, "nas1", "it cannot be mounted: mount.nfs: Connection refused");
-    assert_ne!(host.run(&["touch", "/mnt/nas-1/lost"]).code, 0, "not even root writes there");
-    assert_eq!(host.shell("ls -A /mnt/nas-1"), "");
-
-    host.shell("rm /srv/away");
-    wait_for_storage_status(host, "nas1", APPLIED);
-    host.shell("test -d /srv/export/template/iso && systemctl is-enabled 'mnt-nas\\x2d1.mount'");
-    host.shell("grep '^10.0.0.9:/tank /mnt/nas-1 .*nosuid,nodev' /srv/asked");
-
-    let server = host.shell("pidof bindfs");
-    host.shell(&format!("kill -STOP {server} && systemctl restart peerage"));
-    host.wait_ready();
-    host.shell("peerage settings set storage/local type=dir path=/mnt/local content=backup");
-    wait_for_storage_status(host, "local", APPLIED);
-    host.shell("test -d /mnt/local/dump");
-    wait_for_storage_status(host, "nas1", "/mnt/nas-1 does not answer");
-    host.shell(&format!("kill -CONT {server}"));
-    wait_for_storage_status(host, "nas1", APPLIED);
-
-    host.shell("peerage settings set storage/nas1 options=vers=4.2");
-    wait_for_storage_status(host, "nas1", "still mounted with its previous options");
-    host.shell("systemctl restart 'mnt-nas\\x2d1.mount' && grep vers=4.2 /srv/asked");
-    wait_for_storage_status(host, "nas1", APPLIED);
-}
-
-#[test]
 fn storage_cannot_hide_files_or_escape_allowlist() {
     let Some(site) = site_with_mock_mounts() else { return };
     let host = &site[0];
@@ -184,5 +154,41 @@ mod long {
 
         host.shell("systemctl start peerage && peerage settings unset storage/vg");
         wait_for_command_success(host, "test ! -e /etc/systemd/system/peerage-storage.service");
+    }
+
+    #[test]
+    fn unreachable_or_hung_share_blocks_nothing() {
+        let Some(site) = site_with_mock_mounts() else { return };
+        let host = &site[0];
+        host.shell(&format!("touch /srv/away && {NFS}"));
+        wait_for_storage_status(
+            host,
+            "nas1",
+            "it cannot be mounted: mount.nfs: Connection refused",
+        );
+        assert_ne!(host.run(&["touch", "/mnt/nas-1/lost"]).code, 0, "not even root writes there");
+        assert_eq!(host.shell("ls -A /mnt/nas-1"), "");
+
+        host.shell("rm /srv/away");
+        wait_for_storage_status(host, "nas1", APPLIED);
+        host.shell(
+            "test -d /srv/export/template/iso && systemctl is-enabled 'mnt-nas\\x2d1.mount'",
+        );
+        host.shell("grep '^10.0.0.9:/tank /mnt/nas-1 .*nosuid,nodev' /srv/asked");
+
+        let server = host.shell("pidof bindfs");
+        host.shell(&format!("kill -STOP {server} && systemctl restart peerage"));
+        host.wait_ready();
+        host.shell("peerage settings set storage/local type=dir path=/mnt/local content=backup");
+        wait_for_storage_status(host, "local", APPLIED);
+        host.shell("test -d /mnt/local/dump");
+        wait_for_storage_status(host, "nas1", "/mnt/nas-1 does not answer");
+        host.shell(&format!("kill -CONT {server}"));
+        wait_for_storage_status(host, "nas1", APPLIED);
+
+        host.shell("peerage settings set storage/nas1 options=vers=4.2");
+        wait_for_storage_status(host, "nas1", "still mounted with its previous options");
+        host.shell("systemctl restart 'mnt-nas\\x2d1.mount' && grep vers=4.2 /srv/asked");
+        wait_for_storage_status(host, "nas1", APPLIED);
     }
 }

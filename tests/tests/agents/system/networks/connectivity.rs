@@ -198,20 +198,6 @@ fn change_that_loses_one_peer_is_rolled_back() {
 }
 
 #[test]
-fn change_is_not_kept_if_the_agent_dies_before_it_is_verified() {
-    let Some(mut site) = site_with_a_peer_behind_a_bridge() else { return };
-    site.set("br0", json!({"bridge_ports": []}));
-    let is_released = || !site.shell(2, "ip link show dev eth1").contains("master");
-    let state = || (is_released(), site.fleet[2].reason_not_applied("network/br0").to_string());
-    until("the port is released", LATER, state, |it| it.0 || it.1.contains("rolled"));
-    site.boot(2);
-    assert!(site.shell(2, "ip link show dev eth1").contains("master br0"));
-    site.start_services(2);
-    site.wait_for_reason(2, "br0", "rolled the change back");
-    wait_for_ping(site.lab.host(2), "10.78.0.2");
-}
-
-#[test]
 fn repair_that_cuts_a_node_off_is_rolled_back() {
     let Some(site) = Site::ipv4(3, 3) else { return };
     site.set(
@@ -282,5 +268,19 @@ mod long {
         site.helpers[1].start();
         site.wait_for_reason(1, "br0", "may be the uplink");
         assert!(!site.shell(1, "ip link show dev eth0").contains("master"));
+    }
+
+    #[test]
+    fn change_is_not_kept_if_the_agent_dies_before_it_is_verified() {
+        let Some(mut site) = site_with_a_peer_behind_a_bridge() else { return };
+        site.set("br0", json!({"bridge_ports": []}));
+        let is_released = || !site.shell(2, "ip link show dev eth1").contains("master");
+        let state = || (is_released(), site.fleet[2].reason_not_applied("network/br0").to_string());
+        until("the port is released", LATER, state, |it| it.0 || it.1.contains("rolled"));
+        site.boot(2);
+        assert!(site.shell(2, "ip link show dev eth1").contains("master br0"));
+        site.start_services(2);
+        site.wait_for_reason(2, "br0", "rolled the change back");
+        wait_for_ping(site.lab.host(2), "10.78.0.2");
     }
 }

@@ -17,16 +17,19 @@ const HOSTS: usize = 3;
 /// The number of steps after which the faults of the MTU are removed.
 const STEPS_PER_RECOVERY: usize = 5;
 
-#[test]
-fn hosts_stay_reachable_and_active_means_that_packets_arrive() {
-    run(std::env::var("PEERAGE_NETWORK_SEED").map_or(1, |seed| seed.parse().unwrap()), 15);
-}
-
 mod long {
     #[test]
     fn random_seed() {
         let seed = std::env::var("PEERAGE_NETWORK_SEED").map(|seed| seed.parse().unwrap());
         super::run(seed.unwrap_or_else(|_| rand::random()), 60);
+    }
+
+    #[test]
+    fn hosts_stay_reachable_and_active_means_that_packets_arrive() {
+        super::run(
+            std::env::var("PEERAGE_NETWORK_SEED").map_or(1, |seed| seed.parse().unwrap()),
+            15,
+        );
     }
 }
 

@@ -140,25 +140,6 @@ fn tunnel_fails_over_to_another_network() {
     site.wait_until_active("lan");
 }
 
-#[test]
-fn mtu_and_family_are_the_same_everywhere_and_survive_a_join() {
-    let Some(lab) = build_lab(Layout::with_hosts(3)) else { return };
-    lab.set_interface_mtu(0, 0, 9000);
-    lab.host(2).run_ip("address delete 10.77.0.3/16 dev eth0").unwrap();
-    let mut site = Site::in_lab(lab, 2, peerage_binary());
-    site.add_overlay();
-    assert_carries(&site, 1450);
-    let device = site.shell(0, "ip -oneline link show dev pvx100");
-
-    site.join();
-    site.wait_for_reason(0, "lan", "pve-3 has no IPv4 address");
-    assert_eq!(site.shell(0, "ip -oneline link show dev pvx100"), device);
-
-    site.set("overlay", json!({"family": "ipv6"}));
-    site.wait_until_active("lan");
-    site.wait_for_output(2, "ip link show dev lan", "mtu 1430 ");
-}
-
 /// canonical/lxd#11919 and lxc/lxc#604: a bridge took its MTU and its MAC address from a guest's port.
 #[test]
 fn guest_changes_neither_the_mtu_nor_the_mac_address_of_a_bridge() {
@@ -228,5 +209,24 @@ mod long {
         site.wait_for_reason(2, "lan", "set mtu=1350 in network/overlay");
         site.set("overlay", json!({"mtu": 1350}));
         assert_carries(&site, 1350);
+    }
+
+    #[test]
+    fn mtu_and_family_are_the_same_everywhere_and_survive_a_join() {
+        let Some(lab) = build_lab(Layout::with_hosts(3)) else { return };
+        lab.set_interface_mtu(0, 0, 9000);
+        lab.host(2).run_ip("address delete 10.77.0.3/16 dev eth0").unwrap();
+        let mut site = Site::in_lab(lab, 2, peerage_binary());
+        site.add_overlay();
+        assert_carries(&site, 1450);
+        let device = site.shell(0, "ip -oneline link show dev pvx100");
+
+        site.join();
+        site.wait_for_reason(0, "lan", "pve-3 has no IPv4 address");
+        assert_eq!(site.shell(0, "ip -oneline link show dev pvx100"), device);
+
+        site.set("overlay", json!({"family": "ipv6"}));
+        site.wait_until_active("lan");
+        site.wait_for_output(2, "ip link show dev lan", "mtu 1430 ");
     }
 }

@@ -133,55 +133,6 @@ fn subject_identifies_a_user_and_no_name_takes_one_over() {
 }
 
 #[test]
-fn groups_sessions_and_tokens_follow_the_last_sign_in() {
-    with_site(1, |site| {
-        let provider = Provider::start(site, &json!({}));
-        site.ok(&format!("{ADD_REALM} --map coders=dev"));
-        let (ada, token) = (provider.session_of("1"), site.add_token("ada@sso", "read"));
-        provider.set(&json!({"replies": {"/me": {"status": 503}}}));
-        provider.sign_in("1").1.assert_refused("UserInfo");
-        // boundary#1378.
-        provider.set(&json!({"accounts": {"1": {}}, "forged": {"claims": {"_claim_names": {"groups": "src1"}}}}));
-        provider.sign_in("1").1.assert_refused("in too many");
-        assert_eq!([site.session_status(&ada), site.token_status(&token)], [200, 200]);
-
-        site.ok("realm set sso --session-lifetime 1s --token-lifetime 0s");
-        site.wait_signed_out(&ada);
-        assert_eq!(site.token_status(&token), 401);
-        site.ok("realm set sso --session-lifetime '' --token-lifetime ''");
-        assert_eq!([site.session_status(&ada), site.token_status(&token)], [401, 200]);
-
-        for (claim, claims, expected) in [
-            // dex#2639.
-            ("groups", json!({"groups": "coders"}), json!(["dev"])),
-            // user_oidc#1375.
-            (
-                "resource_access.dc.example.org.roles",
-                json!({"resource_access": {"dc.example.org": {"roles": ["admins", 7]}}}),
-                json!(["ops"]),
-            ),
-            (
-                "https://example.org/roles",
-                json!({"https://example.org/roles": {"coders": {}, "admins": false}}),
-                json!(["dev"]),
-            ),
-            // coder#6545.
-            ("groups", json!({}), json!([])),
-        ] {
-            site.ok(&format!("realm set sso --groups-claim {claim}"));
-            provider.set(&json!({"accounts": {"1": {}}, "forged": {"claims": claims}}));
-            provider.session_of("1");
-            assert_eq!(site.groups("ada@sso"), expected);
-        }
-        // A missing claim may be a mistake, so only an empty one revokes tokens.
-        assert_eq!(site.token_status(&token), 403);
-        provider.set(&json!({"accounts": {"1": {"groups": []}}}));
-        provider.session_of("1");
-        assert_eq!(site.token_status(&token), 401);
-    });
-}
-
-#[test]
 fn checks_name_the_cause() {
     with_site(2, |site| {
         let (provider, _hung) =
@@ -265,6 +216,55 @@ mod long {
                 assert_eq!(site.session_status(&provider.session_of("1")), 200, "{algorithm}");
             }
             assert_eq!(site.user_names(), ["ada@sso"]);
+        });
+    }
+
+    #[test]
+    fn groups_sessions_and_tokens_follow_the_last_sign_in() {
+        with_site(1, |site| {
+            let provider = Provider::start(site, &json!({}));
+            site.ok(&format!("{ADD_REALM} --map coders=dev"));
+            let (ada, token) = (provider.session_of("1"), site.add_token("ada@sso", "read"));
+            provider.set(&json!({"replies": {"/me": {"status": 503}}}));
+            provider.sign_in("1").1.assert_refused("UserInfo");
+            // boundary#1378.
+            provider.set(&json!({"accounts": {"1": {}}, "forged": {"claims": {"_claim_names": {"groups": "src1"}}}}));
+            provider.sign_in("1").1.assert_refused("in too many");
+            assert_eq!([site.session_status(&ada), site.token_status(&token)], [200, 200]);
+
+            site.ok("realm set sso --session-lifetime 1s --token-lifetime 0s");
+            site.wait_signed_out(&ada);
+            assert_eq!(site.token_status(&token), 401);
+            site.ok("realm set sso --session-lifetime '' --token-lifetime ''");
+            assert_eq!([site.session_status(&ada), site.token_status(&token)], [401, 200]);
+
+            for (claim, claims, expected) in [
+                // dex#2639.
+                ("groups", json!({"groups": "coders"}), json!(["dev"])),
+                // user_oidc#1375.
+                (
+                    "resource_access.dc.example.org.roles",
+                    json!({"resource_access": {"dc.example.org": {"roles": ["admins", 7]}}}),
+                    json!(["ops"]),
+                ),
+                (
+                    "https://example.org/roles",
+                    json!({"https://example.org/roles": {"coders": {}, "admins": false}}),
+                    json!(["dev"]),
+                ),
+                // coder#6545.
+                ("groups", json!({}), json!([])),
+            ] {
+                site.ok(&format!("realm set sso --groups-claim {claim}"));
+                provider.set(&json!({"accounts": {"1": {}}, "forged": {"claims": claims}}));
+                provider.session_of("1");
+                assert_eq!(site.groups("ada@sso"), expected);
+            }
+            // A missing claim may be a mistake, so only an empty one revokes tokens.
+            assert_eq!(site.token_status(&token), 403);
+            provider.set(&json!({"accounts": {"1": {"groups": []}}}));
+            provider.session_of("1");
+            assert_eq!(site.token_status(&token), 401);
         });
     }
 }
