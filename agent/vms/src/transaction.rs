@@ -98,6 +98,10 @@ impl<'w> Transaction<'w> {
             // The commit renames the record into place, and then syncs the directory. If only the
             // sync has failed, the new spec is in effect.
             if self.is_committed() {
+                // A new VM has nothing to clean up, so rolling forward would not repeat the sync.
+                if let Err(why) = self.worker.state.sync() {
+                    fail!(Interrupted, "the change is made, but a power cut may undo it: {why}");
+                }
                 self.roll_forward()?;
                 fail!(
                     Failed,

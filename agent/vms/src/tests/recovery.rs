@@ -138,3 +138,23 @@ fn journal_whose_sync_fails_asks_for_a_recovery() {
         assert_eq!(error.kind, VmErrorKind::Interrupted, "{error}");
     }
 }
+
+/// Without that sync, a power cut would make the recovery delete a VM that is in use by then.
+#[test]
+fn creation_repeats_a_failed_sync_of_its_commit() {
+    let host = TestHost::new();
+    let request = json!({"create": ["web", {"disks": [{"storage": "dir", "size": 1 << 20}]}]});
+    let machine = &host.machine;
+    let old = machine.save();
+    let (_, trace) = machine.inject(Fault::None, || host.request(&request).unwrap());
+    let record_path = host.worker.state.path(&host.spec("web").id, RECORD_EXTENSION);
+    let commit =
+        trace.calls.iter().rposition(|call| call.name == "rename" && call.subject == record_path);
+    let sync = commit.unwrap() + 1;
+    machine.load(&machine.save(), &old);
+
+    let (result, trace) = machine.inject(Fault::Before(sync), || host.request(&request));
+
+    assert!(result.unwrap_err().message.starts_with("the change is made"));
+    assert!(trace.calls[sync + 1..].iter().any(|call| call.name == "sync_dir" && call.has_run));
+}
