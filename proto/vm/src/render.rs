@@ -41,17 +41,17 @@ const HYPER_V: &str = "<hyperv><relaxed state='on'/><vapic state='on'/>\
 /// Returns the definition of a VM, whose cloud-init disk is at `seed_path`.
 pub fn domain_xml(spec: &VmSpec, seed_path: &str) -> String {
     const TEMPLATE: &str = "<metadata><peerage:template xmlns:peerage='urn:peerage'/></metadata>";
-    domain(spec, seed_path).markup_if(spec.template, TEMPLATE).to_string()
+    domain_element(spec, seed_path).markup_if(spec.template, TEMPLATE).to_string()
 }
 
 /// Returns the XML of the QEMU that receives a migration. It has a mark that no definition has, by
 /// which the hook distinguishes it from an ordinary start.
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
     const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
-    domain(spec, seed_path).markup(INCOMING).to_string()
+    domain_element(spec, seed_path).markup(INCOMING).to_string()
 }
 
-fn domain(spec: &VmSpec, seed_path: &str) -> Element {
+fn domain_element(spec: &VmSpec, seed_path: &str) -> Element {
     let platform = &spec.platform;
     let is_windows = platform.os == OsType::Windows;
     let has_hyper_v = is_windows && platform.kvm;
@@ -73,12 +73,12 @@ fn domain(spec: &VmSpec, seed_path: &str) -> Element {
         .children(spec.description.as_ref().map(|text| element("description").text(text)))
         .child(element("memory").set("unit", "KiB").text(platform.memory.0 / 1024))
         .child(element("vcpu").text(platform.cores))
-        .children([os(platform), features, cpu(platform), clock])
+        .children([os_element(platform), features, cpu_element(platform), clock])
         .markup("<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>")
-        .child(devices(spec, seed_path))
+        .child(devices_element(spec, seed_path))
 }
 
-fn devices(spec: &VmSpec, seed_path: &str) -> Element {
+fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     const SCSI_CONTROLLER: &str = "<controller type='scsi' model='virtio-scsi'/>";
     const TPM: &str = "<tpm model='tpm-crb'><backend type='emulator' version='2.0'/></tpm>";
 
@@ -119,7 +119,7 @@ pub fn medium_xml(
         .to_string()
 }
 
-fn os(platform: &Platform) -> Element {
+fn os_element(platform: &Platform) -> Element {
     let machine = element("type").set("arch", "x86_64").set("machine", &platform.machine);
     let mut os = element("os").child(machine.text("hvm"));
     let secure = match platform.firmware {
@@ -129,7 +129,7 @@ fn os(platform: &Platform) -> Element {
     };
 
     if let Some(file) = &platform.loader {
-        let loader = flash("loader", file)
+        let loader = firmware_element("loader", file)
             .set("readonly", "yes")
             .set("secure", secure)
             .set("type", "pflash");
@@ -142,7 +142,7 @@ fn os(platform: &Platform) -> Element {
     }
 
     if let Some(file) = &platform.nvram {
-        let mut nvram = flash("nvram", file);
+        let mut nvram = firmware_element("nvram", file);
         if let Some(template) = &platform.nvram_template {
             nvram =
                 nvram.set("template", template).set_some("templateFormat", file.format.as_ref());
@@ -152,11 +152,11 @@ fn os(platform: &Platform) -> Element {
     os
 }
 
-fn flash(name: &'static str, file: &FirmwareFile) -> Element {
+fn firmware_element(name: &'static str, file: &FirmwareFile) -> Element {
     element(name).set_some("format", file.format.as_ref()).text(&file.path)
 }
 
-fn cpu(platform: &Platform) -> Element {
+fn cpu_element(platform: &Platform) -> Element {
     let cpu = match &platform.cpu {
         CpuModel::Host => element("cpu").set("mode", "host-passthrough"),
         CpuModel::HostModel => element("cpu").set("mode", "host-model"),
@@ -191,7 +191,7 @@ fn hard_disk(disk: &Disk) -> Element {
         .set("discard", "unmap");
     let target = element("target").set("dev", disk.target()).set("bus", &disk.bus);
     let disk_address = match disk.address {
-        Some(pci_address) => Some(address(pci_address)),
+        Some(pci_address) => Some(pci_address_element(pci_address)),
         // libvirt would put the eighth SCSI disk on a second controller, of another model.
         None if disk.bus == DiskBus::Scsi => {
             Some(element("address").set("type", "drive").set("unit", disk.index))
@@ -225,7 +225,7 @@ fn seed_disk(path: &str) -> Element {
         .set("device", "disk")
         .markup("<driver name='qemu' type='raw'/><target dev='vdz' bus='virtio'/><readonly/>")
         .child(element("source").set("file", path))
-        .children([element("alias").set("name", SEED_ALIAS), address(SEED_ADDRESS)])
+        .children([element("alias").set("name", SEED_ALIAS), pci_address_element(SEED_ADDRESS)])
 }
 
 fn cd_drive(file: Option<&FileRef>, target: &str, bus: &str) -> Element {
@@ -248,10 +248,10 @@ fn interface(nic: &Nic) -> Element {
         .child(element("model").set("type", &nic.model))
         .child(element("alias").set("name", format!("ua-{}{vlan}", nic.name())))
         .children(nic.mtu.map(|mtu| element("mtu").set("size", mtu)))
-        .children(nic.address.map(address))
+        .children(nic.address.map(pci_address_element))
 }
 
-fn address(address: PciAddress) -> Element {
+fn pci_address_element(address: PciAddress) -> Element {
     let [bus, slot, function] = address.map(|part| format!("{part:#x}"));
     element("address")
         .set("type", "pci")

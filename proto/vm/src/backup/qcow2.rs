@@ -41,9 +41,9 @@ pub struct Qcow2Builder {
     backing: Option<String>,
     l1: Vec<u64>,
     /// The L2 table that is being filled.
-    l2: Option<L2Table>,
+    open_l2: Option<L2Table>,
     /// The length of the file so far.
-    end: u64,
+    file_length: u64,
 }
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Qcow2Builder {
     /// Begins an image of `size` bytes, over the qcow2 image `backing`.
     pub fn new(size: u64, backing: Option<String>) -> Self {
         let l1 = vec![0; size.div_ceil(CLUSTER * TABLE_ENTRIES).max(1) as usize];
-        Self { size, backing, l1, l2: None, end: CLUSTER }
+        Self { size, backing, l1, open_l2: None, file_length: CLUSTER }
     }
 
     /// Adds whole clusters at the guest's `offset`, which must be beyond all that were added.
@@ -81,7 +81,7 @@ impl Qcow2Builder {
             for _ in 0..part.len() / CLUSTER_BYTES {
                 self.set_entry(offset, ClusterKind::Data, append)?;
                 offset += CLUSTER;
-                self.end += CLUSTER;
+                self.file_length += CLUSTER;
             }
             append(part)?;
             data = rest;
@@ -111,7 +111,7 @@ impl Qcow2Builder {
         mut self,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<Vec<u8>, E> {
-        self.end_l2(append)?;
+        self.flush_l2_table(append)?;
         let l1 = std::mem::take(&mut self.l1);
         let l1_at = self.append_table(&l1, append)?;
         let refcount_table = self.append_refcount_blocks(append)?;
@@ -145,7 +145,7 @@ impl Qcow2Builder {
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<Vec<u64>, E> {
         // The blocks also count their own clusters, and those of the refcount table.
-        let blocks_at = self.end;
+        let blocks_at = self.file_length;
         let total_clusters =
             |blocks: u64| blocks_at / CLUSTER + blocks + blocks.div_ceil(TABLE_ENTRIES);
         let mut blocks = 1;
@@ -160,7 +160,7 @@ impl Qcow2Builder {
             refcounts.resize(CLUSTER_BYTES, 0);
             append(&refcounts)?;
         }
-        self.end += blocks * CLUSTER;
+        self.file_length += blocks * CLUSTER;
         Ok((0..blocks).map(|block| blocks_at + block * CLUSTER).collect())
     }
 
@@ -173,22 +173,25 @@ impl Qcow2Builder {
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let l1_index = (offset / CLUSTER / TABLE_ENTRIES) as usize;
-        if self.l2.as_ref().is_some_and(|table| table.l1_index != l1_index) {
-            self.end_l2(append)?;
+        if self.open_l2.as_ref().is_some_and(|table| table.l1_index != l1_index) {
+            self.flush_l2_table(append)?;
         }
         let table = self
-            .l2
+            .open_l2
             .get_or_insert_with(|| L2Table { l1_index, entries: vec![0; TABLE_ENTRIES as usize] });
         table.entries[l2_index(offset)] = match kind {
-            ClusterKind::Data => self.end | COPIED,
+            ClusterKind::Data => self.file_length | COPIED,
             ClusterKind::Zeros => ZERO,
         };
         Ok(())
     }
 
     /// Appends the current L2 table, and enters it in the L1 table.
-    fn end_l2<E>(&mut self, append: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        if let Some(table) = self.l2.take() {
+    fn flush_l2_table<E>(
+        &mut self,
+        append: &mut impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if let Some(table) = self.open_l2.take() {
             self.l1[table.l1_index] = self.append_table(&table.entries, append)? | COPIED;
         }
         Ok(())
@@ -202,8 +205,8 @@ impl Qcow2Builder {
     ) -> Result<u64, E> {
         let mut bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.to_be_bytes()).collect();
         bytes.resize(bytes.len().next_multiple_of(CLUSTER_BYTES), 0);
-        let table_at = self.end;
-        self.end += bytes.len() as u64;
+        let table_at = self.file_length;
+        self.file_length += bytes.len() as u64;
         append(&bytes)?;
         Ok(table_at)
     }

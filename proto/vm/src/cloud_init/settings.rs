@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use peerage_guest::vm::{CloudInitDetails, CloudInitOptions, VmName};
 use serde::{Deserialize, Serialize};
 
-use super::validation::{check_addresses, check_user, check_user_data, hash_password, parse_keys};
+use super::validation::{hash_password, parse_addresses, parse_keys, parse_user, parse_user_data};
 use crate::{Result, fail_at};
 
 /// What cloud-init sets up.
@@ -47,7 +47,7 @@ impl CloudInit {
         };
 
         let user = match &options.user {
-            Some(user) => Some(check_user(user)?),
+            Some(user) => Some(parse_user(user)?),
             None => inherited.user,
         };
         let ssh_keys = if options.ssh_keys.is_empty() {
@@ -60,7 +60,7 @@ impl CloudInit {
             None => inherited.password_hash,
         };
         let user_data = match &options.user_data {
-            Some(text) => Some(check_user_data(text)?),
+            Some(text) => Some(parse_user_data(text)?),
             None => inherited.user_data,
         };
         Ok(Self {
@@ -69,7 +69,7 @@ impl CloudInit {
             ssh_keys,
             password_hash,
             user_data,
-            addresses: check_addresses(options)?,
+            addresses: parse_addresses(options)?,
             gateways: options.gateways.clone(),
             dns: if options.dns.is_empty() { source.dns } else { options.dns.clone() },
             is_restored: false,

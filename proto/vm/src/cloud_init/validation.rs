@@ -30,7 +30,7 @@ const USER_DATA_STARTS: [&str; 7] = [
     "mime-version:",
 ];
 
-pub(super) fn check_user(user: &str) -> Result<String> {
+pub(super) fn parse_user(user: &str) -> Result<String> {
     let is_valid = user.len() <= USER_NAME_BYTES_MAX
         && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
@@ -124,7 +124,7 @@ fn split_key_fields(blob: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// Checks that cloud-init can use a user-data file, and returns its normalized text.
-pub(super) fn check_user_data(text: &str) -> Result<String> {
+pub(super) fn parse_user_data(text: &str) -> Result<String> {
     if text.len() > TEXT_BYTES_MAX {
         fail_at!("user_data", Invalid, "the user-data exceeds the limit of {TEXT_BYTES_MAX} bytes");
     }
@@ -148,7 +148,7 @@ pub(super) fn check_user_data(text: &str) -> Result<String> {
 }
 
 /// Checks the fixed addresses and their gateways, and returns the normalized addresses.
-pub(super) fn check_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
+pub(super) fn parse_addresses(options: &CloudInitOptions) -> Result<Vec<String>> {
     if options.addresses.len().max(options.dns.len()) > ADDRESSES_MAX {
         let field = if options.addresses.len() > ADDRESSES_MAX { "addresses" } else { "dns" };
         fail_at!(

@@ -11,19 +11,19 @@ use crate::domain::Domain;
 use crate::spec::{CDROM, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};
 
-/// Plans changes. `live` is the state of the VM if it runs.
+/// Plans changes. `running_domain` is the state of the VM if it runs.
 ///
 /// # Errors
 /// A change is invalid, would lose data, or the host cannot or may not provide it.
 pub fn plan_change(
     host: &dyn PlanHost,
     spec: &VmSpec,
-    live: Option<&Domain>,
+    running_domain: Option<&Domain>,
     changes: &VmChanges,
 ) -> Result<Plan> {
     let mut draft = Draft::new(host, spec.clone());
     draft.spec.platform.change(changes, host.capabilities(), host.limits())?;
-    change_disks(&mut draft, spec, live, changes)?;
+    change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
     change_cd(&mut draft, changes)?;
 
@@ -40,7 +40,7 @@ pub fn plan_change(
     if next.template && next.onboot {
         fail!(Refused, "a template cannot start, so it cannot start at boot");
     }
-    if next.template && live.is_some() {
+    if next.template && running_domain.is_some() {
         fail!(Refused, "{} is running: stop it before you make it a template", spec.name);
     }
     draft.finish()
@@ -61,7 +61,7 @@ fn change_cd(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
 fn change_disks(
     draft: &mut Draft<'_>,
     old: &VmSpec,
-    live: Option<&Domain>,
+    running_domain: Option<&Domain>,
     changes: &VmChanges,
 ) -> Result<()> {
     let name = &old.name;
@@ -94,7 +94,7 @@ fn change_disks(
     }
     for disk in &changes.remove_disks {
         let removed = &old.disks[disk_position(old, disk)?];
-        remove_disk(draft, removed, live);
+        remove_or_detach_disk(draft, removed, running_domain);
     }
     Ok(())
 }
@@ -119,9 +119,9 @@ fn grow_disk(draft: &mut Draft<'_>, growth: &DiskGrowth) -> Result<()> {
 }
 
 /// Removes a disk from the spec, or only detaches it if the running VM has it open.
-fn remove_disk(draft: &mut Draft<'_>, removed: &Disk, live: Option<&Domain>) {
+fn remove_or_detach_disk(draft: &mut Draft<'_>, removed: &Disk, running_domain: Option<&Domain>) {
     draft.spec.disks.retain(|other| other.index != removed.index);
-    if live.is_some_and(|live| live.uses(removed)) {
+    if running_domain.is_some_and(|running_domain| running_domain.uses(removed)) {
         draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
         let disk = removed.name();
         draft.warnings.push(format!(
@@ -134,9 +134,9 @@ fn remove_disk(draft: &mut Draft<'_>, removed: &Disk, live: Option<&Domain>) {
 fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
     let old_macs: Vec<String> = draft.spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     for change in &changes.set_nets {
-        // `connect_nic` puts the changed card back.
+        // `connect_and_add_nic` puts the changed card back.
         let nic = remove_nic(&mut draft.spec, change.net.as_str())?;
-        draft.connect_nic(nic, &change.to)?;
+        draft.connect_and_add_nic(nic, &change.to)?;
     }
     for net in &changes.remove_nets {
         remove_nic(&mut draft.spec, net)?;
@@ -158,14 +158,14 @@ fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
 
 fn remove_nic(spec: &mut VmSpec, name: &str) -> Result<Nic> {
     let names: Vec<String> = spec.nics.iter().map(Nic::name).collect();
-    let position = find_device(&names, name)?;
+    let position = require_device(&names, name)?;
     Ok(spec.nics.remove(position))
 }
 
 fn set_boot_order(spec: &mut VmSpec, order: &[String]) -> Result<()> {
     let devices = bootable_devices(spec);
     for device in order {
-        find_device(&devices, device)?;
+        require_device(&devices, device)?;
     }
     let distinct: BTreeSet<&String> = order.iter().collect();
     if order.is_empty() || distinct.len() < order.len() {
@@ -208,11 +208,11 @@ fn attached_disk_names(spec: &VmSpec) -> Vec<String> {
 
 fn disk_position(spec: &VmSpec, name: &str) -> Result<usize> {
     let names: Vec<String> = spec.disks.iter().map(Disk::name).collect();
-    find_device(&names, name)
+    require_device(&names, name)
 }
 
 /// Returns the position of a device in `names`, or an error that lists the choices.
-fn find_device(names: &[String], wanted: &str) -> Result<usize> {
+fn require_device(names: &[String], wanted: &str) -> Result<usize> {
     match names.iter().position(|name| name == wanted) {
         Some(position) => Ok(position),
         None if names.is_empty() => {

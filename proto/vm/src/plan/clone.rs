@@ -45,7 +45,7 @@ pub fn plan_clone(
     let mut draft = Draft::new(host, spec);
     draft.spec.platform.prepare_clone(host.limits())?;
     if source.platform.firmware != Firmware::Bios {
-        draft.assign_nvram();
+        draft.assign_nvram_path();
     }
 
     for disk in source.attached_disks() {
@@ -55,14 +55,15 @@ pub fn plan_clone(
         } else {
             DiskContent::CopyOf(&disk.chain)
         };
-        let chain = draft.new_chain(disk.index, storage, disk.chain.size.aligned(), content)?;
+        let chain =
+            draft.add_planned_volume(disk.index, storage, disk.chain.size.aligned(), content)?;
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
     for nic in &source.nics {
         let connection =
             NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
-        let nic = Nic { mac: draft.new_mac(), ..nic.clone() };
-        draft.connect_nic(nic, &connection)?;
+        let nic = Nic { mac: draft.random_mac(), ..nic.clone() };
+        draft.connect_and_add_nic(nic, &connection)?;
     }
 
     if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {

@@ -32,7 +32,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
 
     let mut draft = Draft::new(host, spec);
     if draft.spec.platform.firmware != Firmware::Bios {
-        draft.assign_nvram();
+        draft.assign_nvram_path();
     }
 
     add_disks(&mut draft, options)?;

@@ -42,17 +42,17 @@ impl Draft<'_> {
         options: &DiskOptions,
         content: DiskContent<'_>,
     ) -> Result<()> {
-        let index = self.free_disk_index()?;
+        let index = self.unused_disk_index()?;
         // The spec is copied, because the closure borrows the whole draft.
         let vm = self.spec.clone();
         let mut disk = Disk::new(&vm, index, options, |storage, size| {
             let size = self.new_disk_size(size, content)?;
-            self.new_chain(index, storage, size, content)
+            self.add_planned_volume(index, storage, size, content)
         })?;
 
         disk.instance = Some(self.host.random() as u32);
         if disk.bus == DiskBus::Virtio {
-            disk.address = self.free_disk_address(index);
+            disk.address = self.unused_disk_address(index);
         }
         self.spec.disks.push(disk);
         Ok(())
@@ -84,12 +84,12 @@ impl Draft<'_> {
 
     /// Adds an existing disk as detached, and returns its name. The disk gets a new name if its
     /// old name is taken.
-    pub(super) fn keep_detached(&mut self, disk: &Disk) -> Result<String> {
+    pub(super) fn add_detached_disk(&mut self, disk: &Disk) -> Result<String> {
         let mut disk = Disk { is_detached: true, ..disk.clone() };
         if self.has_disk(disk.index) {
-            disk.index = self.free_disk_index()?;
+            disk.index = self.unused_disk_index()?;
             if disk.address.is_some() {
-                disk.address = self.free_disk_address(disk.index);
+                disk.address = self.unused_disk_address(disk.index);
             }
         }
         let name = disk.name();
@@ -98,15 +98,15 @@ impl Draft<'_> {
     }
 
     /// Returns a PCI address for a disk. The slots of disks follow those of the network cards.
-    fn free_disk_address(&self, index: u8) -> Option<PciAddress> {
-        self.free_address(NICS_MAX + index)
+    fn unused_disk_address(&self, index: u8) -> Option<PciAddress> {
+        self.unused_pci_address(NICS_MAX + index)
     }
 
     fn has_disk(&self, index: u8) -> bool {
         self.spec.disks.iter().any(|disk| disk.index == index)
     }
 
-    fn free_disk_index(&self) -> Result<u8> {
+    fn unused_disk_index(&self) -> Result<u8> {
         match (0..DISKS_MAX).find(|&index| !self.has_disk(index)) {
             Some(index) => Ok(index),
             None => fail!(Invalid, "a VM can have at most {DISKS_MAX} disks"),
@@ -114,7 +114,7 @@ impl Draft<'_> {
     }
 
     /// Returns the chain for the disk `index`, and adds its volume to those that the plan creates.
-    pub(super) fn new_chain(
+    pub(super) fn add_planned_volume(
         &mut self,
         index: u8,
         storage: Option<&str>,

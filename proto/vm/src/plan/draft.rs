@@ -75,7 +75,7 @@ impl<'h> Draft<'h> {
     }
 
     /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
-    pub(super) fn assign_nvram(&mut self) {
+    pub(super) fn assign_nvram_path(&mut self) {
         let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
         let path = format!("{}/{}_VARS.fd", self.host.nvram_dir(), self.spec.id);
         self.spec.platform.nvram = Some(FirmwareFile { path, format });
@@ -119,7 +119,7 @@ impl<'h> Draft<'h> {
 
     /// Returns the PCI address (bus 0, function 0) at this position in [`SLOTS`], or the next free
     /// one. A VM that was defined outside peerage can have its devices in any slot.
-    pub(super) fn free_address(&self, position: u8) -> Option<PciAddress> {
+    pub(super) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
         let disk_addresses = self.spec.disks.iter().filter_map(|disk| disk.address);
         let nic_addresses = self.spec.nics.iter().filter_map(|nic| nic.address);
         let used: Vec<PciAddress> = disk_addresses.chain(nic_addresses).collect();

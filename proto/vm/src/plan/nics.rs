@@ -18,12 +18,17 @@ impl Draft<'_> {
         let Some(index) = (0..NICS_MAX).find(|&index| !self.has_nic(index)) else {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
-        let nic = Nic::new(index, self.spec.platform.os, self.new_mac(), self.free_address(index));
-        self.connect_nic(nic, options)
+        let nic = Nic::new(
+            index,
+            self.spec.platform.os,
+            self.random_mac(),
+            self.unused_pci_address(index),
+        );
+        self.connect_and_add_nic(nic, options)
     }
 
     /// Connects a card that is not in the spec, and adds it.
-    pub(super) fn connect_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
+    pub(super) fn connect_and_add_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
         let Bridge { mtu, is_vlan_aware } = self.host.bridge(&options.network)?;
         check_tag(options, is_vlan_aware)?;
         nic.change(options)?;
@@ -40,7 +45,7 @@ impl Draft<'_> {
     }
 
     /// Returns a random MAC address, with the host's prefix if that is usable.
-    pub(super) fn new_mac(&self) -> String {
+    pub(super) fn random_mac(&self) -> String {
         let prefix = match self.host.mac_prefix() {
             Some(prefix) if is_usable_prefix(prefix) => prefix,
             _ => DEFAULT_MAC_PREFIX,

@@ -41,7 +41,7 @@ pub fn plan_restore(
     options: &RestoreOptions,
 ) -> Result<Plan> {
     let saved = source.spec;
-    check_devices(source)?;
+    check_saved_devices(source)?;
     let identity = match current {
         Some(_) if options.name.is_some() => {
             fail!(Invalid, "a VM that is restored in place keeps its name")
@@ -58,14 +58,14 @@ pub fn plan_restore(
     );
     let replacements = draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
     draft.warnings.extend(replacements);
-    fit_firmware(&mut draft, source, current)?;
+    keep_or_reset_firmware(&mut draft, source, current)?;
 
     let current_disks: &[Disk] = match current {
         Some(current) => &current.disks,
         None => &[],
     };
     restore_disks(&mut draft, source, current_disks, options)?;
-    keep_other_disks(&mut draft, source, current_disks)?;
+    detach_other_disks(&mut draft, source, current_disks)?;
     restore_nics(&mut draft, saved, current, options)?;
 
     if draft.spec.template && options.start {
@@ -95,7 +95,12 @@ fn restore_disks(
         let storage = options.storage.as_deref().or(current_storage).or(saved_storage);
         let is_default_storage = storage.is_some() && options.storage.is_none();
 
-        match draft.new_chain(disk.index, storage, backup.size, DiskContent::CopyOf(backup)) {
+        match draft.add_planned_volume(
+            disk.index,
+            storage,
+            backup.size,
+            DiskContent::CopyOf(backup),
+        ) {
             Ok(chain) => draft.spec.disks.push(Disk { chain, ..disk.clone() }),
             Err(why) if is_default_storage => {
                 let message = format!("{why}; --storage restores the disks to another storage");
@@ -108,7 +113,7 @@ fn restore_disks(
 }
 
 /// Keeps the VM's disks that are not in the backup, as detached disks.
-fn keep_other_disks(
+fn detach_other_disks(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
     current_disks: &[Disk],
@@ -122,7 +127,7 @@ fn keep_other_disks(
     // The disks that can keep their names come first, so that no renamed disk takes such a name.
     for disk in with_free_name.into_iter().chain(to_rename) {
         let old = disk.name();
-        let new = draft.keep_detached(disk)?;
+        let new = draft.add_detached_disk(disk)?;
         let warning = if old == new {
             format!("{old} is not in the backup, so it is detached and keeps its data")
         } else {
@@ -141,7 +146,7 @@ fn is_same_disk(a: &Disk, b: &Disk) -> bool {
     a.index == b.index && a.instance == b.instance
 }
 
-fn check_devices(source: &RestoreSource<'_>) -> Result<()> {
+fn check_saved_devices(source: &RestoreSource<'_>) -> Result<()> {
     let VmSpec { disks, nics, .. } = source.spec;
     let disks_match_files = disks.iter().map(|disk| &disk.index).eq(source.chains.keys());
     let are_disks_valid =
@@ -175,7 +180,7 @@ fn new_identity(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -
 
 /// Keeps the backup's firmware build if the host has it. Otherwise the plan has no loader, and does
 /// not take the UEFI variables from the backup.
-fn fit_firmware(
+fn keep_or_reset_firmware(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
     current: Option<&VmSpec>,
@@ -200,7 +205,7 @@ fn fit_firmware(
         );
     }
 
-    draft.assign_nvram();
+    draft.assign_nvram_path();
     // A VM that is restored in place keeps the path of its variables.
     if let Some(current) = current
         && let Some(current_nvram) = &current.platform.nvram
@@ -220,7 +225,7 @@ fn restore_nics(
 ) -> Result<()> {
     if options.network.as_deref() != Some("none") {
         for nic in &saved.nics {
-            connect_nic(draft, nic, current, options)?;
+            restore_nic(draft, nic, current, options)?;
         }
     }
 
@@ -236,7 +241,7 @@ fn restore_nics(
     Ok(())
 }
 
-fn connect_nic(
+fn restore_nic(
     draft: &mut Draft<'_>,
     nic: &Nic,
     current: Option<&VmSpec>,
@@ -252,7 +257,7 @@ fn connect_nic(
     // A VM that is restored in place keeps the MAC addresses of the backup.
     let mut restored = nic.clone();
     if current.is_none() {
-        restored.mac = draft.new_mac();
+        restored.mac = draft.random_mac();
     }
 
     if let Some(network) = options.network.clone() {
@@ -262,12 +267,13 @@ fn connect_nic(
                 nic.name()
             ));
         }
-        return draft.connect_nic(restored, &NicOptions { network, ..NicOptions::default() });
+        return draft
+            .connect_and_add_nic(restored, &NicOptions { network, ..NicOptions::default() });
     }
 
     let saved_connection =
         NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
-    draft.connect_nic(restored, &saved_connection).map_err(|why| {
+    draft.connect_and_add_nic(restored, &saved_connection).map_err(|why| {
         why.kind.error(format_args!("{why}; --net connects the VM to another network, or to none"))
     })
 }
