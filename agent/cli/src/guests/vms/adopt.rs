@@ -52,5 +52,5 @@ pub(super) async fn adopt_vm(args: AdoptArgs, client: &Client, console: &mut Con
         // The job reads the permit after this process exits, so keep the file. It expires later.
         std::mem::forget(permit);
     }
-    args.job.report(VmAction::Adopt, &accepted, local, console).await
+    args.job.follow_and_report(VmAction::Adopt, &accepted, local, console).await
 }

@@ -11,7 +11,7 @@ use super::devices::{
 };
 use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
-use super::remove::{describe_loss, require_terminal};
+use super::remove::{disk_loss_error, require_terminal};
 use crate::completion::{guest_completer, image_completer, network_completer, object_completer};
 use crate::confirm::Confirmation;
 use crate::guests::selector::{select_vm, usage_error};
@@ -111,7 +111,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    args.job.report(VmAction::Change, &accepted, client, console).await
+    args.job.follow_and_report(VmAction::Change, &accepted, client, console).await
 }
 
 /// Lists the disks that a change removes. Fails if there is no terminal to confirm on.
@@ -131,7 +131,7 @@ async fn warn_of_disk_loss(
     } else {
         "this deletes these disks and their data"
     };
-    let loss = describe_loss(summary, &disks);
+    let loss = disk_loss_error(summary, &disks);
     require_terminal(&loss, console)?;
     console.warn(loss.message);
     Ok(())

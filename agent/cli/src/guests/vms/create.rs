@@ -133,7 +133,7 @@ pub(super) async fn create_vm(
     let node = args.name.node.or_else(|| client.forwarded_to().map(str::to_owned));
     let request = CreateVm { node, name: args.name.name, options, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    args.job.report(VmAction::Create, &accepted, client, console).await
+    args.job.follow_and_report(VmAction::Create, &accepted, client, console).await
 }
 
 pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Console) -> CliResult {
@@ -159,5 +159,5 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
     };
     let request = CloneVm { node, uuid, name, options, dry_run: args.job.dry_run };
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    args.job.report(VmAction::Create, &accepted, client, console).await
+    args.job.follow_and_report(VmAction::Create, &accepted, client, console).await
 }

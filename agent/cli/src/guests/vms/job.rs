@@ -61,7 +61,7 @@ struct VmReport<'r> {
 impl JobArgs {
     /// Prints the plan of a dry run, or the task's ID with `--detach`. Otherwise follows the job,
     /// and prints its result.
-    pub(super) async fn report(
+    pub(super) async fn follow_and_report(
         self,
         action: VmAction,
         accepted: &VmTask,

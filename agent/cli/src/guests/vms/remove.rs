@@ -40,15 +40,15 @@ pub(super) async fn remove_vm(
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    args.job.report(VmAction::Remove, &accepted, client, console).await
+    args.job.follow_and_report(VmAction::Remove, &accepted, client, console).await
 }
 
 /// Shows what a dry run would delete, and has the user type the VM's name.
 async fn confirm_removal(request: &RemoveVm, client: &Client, console: &mut Console) -> CliResult {
-    let checked = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
+    let preview = client.call(&RemoveVm { dry_run: true, ..request.clone() }).await?;
     let disks = if request.keep_disks { ", and keeps its disks" } else { " and its disks" };
-    let summary = format!("this deletes {}/{}{disks}", checked.node, request.name);
-    let loss = describe_loss(&summary, &checked.plan.disks);
+    let summary = format!("this deletes {}/{}{disks}", preview.node, request.name);
+    let loss = disk_loss_error(&summary, &preview.plan.disks);
     require_terminal(&loss, console)?;
     if !console.confirm_by_name(&loss, &request.name)? {
         let message = "that is not the VM's name: nothing was removed";
@@ -59,7 +59,7 @@ async fn confirm_removal(request: &RemoveVm, client: &Client, console: &mut Cons
 
 /// Lists the disks whose loss the user must confirm. The list is the message of an `ApiError`,
 /// because `Console::confirm_by_name` takes that type.
-pub(super) fn describe_loss(summary: &str, disks: &[DiskDetails]) -> ApiError {
+pub(super) fn disk_loss_error(summary: &str, disks: &[DiskDetails]) -> ApiError {
     let mut lines = vec![summary.to_owned()];
     for disk in disks {
         // The base of a linked disk is not deleted, so it is not listed.

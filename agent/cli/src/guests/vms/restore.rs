@@ -81,13 +81,13 @@ pub(super) async fn restore_vm(
     console.print_info(format_args!("using the backup {label}"));
 
     if args.in_place && !request.dry_run && !args.confirmation.yes {
-        let loss = describe_replacement(&request, client).await?;
+        let loss = preview_replacement(&request, client).await?;
         args.confirmation.require(&loss, console)?;
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let action = if args.in_place { VmAction::Change } else { VmAction::Create };
-    args.job.report(action, &accepted, client, console).await
+    args.job.follow_and_report(action, &accepted, client, console).await
 }
 
 /// Combines the argument `[NODE/]NAME` with the node of `--on`.
@@ -106,11 +106,11 @@ fn parse_destination(argument: Option<&str>, on: Option<String>) -> Result<Desti
 }
 
 /// Checks a restore in place with a dry run, and returns the warning that the user must confirm.
-async fn describe_replacement(request: &RestoreVm, client: &Client) -> Result<String, ApiError> {
-    let checked = client.call(&RestoreVm { dry_run: true, ..request.clone() }).await?;
+async fn preview_replacement(request: &RestoreVm, client: &Client) -> Result<String, ApiError> {
+    let preview = client.call(&RestoreVm { dry_run: true, ..request.clone() }).await?;
     Ok(format!(
         "this replaces the disks of {}/{}, and discards all changes since that backup",
-        checked.node, checked.plan.name
+        preview.node, preview.plan.name
     ))
 }
 

@@ -24,13 +24,13 @@ enum Action {
 }
 
 pub(super) async fn show_all_backups(view: View, Query(entries): Query<Entries>) -> Response {
-    render_all(&view.without_live_updates(), entries, None).await
+    load_page(&view.without_live_updates(), entries, None).await
 }
 
 pub(super) async fn verify_or_remove(view: View, Form(entries): Form<Entries>) -> Response {
     match submit_row_action(&view, &entries).await {
         Ok(next) => next,
-        Err(error) => render_all(&view, entries, Some(error)).await,
+        Err(error) => load_page(&view, entries, Some(error)).await,
     }
 }
 
@@ -49,7 +49,7 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
 }
 
 /// Renders the backups that the chosen node sees. The default is this node.
-async fn render_all(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
+async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
     if let Some(this_node) = view.current_members().find(|member| member.is_self)
         && entries.raw("node").is_empty()

@@ -16,13 +16,13 @@ use super::widgets::Widgets;
 use crate::page::with_error_status;
 
 pub(super) async fn show_vm_backups(page: VmView) -> Response {
-    render_vm_page(&page.without_live_updates(), &Entries::default(), None).await
+    load_page(&page.without_live_updates(), &Entries::default(), None).await
 }
 
 pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Response {
     match start_backup(&page, &entries).await {
         Ok(next) => next,
-        Err(error) => render_vm_page(&page, &entries, Some(&error.into())).await,
+        Err(error) => load_page(&page, &entries, Some(&error.into())).await,
     }
 }
 
@@ -38,7 +38,7 @@ async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     follow_job(&page.view, &accepted.task).await
 }
 
-async fn render_vm_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
+async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
     let labels = &page.view.messages().vm_backups;
     let request = ListVmBackups {

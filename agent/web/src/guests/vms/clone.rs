@@ -10,7 +10,7 @@ use super::choices::Choices;
 use super::cloud_init;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
-use super::review::{Step, render_draft, render_review};
+use super::review::{Step, render_edit_step, render_review};
 use super::target::VmView;
 use super::widgets::{Group, Widgets};
 use crate::form::render_stages;
@@ -18,13 +18,13 @@ use crate::page::with_error_status;
 use crate::state::guest_url;
 
 pub(super) async fn show_form(page: VmView) -> Response {
-    render_form(&page.without_live_updates(), &Entries::default(), None).await
+    load_form(&page.without_live_updates(), &Entries::default(), None).await
 }
 
 pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entries>) -> Response {
     match submit(&page, &mut entries).await {
         Ok(next) => next,
-        Err(error) => render_form(&page, &entries, Some(&error)).await,
+        Err(error) => load_form(&page, &entries, Some(&error)).await,
     }
 }
 
@@ -32,9 +32,9 @@ pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entrie
 /// Removes a pasted private key from `entries`.
 async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryError> {
     let VmView { view, guest, vm } = page;
-    entries.discard_private_key(view)?;
+    entries.reject_and_erase_private_key(view)?;
     if entries.step() == Step::Edit {
-        return Ok(render_form(page, entries, None).await);
+        return Ok(load_form(page, entries, None).await);
     }
 
     let request = CloneVm {
@@ -44,7 +44,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryE
         options: CloneOptions {
             linked: entries.parse("linked")?,
             storage: entries.text("storage"),
-            cloud_init: entries.cloud_init(view)?,
+            cloud_init: entries.parse_cloud_init(view)?,
             start: entries.is_on("start"),
         },
         dry_run: entries.step() == Step::Review,
@@ -59,16 +59,16 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryE
     Ok(next)
 }
 
-async fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
+async fn load_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
-    let host = match page.host().await {
+    let host = match page.fetch_host().await {
         Ok(host) => host,
-        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
+        Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (page.render_stop_advice())
-            (render_draft(view, &render_fields(widgets, vm, &host), &guest_url(guest)))
+            (page.warning_if_running())
+            (render_edit_step(view, &render_fields(widgets, vm, &host), &guest_url(guest)))
         }
     });
     let response = render_page(page, Step::Edit, &page.if_permitted(Privilege::GuestClone, form));
@@ -88,17 +88,17 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
     };
     let user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
     let about = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
-    let is_open = widgets.is_any_used(&cloud_init::ADVANCED);
+    let is_open = widgets.has_entry_or_error(&cloud_init::ADVANCED);
     let advanced = Group { title: forms.advanced, about: &about, is_open };
     html! {
         div.body.fields.two {
             (widgets.field("name", labels.name).help(labels.name_help).input())
             (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
-            (widgets.storage(host, labels.storage_of_source))
+            (widgets.storage_select(host, labels.storage_of_source))
             div.wide { (widgets.field("start", labels.start).checkbox()) }
         }
-        (widgets.cloud_init(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
-        (advanced.render(&widgets.advanced_cloud_init()))
+        (widgets.cloud_init_group(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
+        (advanced.render(&widgets.advanced_cloud_init_fields()))
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) const ADVANCED: [&str; 3] = ["hostname", "dns", "user_data"];
 
 impl Entries {
     /// Rejects a private key that was pasted by mistake, and drops it, so that no page repeats it.
-    pub(super) fn discard_private_key(&mut self, view: &View) -> Result<(), EntryError> {
+    pub(super) fn reject_and_erase_private_key(&mut self, view: &View) -> Result<(), EntryError> {
         let keys = self.raw("keys");
         if keys.contains("PuTTY-User-Key") || (keys.contains("BEGIN") && keys.contains("PRIVATE")) {
             self.0.remove("keys");
@@ -24,7 +24,7 @@ impl Entries {
         Ok(())
     }
 
-    pub(super) fn cloud_init(&self, view: &View) -> Result<CloudInitOptions, EntryError> {
+    pub(super) fn parse_cloud_init(&self, view: &View) -> Result<CloudInitOptions, EntryError> {
         let password = match self.raw("password") {
             "" => None,
             password => Some(password.to_owned()),
@@ -61,7 +61,7 @@ impl Entries {
 }
 
 impl Widgets<'_> {
-    pub(super) fn cloud_init(&self, about: &str, default_user: &str) -> Markup {
+    pub(super) fn cloud_init_group(&self, about: &str, default_user: &str) -> Markup {
         let labels = &self.view.messages().vms;
         let fields = html! {
             (self.field("user", labels.user).placeholder(&self.default_label(default_user)).input())
@@ -81,7 +81,7 @@ impl Widgets<'_> {
         Group { title: "cloud-init", about, is_open: true }.render(&fields)
     }
 
-    pub(super) fn advanced_cloud_init(&self) -> Markup {
+    pub(super) fn advanced_cloud_init_fields(&self) -> Markup {
         let labels = &self.view.messages().vms;
         html! {
             (self.field("hostname", labels.hostname)

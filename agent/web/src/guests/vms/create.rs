@@ -12,8 +12,8 @@ use super::create_fields::{NONE, node_field, render_fields, render_node_select};
 use super::entries::{Entries, EntryError};
 use super::job::follow_job;
 use super::node_choice::{eligible_nodes, preselect_node};
-use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
-use super::review::{Step, render_draft, render_review};
+use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
+use super::review::{Step, render_edit_step, render_review};
 use super::widgets::{Widgets, render_warning};
 use crate::form::render_stages;
 use crate::icons::Icon;
@@ -49,22 +49,22 @@ pub(super) async fn show_form(view: View, Query(query): Query<Preselection>) -> 
     entries.set("node", query.node);
     entries.set("image", query.image);
     entries.set("start", true);
-    render_form(&view.without_live_updates(), &entries, None).await
+    load_form(&view.without_live_updates(), &entries, None).await
 }
 
 pub(super) async fn review_or_create(view: View, Form(mut entries): Form<Entries>) -> Response {
     match submit(&view, &mut entries).await {
         Ok(next) => next,
-        Err(error) => render_form(&view, &entries, Some(&error)).await,
+        Err(error) => load_form(&view, &entries, Some(&error)).await,
     }
 }
 
 /// Returns the page for the requested step: the form again, the review, or the started job.
 /// Removes a pasted private key from `entries`.
 async fn submit(view: &View, entries: &mut Entries) -> Result<Response, EntryError> {
-    entries.discard_private_key(view)?;
+    entries.reject_and_erase_private_key(view)?;
     if entries.step() == Step::Edit {
-        return Ok(render_form(view, entries, None).await);
+        return Ok(load_form(view, entries, None).await);
     }
     let accepted = view.submit(parse_request(view, entries)?).await?;
     // A dry run starts no task.
@@ -82,20 +82,20 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
 
     let mut hardware = VmOptions::default();
     for field in VM_FIELDS {
-        entries.apply(view, field.item.as_str(), field.create.set, &mut hardware)?;
+        entries.parse_into(view, field.item.as_str(), field.create.set, &mut hardware)?;
     }
     let options = VmOptions {
         image,
         iso,
         linked: entries.is_on("linked"),
-        disks: vec![entries.disk(view)?],
+        disks: vec![entries.parse_disk(view)?],
         nets: match entries.raw("network") {
             // Without a choice, the default applies.
             "" => None,
             NONE => Some(Vec::new()),
-            _ => Some(vec![entries.card(view)?]),
+            _ => Some(vec![entries.parse_card(view)?]),
         },
-        cloud_init: entries.cloud_init(view)?,
+        cloud_init: entries.parse_cloud_init(view)?,
         onboot: entries.is_on("onboot"),
         start: entries.is_on("start"),
         ..hardware
@@ -128,14 +128,14 @@ fn parse_media(view: &View, entries: &Entries) -> Result<Media, EntryError> {
     Ok(Media { image, iso })
 }
 
-async fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
-    let panels = render_panels(view, entries, error).await;
+async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let panels = load_panels(view, entries, error).await;
     let page = render_page(view, Step::Edit, &panels);
     with_error_status(error.map(|rejection| &rejection.error), page)
 }
 
 /// Renders the form for the chosen or preselected node, or the reason why there is no form.
-async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError>) -> Markup {
+async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>) -> Markup {
     if let Some(denied) = view.render_denied_notice(Privilege::GuestCreate.on(Resource::Anywhere)) {
         return denied;
     }
@@ -154,20 +154,20 @@ async fn render_panels(view: &View, entries: &Entries, error: Option<&EntryError
     let has_no_images = images.disks.is_empty() && images.isos.is_empty();
     Widgets::render_form(view, entries, error, |widgets| match &host {
         Ok(host) => html! {
-            (render_storage_advice(view, host))
+            (warning_if_no_storage(view, host))
             (images.problems)
-            @if has_no_images && images.is_complete() { (images.render_advice(view)) }
-            (render_network_advice(view, host))
-            (render_draft(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
+            @if has_no_images && images.is_complete() { (images.no_images_warning(view)) }
+            (warning_if_no_network(view, host))
+            (render_edit_step(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
         },
         // Let the user choose another node, and keep the other entries in hidden inputs.
-        Err(problem) => html! {
-            @if error.is_none_or(|rejection| rejection.error != *problem) {
-                (view.render_error(problem))
+        Err(load_error) => html! {
+            @if error.is_none_or(|rejection| rejection.error != *load_error) {
+                (view.render_error(load_error))
             }
             form.panel.form method="post" action=(PATH) {
                 @let select = render_node_select(widgets, node);
-                div.body.fields.two { (node_field(widgets).custom(&select)) }
+                div.body.fields.two { (node_field(widgets).wrap_control(&select)) }
                 (entries.render_hidden(|name| !matches!(name, "node" | "password")))
             }
         },

@@ -64,7 +64,7 @@ pub(super) fn render_fields(
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     html! {
         div.body.fields.two {
-            (node_field(widgets).help(&node_help).custom(&render_node_select(widgets, node)))
+            (node_field(widgets).help(&node_help).wrap_control(&render_node_select(widgets, node)))
             (widgets.field("name", labels.name).help(labels.name_help).input())
             div {
                 (widgets.field("image", view.messages().guests.image)
@@ -73,14 +73,14 @@ pub(super) fn render_fields(
                 p.help { (labels.add_image) (images.storage_links) }
             }
             (widgets.common_controls(host, vm_controls()))
-            (widgets.storage(host, labels.storage_of_image))
+            (widgets.storage_select(host, labels.storage_of_image))
             (widgets.common_controls(host, device_controls(DISK_FIELDS)))
             (widgets.field("network", labels.network).select(&networks))
             (widgets.common_controls(host, device_controls(NIC_FIELDS)))
             (widgets.field("start", labels.start).checkbox())
             (widgets.field("onboot", labels.onboot).checkbox())
         }
-        (widgets.cloud_init(labels.cloud_init_fact, labels.user_of_image))
+        (widgets.cloud_init_group(labels.cloud_init_fact, labels.user_of_image))
         (render_advanced(widgets, host, images))
     }
 }
@@ -96,16 +96,17 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     device_advanced.retain(|(_, control)| control.placement == Placement::Advanced);
     let isos = Choices::blank(labels.no_cd).names(&images.isos);
     let fields = html! {
-        (widgets.new_controls(host, &vm_advanced))
+        (widgets.controls_with_defaults(host, &vm_advanced))
         (widgets.field("iso", labels.cdrom).select(&isos))
-        (widgets.new_controls(host, &device_advanced))
+        (widgets.controls_with_defaults(host, &device_advanced))
         div.wide { (widgets.field("linked", labels.linked).help(labels.linked_help).checkbox()) }
-        (widgets.advanced_cloud_init())
+        (widgets.advanced_cloud_init_fields())
     };
 
     let mut names = vec!["iso", "linked"];
     names.extend(vm_advanced.iter().chain(&device_advanced).map(|(name, _)| *name));
-    let is_open = widgets.is_any_used(&names) || widgets.is_any_used(&cloud_init::ADVANCED);
+    let is_open =
+        widgets.has_entry_or_error(&names) || widgets.has_entry_or_error(&cloud_init::ADVANCED);
     let about = [
         item_label(view, &HardwareItem::Cpu),
         item_label(view, &HardwareItem::Firmware),

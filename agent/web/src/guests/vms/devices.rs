@@ -10,26 +10,26 @@ use super::widgets::Widgets;
 use crate::view::View;
 
 impl Entries {
-    pub(super) fn disk(&self, view: &View) -> Result<DiskOptions, EntryError> {
+    pub(super) fn parse_disk(&self, view: &View) -> Result<DiskOptions, EntryError> {
         let mut disk = DiskOptions { storage: self.text("storage"), ..DiskOptions::default() };
         for field in DISK_FIELDS {
-            self.apply(view, field.name, field.set, &mut disk)?;
+            self.parse_into(view, field.name, field.set, &mut disk)?;
         }
         Ok(disk)
     }
 
-    pub(super) fn card(&self, view: &View) -> Result<NicOptions, EntryError> {
+    pub(super) fn parse_card(&self, view: &View) -> Result<NicOptions, EntryError> {
         let network = self.require("network", view.messages().forms.choose_one)?;
         let mut card = NicOptions { network, ..NicOptions::default() };
         for field in NIC_FIELDS {
-            self.apply(view, field.name, field.set, &mut card)?;
+            self.parse_into(view, field.name, field.set, &mut card)?;
         }
         Ok(card)
     }
 }
 
 impl Widgets<'_> {
-    pub(super) fn storage(&self, host: &VmHost, default: &str) -> Markup {
+    pub(super) fn storage_select(&self, host: &VmHost, default: &str) -> Markup {
         let options = Choices::blank(&self.default_label(default)).names(&host.storages);
         self.field("storage", self.view.messages().vms.storage).select(&options)
     }

@@ -22,7 +22,7 @@ use crate::page::with_error_status;
 pub(super) async fn show_form(page: VmView) -> Response {
     let page = page.without_live_updates();
     match requested_edit(&page) {
-        Ok(kind) => render_form(&page, kind, &kind.current_entries(&page.vm), None).await,
+        Ok(kind) => load_form(&page, kind, &kind.current_entries(&page.vm), None).await,
         Err(error) => page.view.render_error_page(&error),
     }
 }
@@ -34,7 +34,7 @@ pub(super) async fn change_vm(page: VmView, Form(entries): Form<Entries>) -> Res
     };
     match submit(&page, kind, &entries).await {
         Ok(next) => next,
-        Err(error) => render_form(&page, kind, &entries, Some(&error)).await,
+        Err(error) => load_form(&page, kind, &entries, Some(&error)).await,
     }
 }
 
@@ -62,16 +62,16 @@ async fn submit(
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
-async fn render_form(
+async fn load_form(
     page: &VmView,
     kind: EditKind<'_>,
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
     let VmView { view, guest, vm } = page;
-    let host = match page.host().await {
+    let host = match page.fetch_host().await {
         Ok(host) => host,
-        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
+        Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
     let images = match kind {
         EditKind::Cdrom => ImageOffers::load(view, &guest.node).await,

@@ -10,7 +10,7 @@ use super::edit_kind::{
     EditKind, FINGERPRINT_FIELD, boot_devices, boot_field, removal_fingerprint,
 };
 use super::fields::{is_prefilled, value_label};
-use super::offers::{ImageOffers, render_network_advice, render_storage_advice};
+use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
 use super::target::VmView;
 use super::widgets::Widgets;
 
@@ -39,7 +39,7 @@ pub(super) fn render_fields(
             widgets.field("protection", labels.protection).help(labels.protection_help).checkbox()
         }
         EditKind::Template => html! {
-            (page.render_stop_advice())
+            (page.warning_if_running())
             p { (if vm.template { labels.to_vm_means } else { labels.to_template_means }) }
             input type="hidden" name="template" value=(!vm.template);
         },
@@ -61,7 +61,7 @@ pub(super) fn render_fields(
         },
         EditKind::AddCard => {
             html! {
-                (render_network_advice(view, host))
+                (warning_if_no_network(view, host))
                 (render_card_fields(widgets, host, None))
             }
         }
@@ -82,7 +82,7 @@ fn render_cdrom_field(widgets: &Widgets<'_>, vm: &VmDetails, images: &ImageOffer
     html! {
         (images.problems)
         @if images.isos.is_empty() && images.is_complete() {
-            (images.render_advice(widgets.view))
+            (images.no_images_warning(widgets.view))
         }
         (widgets.field("iso", labels.cdrom).select(&choices))
     }
@@ -105,8 +105,8 @@ fn render_new_disk_fields(widgets: &Widgets<'_>, host: &VmHost, vm: &VmDetails) 
     let view = widgets.view;
     let default_size = vm.os.default_disk_size().to_string();
     html! {
-        (render_storage_advice(view, host))
-        (widgets.storage(host, view.messages().vms.storage_of_first_disk))
+        (warning_if_no_storage(view, host))
+        (widgets.storage_select(host, view.messages().vms.storage_of_first_disk))
         @for field in DISK_FIELDS {
             @let known_default = (field.name == DISK_SIZE).then_some(default_size.as_str());
             (widgets.control_with_default(host, field.name, &field.control, known_default))

@@ -146,7 +146,7 @@ impl<'e> EditKind<'e> {
         let labels = &view.messages().vms;
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
-            Self::Fields(row) => change_fields(view, row, entries, &mut changes)?,
+            Self::Fields(row) => parse_row_into(view, row, entries, &mut changes)?,
             // The chosen ISO is the current one, so there is nothing to change.
             Self::Cdrom if entries.text("iso") == vm.iso => {}
             Self::Cdrom => {
@@ -161,7 +161,7 @@ impl<'e> EditKind<'e> {
             Self::Onboot => changes.onboot = Some(entries.is_on("onboot")),
             Self::Protection => changes.protection = Some(entries.is_on("protection")),
             Self::Template => changes.template = Some(entries.is_on("template")),
-            Self::AddDisk => changes.add_disks.push(entries.disk(view)?),
+            Self::AddDisk => changes.add_disks.push(entries.parse_disk(view)?),
             Self::GrowDisk(disk) => {
                 let text: String = entries.require("size", labels.enter_value)?;
                 changes.grow_disks.push(parse_growth(disk, &text)?);
@@ -173,9 +173,9 @@ impl<'e> EditKind<'e> {
                 return Err(EntryError::at(FINGERPRINT_FIELD, labels.changed_meanwhile));
             }
             Self::RemoveDisk(disk) => changes.remove_disks.push(disk.name.clone()),
-            Self::AddCard => changes.add_nets.push(entries.card(view)?),
+            Self::AddCard => changes.add_nets.push(entries.parse_card(view)?),
             Self::SetCard(card) => {
-                let change = NicChange { net: card.name.clone(), to: entries.card(view)? };
+                let change = NicChange { net: card.name.clone(), to: entries.parse_card(view)? };
                 changes.set_nets.push(change);
             }
             Self::RemoveCard(card) => changes.remove_nets.push(card.name.clone()),
@@ -185,7 +185,7 @@ impl<'e> EditKind<'e> {
 }
 
 /// Parses the fields of a row. If its main field is a size, that must be filled in.
-fn change_fields(
+fn parse_row_into(
     view: &View,
     row: &HardwareItem,
     entries: &Entries,
@@ -198,7 +198,7 @@ fn change_fields(
         if is_required && entries.text(name).is_none() {
             return Err(EntryError::at(name, view.messages().vms.enter_value));
         }
-        entries.apply(view, name, setter.set, changes)?;
+        entries.parse_into(view, name, setter.set, changes)?;
     }
     Ok(())
 }

@@ -69,7 +69,7 @@ pub(super) fn format_rounded(size: ByteSize) -> String {
 
 impl Entries {
     /// Parses the entry `name` into a request, unless it is blank.
-    pub(super) fn apply<R>(
+    pub(super) fn parse_into<R>(
         &self,
         view: &View,
         name: &'static str,
@@ -90,11 +90,15 @@ impl Widgets<'_> {
     pub(super) fn common_controls(&self, host: &VmHost, mut controls: Vec<NamedControl>) -> Markup {
         controls.retain(|(_, control)| control.placement != Placement::Advanced);
         controls.sort_by_key(|(_, control)| control.placement);
-        self.new_controls(host, &controls)
+        self.controls_with_defaults(host, &controls)
     }
 
     /// Renders the controls for a new VM or device.
-    pub(super) fn new_controls(&self, host: &VmHost, controls: &[NamedControl]) -> Markup {
+    pub(super) fn controls_with_defaults(
+        &self,
+        host: &VmHost,
+        controls: &[NamedControl],
+    ) -> Markup {
         html! {
             @for (name, control) in controls {
                 (self.control_with_default(host, name, control, None))

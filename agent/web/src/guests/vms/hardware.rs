@@ -10,7 +10,7 @@ use peerage_model::access::{Privilege, Resource};
 
 use super::details::{Row, VmStage, cloud_init_rows, hardware_rows, option_rows, render_warnings};
 use super::fields::item_label;
-use super::job::warnings_of_change;
+use super::job::fetch_job_warnings;
 use super::target::VmView;
 use crate::icons::Icon;
 use crate::state::guest_url;
@@ -18,7 +18,7 @@ use crate::view::View;
 
 pub(super) async fn show_hardware(mut page: VmView) -> Response {
     // After a change, show the warnings of its job too, without repeating those of the VM.
-    let mut recent = warnings_of_change(&page.view).await.unwrap_or_default();
+    let mut recent = fetch_job_warnings(&page.view).await.unwrap_or_default();
     recent.retain(|warning| !page.vm.warnings.contains(warning));
     page.vm.warnings.extend(recent);
 

@@ -62,7 +62,7 @@ async fn wait_for_failure(view: &View, id: &str) -> Option<ApiError> {
 
 /// Returns the warnings of the job that the URL's parameter `task` names. [`show_job`] sets that
 /// parameter when it redirects to the Hardware page after a change.
-pub(super) async fn warnings_of_change(view: &View) -> Option<Vec<String>> {
+pub(super) async fn fetch_job_warnings(view: &View) -> Option<Vec<String>> {
     let id = view.query_value("task")?;
     let details = view.call(FollowTask::after(&id, 0)).await.ok()?;
     Some(warnings_in(&details.task.record.output))

@@ -81,7 +81,7 @@ impl ImageOffers {
     }
 
     /// Renders the warning that there are no images, with links to where one can be added.
-    pub(super) fn render_advice(&self, view: &View) -> Markup {
+    pub(super) fn no_images_warning(&self, view: &View) -> Markup {
         render_warning(&html! { (view.messages().vms.no_images) (self.storage_links) })
     }
 }
@@ -109,14 +109,14 @@ async fn usable_storages(view: &View, node: &str) -> Vec<String> {
     storages.into_iter().map(|storage| storage.id).collect()
 }
 
-pub(super) fn render_storage_advice(view: &View, host: &VmHost) -> Markup {
+pub(super) fn warning_if_no_storage(view: &View, host: &VmHost) -> Markup {
     let text = html! {
         (with_inline_code(view.messages().vms.no_storages)) (render_link(view, Page::Storage))
     };
     html! { @if host.storages.is_empty() { (render_warning(&text)) } }
 }
 
-pub(super) fn render_network_advice(view: &View, host: &VmHost) -> Markup {
+pub(super) fn warning_if_no_network(view: &View, host: &VmHost) -> Markup {
     let text = html! {
         (with_inline_code(view.messages().vms.no_networks)) (render_link(view, Page::Network))
     };

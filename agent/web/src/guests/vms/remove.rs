@@ -52,7 +52,7 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (page.render_stop_advice())
+            (page.warning_if_running())
             @if vm.protection { (render_warning(&protected)) }
             form.panel.form #remove-vm method="post" action=(view.current_path()) {
                 div.body.fields {

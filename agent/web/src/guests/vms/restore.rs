@@ -17,7 +17,7 @@ use crate::view::View;
 pub(super) const PATH: &str = "/backup/vms/{node}/{storage}/{uuid}/{backup}";
 
 pub(super) async fn show_form(view: View, Path(request): Path<RestoreVm>) -> Response {
-    render_form(&view.without_live_updates(), &request, &Entries::default(), None).await
+    load_form(&view.without_live_updates(), &request, &Entries::default(), None).await
 }
 
 pub(super) async fn restore_vm(
@@ -27,7 +27,7 @@ pub(super) async fn restore_vm(
 ) -> Response {
     match submit(&view, request.clone(), &entries).await {
         Ok(next) => next,
-        Err(error) => render_form(&view, &request, &entries, Some(&error)).await,
+        Err(error) => load_form(&view, &request, &entries, Some(&error)).await,
     }
 }
 
@@ -59,7 +59,7 @@ async fn submit(
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
-async fn render_form(
+async fn load_form(
     view: &View,
     request: &RestoreVm,
     entries: &Entries,
@@ -75,7 +75,7 @@ async fn render_form(
     let answers = tokio::try_join!(view.call(list_request), view.call(GetVmHost { node }));
     let (list, host) = match answers {
         Ok(answers) => answers,
-        Err(problem) => return view.render_error_page(error_to_show(error, &problem)),
+        Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
 
     let label = match list.backups.iter().find(|listed| listed.id.backup == backup) {

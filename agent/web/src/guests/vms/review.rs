@@ -39,7 +39,7 @@ impl Entries {
 }
 
 /// Renders the form of the first step around its fields.
-pub(super) fn render_draft(view: &View, fields: &Markup, cancel_url: &str) -> Markup {
+pub(super) fn render_edit_step(view: &View, fields: &Markup, cancel_url: &str) -> Markup {
     html! {
         form.panel.form #draft data-draft method="post" action=(view.current_path()) {
             // Enter submits with the first button, which must lead to the review.

@@ -83,13 +83,13 @@ async fn render_page(
         ListSnapshots { node: guest.node_id.clone(), engine: guest.engine, key: guest.key.clone() };
     let list = match view.submit(request).await {
         Ok(list) => list,
-        Err(problem) => {
+        Err(load_error) => {
             return render_unavailable(
                 view,
                 &guest,
                 labels.snapshots,
-                error_to_show(error, &problem),
-                problem.cause,
+                error_to_show(error, &load_error),
+                load_error.cause,
             );
         }
     };

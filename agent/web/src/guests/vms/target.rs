@@ -116,7 +116,7 @@ impl VmView {
         format!("{}/hardware", guest_url(&self.guest))
     }
 
-    pub(super) async fn host(&self) -> ApiResult<VmHost> {
+    pub(super) async fn fetch_host(&self) -> ApiResult<VmHost> {
         self.view.call(GetVmHost { node: self.guest.node_id.clone() }).await
     }
 
@@ -125,7 +125,7 @@ impl VmView {
         self.view.render_denied_notice(privilege.on(self.guest.resource())).unwrap_or(form)
     }
 
-    pub(super) fn render_stop_advice(&self) -> Markup {
+    pub(super) fn warning_if_running(&self) -> Markup {
         let text = html! {
             (self.view.messages().vms.stop_first) " "
             a href=(guest_url(&self.guest)) { (self.vm.name) }

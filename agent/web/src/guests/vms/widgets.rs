@@ -68,7 +68,7 @@ impl<'w> Widgets<'w> {
     }
 
     /// Returns whether any of these fields has an entry or the error, and so must not be collapsed.
-    pub(super) fn is_any_used(&self, names: &[&str]) -> bool {
+    pub(super) fn has_entry_or_error(&self, names: &[&str]) -> bool {
         names.iter().any(|name| self.is_invalid(name) || !self.entries.raw(name).is_empty())
     }
 }
@@ -97,7 +97,7 @@ impl<'f> Field<'f> {
                 autocomplete=(autocomplete) autofocus[is_invalid]
                 aria-invalid=[is_invalid.then_some("true")] aria-describedby={ "help-" (name) };
         };
-        self.custom(&control)
+        self.wrap_control(&control)
     }
 
     pub(super) fn textarea(self) -> Markup {
@@ -111,7 +111,7 @@ impl<'f> Field<'f> {
                 (widgets.entries.raw(name))
             }
         };
-        html! { div.wide { (self.custom(&control)) } }
+        html! { div.wide { (self.wrap_control(&control)) } }
     }
 
     pub(super) fn select(self, choices: &Choices) -> Markup {
@@ -126,7 +126,7 @@ impl<'f> Field<'f> {
                 }
             }
         };
-        self.custom(&control)
+        self.wrap_control(&control)
     }
 
     pub(super) fn checkbox(self) -> Markup {
@@ -136,7 +136,7 @@ impl<'f> Field<'f> {
 
     /// Renders a control with its label, its help, and the error if that is about this field.
     /// In that case, [`Widgets::render_form`] does not repeat the error above the form.
-    pub(super) fn custom(self, control: &Markup) -> Markup {
+    pub(super) fn wrap_control(self, control: &Markup) -> Markup {
         let Self { widgets, name, label, help, .. } = self;
         let labels = &widgets.view.messages().forms;
         let is_required = matches!(name, "name" | "image");
