@@ -27,7 +27,7 @@ pub struct Capabilities {
     pub tpm: bool,
 }
 
-/// The user and group that run QEMU. A record stores them as an array. The default is root.
+/// The user and group that run QEMU. They are stored as `[uid, gid]`. The default is root.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "[u32; 2]", into = "[u32; 2]")]
 pub struct QemuUser {
@@ -61,11 +61,15 @@ pub struct Limits {
 }
 
 impl Capabilities {
-    /// Parses the host's capabilities, and those that `domain_xml` returns for a domain type.
+    /// Parses libvirt's two documents of capabilities. `host_xml` describes the host.
+    /// `fetch_domain_xml` asks libvirt what a VM of the type `kvm` or `qemu` (emulated) can have.
     ///
     /// # Errors
     /// QEMU is not installed.
-    pub fn parse(host_xml: &str, domain_xml: impl FnOnce(&str) -> Result<String>) -> Result<Self> {
+    pub fn parse(
+        host_xml: &str,
+        fetch_domain_xml: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<Self> {
         let host = parse(host_xml)?;
         let arches = select(host.root_element(), "guest/arch");
         let Some(arch) = arches.into_iter().find(|arch| arch.attribute("name") == Some("x86_64"))
@@ -81,7 +85,7 @@ impl Capabilities {
         let qemu_user = labels.into_iter().find_map(parse_user_and_group);
         let machines = select(arch, "machine");
 
-        let xml = domain_xml(if kvm { "kvm" } else { "qemu" })?;
+        let xml = fetch_domain_xml(if kvm { "kvm" } else { "qemu" })?;
         let document = parse(&xml)?;
         let domain = document.root_element();
         let mut cpus = usable_cpu_models(domain);

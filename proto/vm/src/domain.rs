@@ -39,7 +39,7 @@ pub struct Domain {
     pub obstacles: Vec<String>,
     /// Whether it was started to receive a migration.
     pub is_incoming: bool,
-    /// The kinds of device in `<os><boot>`.
+    /// The boot order as kinds of device, such as `hd` and `cdrom`, if the XML gives it that way.
     boot_kinds: Vec<String>,
 }
 
@@ -72,7 +72,6 @@ impl Domain {
         let root = document.root_element();
         let disk_nodes = select(root, "devices/disk");
         let boot_nodes = select(root, "os/boot");
-        let ports = select(root, "devices/interface").into_iter().zip(0..=u8::MAX);
         Ok(Self {
             name: text(root, "name").unwrap_or_default(),
             title: text(root, "title"),
@@ -80,8 +79,8 @@ impl Domain {
             platform: Platform::parse(root),
             disks: parse_drives(&disk_nodes, "disk"),
             cd: parse_drives(&disk_nodes, "cdrom").into_iter().next(),
-            ports: ports.map(|(node, position)| parse_port(node, position)).collect(),
-            sources: disk_nodes.iter().flat_map(Node::descendants).filter_map(source).collect(),
+            ports: parse_ports(root),
+            sources: source_paths(&disk_nodes),
             obstacles: find_obstacles(root),
             is_incoming: !select(root, "metadata/incoming").is_empty(),
             boot_kinds: boot_nodes.iter().filter_map(|node| text(*node, "@dev")).collect(),
@@ -98,10 +97,11 @@ impl Domain {
         let mut devices = self.boot_devices(spec);
         devices.sort_by_key(|device| device.order);
 
-        // The order is given by a number on each device, or by a list of kinds. A kind stands for
-        // the first device of that kind.
+        // libvirt has two ways to give a boot order. The first is a number on each device.
         let numbered = devices.iter().filter(|device| device.order.is_some());
         let mut names: Vec<String> = numbered.map(|device| device.name.clone()).collect();
+
+        // The second is a list of kinds, each of which stands for the first device of that kind.
         for kind in &self.boot_kinds {
             if let Some(device) = devices.iter().find(|device| device.kind == kind) {
                 names.push(device.name.clone());
@@ -145,20 +145,28 @@ impl Domain {
         // The spec is rendered and parsed again, so that both sides are summarized alike. A summary
         // omits the cloud-init disk, whose path therefore does not matter.
         let seed_path = "";
-        let next = Self::parse(&domain_xml(spec, seed_path))?.summary(spec);
+        let next_domain = Self::parse(&domain_xml(spec, seed_path))?;
+        let next = next_domain.summary(spec);
 
         let mut items: Vec<&HardwareItem> = current.keys().chain(next.keys()).collect();
         items.sort_by_key(|item| item.as_str());
         items.dedup();
-        let changes = items.into_iter().map(|item| PendingChange {
-            item: item.clone(),
-            current: current.get(item).cloned(),
-            next: next.get(item).cloned(),
-        });
-        Ok(changes.filter(|change| change.current != change.next).collect())
+
+        let mut changes = Vec::new();
+        for item in items {
+            if current.get(item) != next.get(item) {
+                changes.push(PendingChange {
+                    item: item.clone(),
+                    current: current.get(item).cloned(),
+                    next: next.get(item).cloned(),
+                });
+            }
+        }
+        Ok(changes)
     }
 
-    /// Returns the spec of this running domain, which is `spec` without its pending changes.
+    /// Returns a spec of the hardware that this running domain has now. It differs from `spec` if
+    /// the user has made changes that take effect only at the next start.
     pub fn running_spec(&self, spec: &VmSpec) -> VmSpec {
         let mut disks = spec.disks.clone();
         for disk in &mut disks {
@@ -217,7 +225,20 @@ fn parse_drives(nodes: &[Node<'_, '_>], device: &str) -> Vec<Drive> {
     drives
 }
 
-fn parse_port(node: Node<'_, '_>, position: u8) -> Port {
-    let nic = Nic::parse(node, position);
-    Port { nic, tap: text(node, "target@dev"), boot_order: number(node, "boot@order") }
+/// Returns the paths in the `<disk>` elements, including those of their nested backing files.
+fn source_paths(disk_nodes: &[Node<'_, '_>]) -> BTreeSet<String> {
+    disk_nodes.iter().flat_map(Node::descendants).filter_map(source).collect()
+}
+
+fn parse_ports(root: Node<'_, '_>) -> Vec<Port> {
+    let interfaces = select(root, "devices/interface");
+    let mut ports = Vec::new();
+    for (position, node) in (0..=u8::MAX).zip(interfaces) {
+        ports.push(Port {
+            nic: Nic::parse(node, position),
+            tap: text(node, "target@dev"),
+            boot_order: number(node, "boot@order"),
+        });
+    }
+    ports
 }

@@ -33,10 +33,13 @@ pub(crate) mod field {
 
 const L1_ENTRY_BYTES: u64 = 8;
 
-/// Bits of `incompatible_features`. The harmless ones are dirty, compression type and extended L2.
+// The bits of `incompatible_features`.
+const DIRTY: u64 = 1;
 const CORRUPT: u64 = 1 << 1;
 const DATA_FILE: u64 = 1 << 2;
-const HARMLESS: u64 = 1 | 1 << 3 | 1 << 4;
+const COMPRESSION_TYPE: u64 = 1 << 3;
+const EXTENDED_L2: u64 = 1 << 4;
+const HARMLESS: u64 = DIRTY | COMPRESSION_TYPE | EXTENDED_L2;
 
 /// The bytes by which a file format is recognized.
 struct Signature {
@@ -135,6 +138,7 @@ pub fn check_qcow2(header: &[u8], backing: Option<&str>) -> Result<u64, HeaderEr
     }
 
     let features = match read_field(header, field::VERSION)? {
+        // A header of version 2 has no feature bits.
         2 => 0,
         3 => read_field(header, field::INCOMPATIBLE_FEATURES)?,
         _ => return Err(HeaderError::NotQcow2),

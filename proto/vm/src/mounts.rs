@@ -32,11 +32,10 @@ impl<'t> Mount<'t> {
     /// Parses a line such as `2 1 0:9 / /mnt/a rw - nfs host:/a rw,nolock`.
     fn parse(line: &'t str) -> Option<Self> {
         let (_, file_system) = line.split_once(" - ")?;
-        Some(Self {
-            path: unescape(line.split(' ').nth(4)?),
-            type_name: file_system.split(' ').next()?,
-            options: line.rsplit(' ').next()?,
-        })
+        let mount_point = line.split(' ').nth(4)?;
+        let type_name = file_system.split(' ').next()?;
+        let options = line.rsplit(' ').next()?;
+        Some(Self { path: unescape(mount_point), type_name, options })
     }
 
     /// Returns whether other hosts can write to it.

@@ -34,7 +34,8 @@ const CHILDREN: &[(&str, &str)] = &[
     ("backend", "profile"),
 ];
 
-/// The elements whose contents peerage's defaults replace without loss of a function.
+/// The elements whose children are not checked. peerage replaces them with its own defaults, and
+/// the VM loses no function by that.
 const REPLACEABLE: &str = "libosinfo,resource,firmware,hyperv,clock,pm,controller,serial,console,\
     channel,input,graphics,video,watchdog,memballoon,rng";
 
@@ -87,8 +88,8 @@ const VALUES: &[ValueRule] = &[
 /// Returns the obstacles, each as an element's name with the value that is in the way.
 pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
     let mut obstacles = Vec::new();
-    check_element(root, &mut obstacles);
-    check_drives(root, &mut obstacles);
+    collect_element_obstacles(root, &mut obstacles);
+    collect_drive_obstacles(root, &mut obstacles);
 
     for controller in select(root, "devices/controller") {
         if controller.attribute("type") == Some("scsi")
@@ -108,7 +109,7 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
 }
 
 /// Checks an element and its descendants against [`VALUES`] and [`CHILDREN`].
-fn check_element(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
+fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let name = node.tag_name().name();
     for rule in VALUES {
         if rule.element == name
@@ -122,28 +123,33 @@ fn check_element(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
         return;
     }
 
-    let allowed_children = match CHILDREN.iter().find(|(element, _)| *element == name) {
-        Some(&(_, children)) => children,
-        None => "",
-    };
     for child in node.children().filter(Node::is_element) {
-        match child.tag_name().name() {
-            known if list_contains(allowed_children, known) => check_element(child, obstacles),
-            other if matches!(name, "domain" | "devices") => obstacles.push(format!("<{other}>")),
-            other => obstacles.push(format!("<{name}><{other}>")),
+        let child_name = child.tag_name().name();
+        if is_allowed_child(name, child_name) {
+            collect_element_obstacles(child, obstacles);
+        } else if matches!(name, "domain" | "devices") {
+            // A top-level element or a device is recognizable without the name of its parent.
+            obstacles.push(format!("<{other}>", other = child_name));
+        } else {
+            obstacles.push(format!("<{name}><{other}>", other = child_name));
         }
     }
 }
 
+fn is_allowed_child(parent: &str, child: &str) -> bool {
+    CHILDREN.iter().any(|&(element, children)| element == parent && list_contains(children, child))
+}
+
 /// Reports the disks that are read-only or on an unsupported bus, and each CD drive but the first.
-fn check_drives(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
+fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
     let (disks, cd_drives): (Vec<_>, Vec<_>) = select(root, "devices/disk")
         .into_iter()
         .partition(|node| node.attribute("device") == Some("disk"));
     let name = |node| value(node, "target@dev").unwrap_or_default();
 
     for disk in disks {
-        if value(disk, "alias@name") == Some(SEED_ALIAS) {
+        let is_cloud_init_disk = value(disk, "alias@name") == Some(SEED_ALIAS);
+        if is_cloud_init_disk {
             continue;
         }
         if let Some(bus) = value(disk, "target@bus")

@@ -1,4 +1,5 @@
-//! Builds the domain XML of a spec (libvirt's `formatdomain.rst`).
+//! Builds libvirt's XML for a VM from its spec, which is peerage's stored description of the VM.
+//! libvirt's `formatdomain.rst` documents the elements.
 //!
 //! The *hook* is peerage's program that libvirt runs when a VM starts. The *seed* is the small disk
 //! from which cloud-init reads its settings.
@@ -13,8 +14,8 @@ use crate::xml::{Element, element};
 /// The alias of the cloud-init disk.
 pub(crate) const SEED_ALIAS: &str = "ua-cloud-init";
 
-/// What precedes the VLAN in the alias of a network card. libvirt before 11.0 cannot tag the port
-/// of a Linux bridge, so the hook does.
+/// Precedes the VLAN tag in the alias of a network card, as in `ua-net1-vlan20`. The hook applies
+/// the tag, because libvirt before 11.0 cannot tag the port of a Linux bridge.
 pub(crate) const VLAN_MARK: &str = "-vlan";
 
 /// The address of the cloud-init disk. It comes after every other disk, so that adding a disk
@@ -22,8 +23,9 @@ pub(crate) const VLAN_MARK: &str = "-vlan";
 /// driver.
 const SEED_ADDRESS: PciAddress = [0, 0x1c, 0];
 
-/// The screen has no port, since consoles get a descriptor from libvirt. The tablet has an address,
-/// because libvirt assigns none on USB in the XML of a migration.
+/// The devices that every VM has. VNC listens on no port, because libvirt hands each console a file
+/// descriptor. The tablet has a fixed USB address, because libvirt does not assign one to a VM that
+/// arrives by migration.
 const COMMON_DEVICES: &str = "<controller type='usb' model='qemu-xhci'/><serial type='pty'/>\
     <channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>\
     <input type='tablet' bus='usb'><address type='usb' bus='0' port='1'/></input>\
@@ -44,8 +46,8 @@ pub fn domain_xml(spec: &VmSpec, seed_path: &str) -> String {
     domain_element(spec, seed_path).markup_if(spec.template, TEMPLATE).to_string()
 }
 
-/// Returns the XML of the QEMU that receives a migration. It has a mark that no definition has, by
-/// which the hook distinguishes it from an ordinary start.
+/// Returns the XML with which the target of a migration starts the VM. Its metadata tells the hook
+/// that this is not an ordinary start.
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
     const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
     domain_element(spec, seed_path).markup(INCOMING).to_string()
@@ -160,7 +162,8 @@ fn cpu_element(platform: &Platform) -> Element {
     let cpu = match &platform.cpu {
         CpuModel::Host => element("cpu").set("mode", "host-passthrough"),
         CpuModel::HostModel => element("cpu").set("mode", "host-model"),
-        // The host's list of usable models was checked, which is more exact than libvirt's check.
+        // libvirt's check is turned off. peerage has already looked the model up in the host's list
+        // of usable models, which is more exact.
         CpuModel::Named(model) => element("cpu")
             .set("mode", "custom")
             .set("check", "none")
@@ -172,8 +175,8 @@ fn cpu_element(platform: &Platform) -> Element {
 
 /// Returns the `<source>` of a file, with relabelling turned off if the file is on a storage.
 ///
-/// libvirt would follow a symbolic link that another host has put on a shared storage, and give its
-/// target to QEMU's user. The worker sets the owner instead.
+/// To relabel a file, libvirt makes QEMU's user its owner. It would even follow a symbolic link
+/// that another host has put on a shared storage, so peerage sets the owner itself.
 fn file_source(file: &FileRef) -> Element {
     let source = element("source").set("file", file.path());
     source.markup_if(file.dir.storage.is_some(), "<seclabel model='dac' relabel='no'/>")
@@ -233,7 +236,7 @@ fn cd_drive(file: Option<&FileRef>, target: &str, bus: &str) -> Element {
         .set("type", "file")
         .set("device", "cdrom")
         .markup("<driver name='qemu' type='raw'/><readonly/>")
-        // A VM still starts if its installer has gone.
+        // A VM still starts if its CD image has been deleted.
         .children(file.map(|file| file_source(file).set("startupPolicy", "optional")))
         .child(element("target").set("dev", target).set("bus", bus))
 }

@@ -7,22 +7,21 @@ use peerage_guest::vm::snapshot::Snapshot;
 
 use crate::domain::Domain;
 use crate::spec::{Disk, VmSpec};
-use crate::xml::{Element, element, parse, select, value};
+use crate::xml::{Element, element, number, parse, select, text, value};
 use crate::{Result, fail};
 
-/// Parses a record, and returns with it whether the snapshot has files of its own.
+/// Parses a record. Returns the snapshot, and `true` if the snapshot is external.
 ///
 /// # Errors
 /// It is not well-formed.
 pub fn parse_snapshot(xml: &str) -> Result<(Snapshot, bool)> {
     let document = parse(xml)?;
     let root = document.root_element();
-    let text = |path| value(root, path).map(str::to_owned);
-    let time_s: u32 = value(root, "creationTime").unwrap_or_default().parse().unwrap_or(0);
+    let time_s: u32 = number(root, "creationTime").unwrap_or(0);
     let snapshot = Snapshot {
-        name: text("name").unwrap_or_default(),
-        parent: text("parent/name"),
-        description: text("description").unwrap_or_default(),
+        name: text(root, "name").unwrap_or_default(),
+        parent: text(root, "parent/name"),
+        description: text(root, "description").unwrap_or_default(),
         time_ms: u64::from(time_s) * 1000,
         memory: value(root, "memory@snapshot").is_some_and(|mode| mode != "no"),
         problem: None,
@@ -65,12 +64,30 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
     Ok(record.to_string().replace("</domainsnapshot>", &format!("{definition}</domainsnapshot>")))
 }
 
-/// Returns the spec after a rollback to `saved`, which has only the disks of the snapshot. The
-/// hardware goes back and the options stay. A disk that was added since is detached.
+/// Returns the VM's spec (its stored description) after a rollback. `saved` is the spec from the
+/// time of the snapshot, with only the disks that are in the snapshot.
+///
+/// The hardware comes from `saved`, while the name and the options stay as in `current`. A disk
+/// that was added after the snapshot is detached, and keeps its data.
 ///
 /// # Errors
 /// The VM no longer has a disk of the snapshot.
 pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
+    check_saved_disks_exist(current, saved)?;
+
+    let mut disks = Vec::new();
+    for disk in &current.disks {
+        match saved.disk_on(&disk.volume_id()) {
+            Some(saved_disk) => disks.push(saved_disk.clone()),
+            None => disks.push(Disk { is_detached: true, ..disk.clone() }),
+        }
+    }
+    let VmSpec { platform, nics, cd, boot, .. } = saved.clone();
+    Ok(VmSpec { platform, nics, cd, boot, disks, ..current.clone() })
+}
+
+/// Checks that the VM still has each saved disk, with the same volume, index and backing files.
+fn check_saved_disks_exist(current: &VmSpec, saved: &VmSpec) -> Result<()> {
     for saved_disk in &saved.disks {
         let is_present = current.disk_on(&saved_disk.volume_id()).is_some_and(|disk| {
             disk.index == saved_disk.index && disk.chain.bases == saved_disk.chain.bases
@@ -83,11 +100,5 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
             );
         }
     }
-
-    let disks = current.disks.iter().map(|disk| match saved.disk_on(&disk.volume_id()) {
-        Some(saved_disk) => saved_disk.clone(),
-        None => Disk { is_detached: true, ..disk.clone() },
-    });
-    let VmSpec { platform, nics, cd, boot, .. } = saved.clone();
-    Ok(VmSpec { platform, nics, cd, boot, disks: disks.collect(), ..current.clone() })
+    Ok(())
 }

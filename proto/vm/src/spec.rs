@@ -14,7 +14,7 @@ use crate::models::{CpuModel, DiskBus, NicModel};
 /// The name of the CD drive in a boot order.
 pub const CDROM: &str = "cdrom";
 
-/// The formats that a flash image can have.
+/// The formats that a firmware file can have.
 const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
 
 /// The MTU of a card for which none is set.
@@ -78,7 +78,7 @@ pub struct Platform {
     pub tpm: bool,
 }
 
-/// A flash image.
+/// A file with the code or the variables of a UEFI firmware.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirmwareFile {
     /// Its path.
@@ -256,14 +256,14 @@ impl FileRef {
         self.dir.file(format!("{}/{name}", subdirectory).trim_start_matches('/'))
     }
 
-    /// Returns the name of `base` in this overlay's header. It is relative, so that the storage can
-    /// be mounted elsewhere.
+    /// Returns the path by which this qcow2 file's header refers to its backing file `base`. The
+    /// path is relative, so that the storage can be mounted elsewhere.
     pub fn backing_name(&self, base: &Self) -> String {
         let depth = self.file.matches('/').count();
         "../".repeat(depth) + &base.file
     }
 
-    /// Returns how users name it as an image.
+    /// Returns `STORAGE/NAME`, as users refer to an image, or the path if it is on no storage.
     pub fn label(&self) -> String {
         let (_, name) = self.split();
         match &self.dir.storage {
@@ -297,8 +297,8 @@ impl Volume {
         }
     }
 
-    /// Returns the names that a disk's volume can have, the usual name first. A restore in place
-    /// needs another name while the old volume exists.
+    /// Returns this volume, and then the same volume under each other name that it may have.
+    /// Restoring a backup over a VM needs another name, because the old volume still exists.
     pub fn alternatives(&self) -> impl Iterator<Item = Self> {
         let others = ('b'..='z').map(move |letter| self.with_suffix(letter));
         [self.clone()].into_iter().chain(others)
@@ -325,7 +325,8 @@ impl Disk {
         format!("disk{}", self.index)
     }
 
-    /// Returns its name in libvirt, such as `vda`. The CD drive is `sda`.
+    /// Returns its name in libvirt, such as `vda`. SATA and SCSI disks start at `sdb`, because the
+    /// CD drive is `sda`.
     pub fn target(&self) -> String {
         let (prefix, first_letter) =
             if self.bus == DiskBus::Virtio { ("vd", b'a') } else { ("sd", b'b') };

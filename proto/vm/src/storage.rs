@@ -1,5 +1,8 @@
-//! What differs between the kinds of volume, as far as it needs no I/O: their capabilities, their
-//! identity, and how QEMU reaches them. The worker's storage drivers have the rest.
+//! The capabilities and the identity of each kind of volume, and how QEMU reaches it.
+//!
+//! A *volume* holds the data of one disk, and is a file or a logical volume of LVM. A *chain* is a
+//! volume with its backing files (`bases`). An *adopted* disk was created outside peerage. Whatever
+//! needs I/O is in the worker's storage drivers.
 //!
 //! Every match on a volume is exhaustive, so that a new kind has to answer each question.
 
@@ -36,7 +39,7 @@ pub enum SnapshotMethod {
 /// When a volume takes its space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Allocation {
-    /// When data is written. The zeros that a mirror writes take none.
+    /// When data is written. The zeros that QEMU writes while it mirrors a disk take no space.
     Sparse,
     /// When anything is written, even zeros.
     Thin,
@@ -170,18 +173,25 @@ impl Volume {
         }
     }
 
-    /// Translates the chain that a migration's source has `offered` to this host's paths, since the
-    /// hosts may mount a shared storage in different places. Returns `None` unless this volume and
-    /// the chain's top volume are the same file within the storage.
+    /// Rewrites the chain that the source of a migration has `offered` with this host's paths,
+    /// since two hosts may mount a shared storage in different places.
+    ///
+    /// Returns `None` unless the offered volume is this volume, as seen from the other host.
     pub(crate) fn shared_chain(&self, offered: &Chain) -> Option<Chain> {
-        let bases = match (self, &offered.volume) {
-            (Self::File(here), Self::File(there)) if here.file == there.file => {
-                let localize =
-                    |base: &Base| Base { file: here.dir.file(&base.file.file), ..base.clone() };
-                offered.bases.iter().map(localize).collect()
-            }
+        let (local, remote) = match (self, &offered.volume) {
+            (Self::File(local), Self::File(remote)) => (local, remote),
             (Self::File(_) | Self::Logical(_), _) => return None,
         };
+        let has_same_relative_path = local.file == remote.file;
+        if !has_same_relative_path {
+            return None;
+        }
+
+        let mut bases = Vec::new();
+        for base in &offered.bases {
+            let relative_path = &base.file.file;
+            bases.push(Base { file: local.dir.file(relative_path), ..base.clone() });
+        }
         let format = self.capabilities().format;
         Some(Chain { volume: self.clone(), format, size: offered.size, bases })
     }
@@ -216,7 +226,7 @@ impl Disk {
     /// Returns what its storage can do with it.
     pub fn capabilities(&self) -> StorageCapabilities {
         let mut capabilities = self.chain.volume.capabilities();
-        // An adopted file can be raw.
+        // An adopted file can be raw instead of qcow2, and then cannot hold snapshots.
         if self.chain.format != capabilities.format {
             capabilities.snapshots = SnapshotMethod::None;
         }

@@ -32,10 +32,12 @@ pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
     }
 }
 
+/// Returns the [`value`] at a path as an owned string.
 pub(crate) fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
     value(node, path).map(str::to_owned)
 }
 
+/// Parses the [`value`] at a path. Returns `None` if it is missing or is not a number.
 pub(crate) fn number<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
     value(node, path)?.parse().ok()
 }

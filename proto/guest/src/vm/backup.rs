@@ -100,7 +100,7 @@ impl VmBackup {
     }
 }
 
-/// A request about backups. All need `[backups]` in the allowlist.
+/// A request about backups. Root must permit these with a `[backups]` section in the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupRequest {
@@ -142,7 +142,7 @@ pub struct BackupOrder {
     pub job: Option<JobOrder>,
 }
 
-/// What a job adds to a backup.
+/// The settings of the scheduled job for which a backup is made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOrder {
     /// The job's ID.

@@ -190,7 +190,7 @@ impl CheckKind {
         MigrationCheck { temporary: true, ..self.failed(message) }
     }
 
-    /// Returns the check for an error, which is temporary unless it is a refusal.
+    /// Returns a failed check for an error. It is marked as temporary if a retry could succeed.
     pub fn failed_with(self, error: &VmError) -> MigrationCheck {
         use VmErrorKind::{Busy, Cancelled, Failed, Interrupted};
         let temporary = matches!(error.kind, Busy | Cancelled | Failed | Interrupted);

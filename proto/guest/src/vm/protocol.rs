@@ -55,11 +55,11 @@ pub enum VmRequest {
     Change(VmId, Box<VmChanges>),
     /// Clones a stopped VM.
     Clone(VmId, VmName, Box<CloneOptions>),
-    /// Deletes a stopped VM and its disks, if it has this name.
+    /// Deletes a stopped VM and its disks. The string must be the VM's name.
     Remove(VmId, String),
-    /// Deletes a stopped VM if it has this name, but leaves its disks where they are.
+    /// Like `Remove`, but leaves the disks where they are.
     RemoveKeepingDisks(VmId, String),
-    /// Takes over a domain, if root has just permitted that.
+    /// Starts to manage a VM that was defined outside peerage, if root has just permitted that.
     Adopt(VmId),
     /// Returns [`VmOutcome::Images`] for the storage with this ID.
     ListImages(String),
@@ -162,7 +162,7 @@ pub enum VmOutcome {
 pub enum VmEvent {
     /// A line for the task's output.
     Output(String),
-    /// How many bytes are done, and of how many.
+    /// The number of bytes that are done, and the total number.
     Progress(u64, u64),
     /// The checks have passed, and the data of the image may follow.
     Ready {
@@ -175,9 +175,9 @@ pub enum VmEvent {
     Stream(DataChannel),
     /// This side of a migration has entered a phase.
     Phase(MigrationState),
-    /// Both sides have done their part, or this side's record is gone for another reason.
+    /// This node no longer has a record of the migration, usually because both nodes have finished.
     Settled(MigrationId),
-    /// The source has paused its running VM, to send the rest.
+    /// The source has paused its running VM, to send the rest of its state.
     Paused,
     /// The VM runs on the target, after a pause of this many milliseconds.
     Downtime(u64),

@@ -6,8 +6,8 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The units, each with its power of two, from the largest to the smallest.
-const UNITS: [(char, u32); 4] = [('T', 40), ('G', 30), ('M', 20), ('K', 10)];
+/// The units, each with its size in bytes, from the largest to the smallest.
+const UNITS: [(char, u64); 4] = [('T', 1 << 40), ('G', 1 << 30), ('M', 1 << 20), ('K', 1 << 10)];
 
 const MIB: u64 = 1 << 20;
 
@@ -61,7 +61,7 @@ fn parse_bytes(text: &str) -> Option<f64> {
         Some(rest) => rest,
         None => upper.strip_suffix('B').unwrap_or(&upper),
     };
-    let (unit, shift) = UNITS.into_iter().find(|(unit, _)| short_form.ends_with(*unit))?;
+    let (unit, unit_bytes) = UNITS.into_iter().find(|(unit, _)| short_form.ends_with(*unit))?;
     let digits = short_form.strip_suffix(unit)?.trim_end();
 
     // The parser of `f64` would also accept a sign, an exponent and infinity.
@@ -69,21 +69,19 @@ fn parse_bytes(text: &str) -> Option<f64> {
         return None;
     }
     let number: f64 = digits.parse().ok()?;
-    let unit_bytes = 1u64 << shift;
     Some(number * unit_bytes as f64)
 }
 
 /// Whole mebibytes are printed exactly, so that they can be parsed again. Other sizes are rounded.
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_aligned = *self == self.aligned();
+        let is_whole_mib = *self == self.aligned();
         let bytes = self.0;
-        for (unit, shift) in UNITS {
-            let unit_bytes = 1u64 << shift;
+        for (unit, unit_bytes) in UNITS {
             if bytes < unit_bytes {
                 continue;
             }
-            if !is_aligned {
+            if !is_whole_mib {
                 return write!(f, "{:.1} {unit}iB", bytes as f64 / unit_bytes as f64);
             }
             if bytes.is_multiple_of(unit_bytes) {

@@ -130,22 +130,18 @@ impl SnapshotList {
         let mut rows = Vec::new();
         let mut ancestors: Vec<&str> = Vec::new();
         while !unvisited.is_empty() {
-            // Without ancestors, this looks for a root.
+            // While `ancestors` is empty, the parent is `None`, and so this finds a root.
             let parent = ancestors.last().copied();
             let child_index = unvisited.iter().position(|child| child.parent.as_deref() == parent);
-            let index = match child_index {
-                Some(index) => index,
-                // A hand-edited configuration can have a cycle, or lack a parent. The oldest
-                // remaining snapshot then serves as a root.
-                None if ancestors.is_empty() => 0,
-                None => {
-                    // This parent has no more children, so go back up one level.
-                    ancestors.pop();
-                    continue;
-                }
-            };
+            if child_index.is_none() && parent.is_some() {
+                // This parent has no more children, so go back up one level.
+                ancestors.pop();
+                continue;
+            }
 
-            let snapshot = unvisited.remove(index);
+            // A hand-edited configuration can have a cycle or lack a parent, and so leave no root.
+            // The oldest remaining snapshot then serves as a root.
+            let snapshot = unvisited.remove(child_index.unwrap_or(0));
             rows.push((ancestors.len(), snapshot));
             ancestors.push(&snapshot.name);
         }

@@ -1,7 +1,7 @@
 //! A storage of the Data Center, as far as VMs need to know it.
 //!
-//! The agent derives this description from the storage's document, and passes it to the worker in
-//! the context of a request.
+//! The agent derives this description from the storage's settings, a JSON document. It passes the
+//! description to the worker, the root process that carries out a request about a VM.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +105,8 @@ impl VmStorage {
         }
     }
 
-    /// Checks that its type and its `content` allow a use. `images` implies `import`.
+    /// Checks that the storage's type and content types allow a use. A storage that may hold disks
+    /// (`images`) may also hold the images that disks start from (`import`).
     ///
     /// # Errors
     /// [`VmErrorKind::Refused`].
@@ -119,10 +120,12 @@ impl VmStorage {
         let Self { id, type_name, .. } = self;
         let message = match self.backend {
             StorageBackend::Directory { .. } => return Ok(()),
-            _ if purpose == StorageUse::Backups => format!(
-                "the storage {id} has the type {type_name}, to which peerage cannot back up: \
+            _ if purpose == StorageUse::Backups => {
+                format!(
+                    "the storage {id} has the type {type_name}, to which peerage cannot back up: \
                  choose a directory or a share"
-            ),
+                )
+            }
             StorageBackend::Unsupported => format!(
                 "the storage {id} has the type {type_name}, which VMs cannot use yet: choose one \
                  of the type dir, btrfs, nfs, cifs, cephfs, lvm or lvmthin"
@@ -169,13 +172,8 @@ fn directory_backend(id: &str, fields: &Value, is_share: bool) -> StorageBackend
 
     // `is_mountpoint` is a boolean or a path. A network share must be mounted in any case.
     let mount_point = match fields["is_mountpoint"].as_str() {
-        None | Some("no" | "false" | "0") => {
-            if is_share {
-                Some(path.clone())
-            } else {
-                None
-            }
-        }
+        None | Some("no" | "false" | "0") if is_share => Some(path.clone()),
+        None | Some("no" | "false" | "0") => None,
         Some("yes" | "true" | "1") => Some(path.clone()),
         Some(other_path) => Some(other_path.to_owned()),
     };

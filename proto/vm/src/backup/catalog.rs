@@ -10,22 +10,23 @@ use peerage_guest::vm::{BackupName, BackupRef, ByteSize, VmBackup, VmId};
 use super::manifest::Manifest;
 use crate::{Result, fail};
 
-/// Maximum number of backups in a chain. It bounds what one damaged file costs, and what pruning
-/// must keep for one backup.
+/// Maximum number of backups in a chain. It limits how many backups one damaged file can ruin, and
+/// how many ancestors pruning must keep for the sake of one backup.
 pub const CHAIN_LENGTH_MAX: usize = 14;
 
 /// What was found of one backup.
 #[derive(Debug, Clone, Default)]
 pub struct CatalogEntry {
-    /// Its manifest, if that can be read.
+    /// The file that describes the backup and names its parent, if that file can be read.
     pub manifest: Option<Manifest>,
     /// What is wrong with its own files.
     pub damage: Option<String>,
-    /// When its own files were last verified. `None` also for damage that is newer than that.
+    /// When its own files were last verified. `None` if they never were, or if damage has been
+    /// found since.
     pub verified_ms: Option<u64>,
 }
 
-/// The backups, by name and so by time.
+/// The backups by name. A name starts with its time, so the oldest backup comes first.
 #[derive(Debug, Clone, Default)]
 pub struct Catalog(pub BTreeMap<BackupName, CatalogEntry>);
 
@@ -47,7 +48,8 @@ impl Catalog {
         self.0.get(name)?.manifest.as_ref()
     }
 
-    /// Checks that neither a backup nor any that it is based on is known to be damaged.
+    /// Returns a backup's manifest, after checking that neither the backup nor any of its ancestors
+    /// is missing or known to be damaged.
     ///
     /// # Errors
     /// Why it cannot be restored.
@@ -59,12 +61,13 @@ impl Catalog {
         }
 
         let ancestors = self.lineage(name).enumerate().skip(1);
-        for (depth, link) in ancestors {
-            let Some(entry) = self.0.get(link) else {
-                fail!(Refused, "the backup is based on {link}, which is missing");
+        for (depth, ancestor) in ancestors {
+            let Some(entry) = self.0.get(ancestor) else {
+                fail!(Refused, "the backup is based on {link}, which is missing", link = ancestor);
             };
-            if entry.damage.is_some() || depth >= CHAIN_LENGTH_MAX {
-                fail!(Refused, "the backup is based on {link}, which is damaged");
+            let is_chain_too_long = depth >= CHAIN_LENGTH_MAX;
+            if entry.damage.is_some() || is_chain_too_long {
+                fail!(Refused, "the backup is based on {link}, which is damaged", link = ancestor);
             }
         }
 
@@ -97,6 +100,7 @@ impl Catalog {
         let mut backups = Vec::new();
         for (name, entry) in self.0.iter().rev() {
             let manifest = entry.manifest.as_ref();
+            // An unreadable backup borrows the VM's name from the newest readable one.
             let vm_name = match manifest.or(newest_manifest) {
                 Some(manifest) => format!("{:.255}", manifest.spec.name),
                 None => vm.to_string(),
@@ -119,8 +123,12 @@ impl Catalog {
 
     /// Returns the oldest verification in a backup's chain, or `None` if any link is unverified.
     fn chain_verified_ms(&self, name: &BackupName) -> Option<u64> {
-        // `None` sorts before every time.
-        self.lineage(name).map(|link| self.0.get(link)?.verified_ms).min().flatten()
+        let mut times_ms = Vec::new();
+        for link in self.lineage(name) {
+            let entry = self.0.get(link)?;
+            times_ms.push(entry.verified_ms?);
+        }
+        times_ms.into_iter().min()
     }
 }
 

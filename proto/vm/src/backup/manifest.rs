@@ -13,7 +13,7 @@ use crate::{Result, fail};
 /// What a backup contains. It is written last, so a backup without one is incomplete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Its [lowest format](Stored::lowest_format).
+    /// The [oldest version of the format](Stored::lowest_format) that can express this manifest.
     pub format: u32,
     /// Where and how it was made.
     #[serde(flatten)]
@@ -48,7 +48,8 @@ pub fn disk_file(disk: &Disk) -> String {
     format!("{}.qcow2", disk.name())
 }
 
-/// Returns the name of the backup that a cluster makes at a time.
+/// Returns the name of a new backup, such as `2027-01-31T020000Z-1a2b3c4d`. It consists of the time
+/// and the start of the cluster's ID.
 ///
 /// # Errors
 /// The cluster's ID is not valid.

@@ -15,6 +15,7 @@ use crate::image_header::field;
 
 /// The size of a cluster, which is also the granularity of QEMU's dirty bitmaps.
 pub const CLUSTER_BYTES: usize = 1 << 16;
+/// The same size, for arithmetic on offsets.
 const CLUSTER: u64 = CLUSTER_BYTES as u64;
 
 /// The entries in one cluster of a table.
@@ -33,8 +34,9 @@ const HEADER_LENGTH: u32 = 104;
 const BACKING_FORMAT_EXTENSION: &[u8] = b"\xe2\x79\x2a\xca\0\0\0\x05qcow2";
 const BACKING_NAME_AT: usize = 128;
 
-/// The tables of an image whose first cluster is left for the header. Each method passes what to
-/// append to the file to `append`.
+/// Builds an image without doing any I/O. Each method passes the next bytes of the file to its
+/// `append` callback. The caller leaves the first cluster of the file free, and at the end writes
+/// the header there that [`Self::finish`] returns.
 #[derive(Debug)]
 pub struct Qcow2Builder {
     size: u64,
@@ -52,14 +54,6 @@ struct L2Table {
     entries: Vec<u64>,
 }
 
-/// What a cluster of the guest's disk contains.
-#[derive(Clone, Copy)]
-enum ClusterKind {
-    /// The data that is appended to the file next.
-    Data,
-    Zeros,
-}
-
 impl Qcow2Builder {
     /// Begins an image of `size` bytes, over the qcow2 image `backing`.
     pub fn new(size: u64, backing: Option<String>) -> Self {
@@ -75,11 +69,14 @@ impl Qcow2Builder {
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         while !data.is_empty() {
-            // A part ends where its L2 table does, since that table follows it in the file.
+            // Each L2 table follows its data in the file, so take only what one table can map.
             let free_entries = TABLE_ENTRIES as usize - l2_index(offset);
-            let (part, rest) = data.split_at(data.len().min(free_entries * CLUSTER_BYTES));
+            let part_length = data.len().min(free_entries * CLUSTER_BYTES);
+            let (part, rest) = data.split_at(part_length);
+
             for _ in 0..part.len() / CLUSTER_BYTES {
-                self.set_entry(offset, ClusterKind::Data, append)?;
+                self.flush_l2_table_if_passed(offset, append)?;
+                self.set_l2_entry(offset, self.file_length | COPIED);
                 offset += CLUSTER;
                 self.file_length += CLUSTER;
             }
@@ -101,12 +98,13 @@ impl Qcow2Builder {
             return Ok(());
         }
         for cluster_offset in (offset..offset + length).step_by(CLUSTER_BYTES) {
-            self.set_entry(cluster_offset, ClusterKind::Zeros, append)?;
+            self.flush_l2_table_if_passed(cluster_offset, append)?;
+            self.set_l2_entry(cluster_offset, ZERO);
         }
         Ok(())
     }
 
-    /// Appends the remaining tables, and returns the first cluster.
+    /// Appends the remaining tables, and returns the header, which is one cluster long.
     pub fn finish<E>(
         mut self,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
@@ -144,17 +142,13 @@ impl Qcow2Builder {
         &mut self,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<Vec<u64>, E> {
-        // The blocks also count their own clusters, and those of the refcount table.
         let blocks_at = self.file_length;
-        let total_clusters =
-            |blocks: u64| blocks_at / CLUSTER + blocks + blocks.div_ceil(TABLE_ENTRIES);
-        let mut blocks = 1;
-        while blocks * REFCOUNTS_PER_BLOCK < total_clusters(blocks) {
-            blocks += 1;
-        }
+        let written_clusters = blocks_at / CLUSTER;
+        let blocks = refcount_blocks_needed(written_clusters);
+        let total_clusters = written_clusters + refcount_clusters(blocks);
 
         for block in 0..blocks {
-            let remaining_clusters = total_clusters(blocks) - block * REFCOUNTS_PER_BLOCK;
+            let remaining_clusters = total_clusters - block * REFCOUNTS_PER_BLOCK;
             let used_entries = REFCOUNTS_PER_BLOCK.min(remaining_clusters) as usize;
             let mut refcounts = 1_u16.to_be_bytes().repeat(used_entries);
             refcounts.resize(CLUSTER_BYTES, 0);
@@ -164,35 +158,35 @@ impl Qcow2Builder {
         Ok((0..blocks).map(|block| blocks_at + block * CLUSTER).collect())
     }
 
-    /// Sets the L2 entry for the guest's `offset`. If the entry belongs to another L2 table, the
-    /// current table is appended first.
-    fn set_entry<E>(
+    /// Sets the entry for the guest's `offset` in the open L2 table. Opens a table if none is open.
+    fn set_l2_entry(&mut self, offset: u64, entry: u64) {
+        let table = self.open_l2.get_or_insert_with(|| L2Table {
+            l1_index: l1_index(offset),
+            entries: vec![0; TABLE_ENTRIES as usize],
+        });
+        table.entries[l2_index(offset)] = entry;
+    }
+
+    /// Appends the open L2 table if the guest's `offset` belongs to a later table.
+    fn flush_l2_table_if_passed<E>(
         &mut self,
         offset: u64,
-        kind: ClusterKind,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let l1_index = (offset / CLUSTER / TABLE_ENTRIES) as usize;
-        if self.open_l2.as_ref().is_some_and(|table| table.l1_index != l1_index) {
+        if self.open_l2.as_ref().is_some_and(|table| table.l1_index != l1_index(offset)) {
             self.flush_l2_table(append)?;
         }
-        let table = self
-            .open_l2
-            .get_or_insert_with(|| L2Table { l1_index, entries: vec![0; TABLE_ENTRIES as usize] });
-        table.entries[l2_index(offset)] = match kind {
-            ClusterKind::Data => self.file_length | COPIED,
-            ClusterKind::Zeros => ZERO,
-        };
         Ok(())
     }
 
-    /// Appends the current L2 table, and enters it in the L1 table.
+    /// Appends the open L2 table, and enters it in the L1 table.
     fn flush_l2_table<E>(
         &mut self,
         append: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         if let Some(table) = self.open_l2.take() {
-            self.l1[table.l1_index] = self.append_table(&table.entries, append)? | COPIED;
+            let table_at = self.append_table(&table.entries, append)?;
+            self.l1[table.l1_index] = table_at | COPIED;
         }
         Ok(())
     }
@@ -210,6 +204,26 @@ impl Qcow2Builder {
         append(&bytes)?;
         Ok(table_at)
     }
+}
+
+/// Returns the smallest number of refcount blocks that covers the `written_clusters`, the blocks
+/// themselves and the refcount table.
+fn refcount_blocks_needed(written_clusters: u64) -> u64 {
+    let mut blocks = 1;
+    while blocks * REFCOUNTS_PER_BLOCK < written_clusters + refcount_clusters(blocks) {
+        blocks += 1;
+    }
+    blocks
+}
+
+/// Returns how many clusters this many refcount blocks take, together with their table.
+fn refcount_clusters(blocks: u64) -> u64 {
+    blocks + blocks.div_ceil(TABLE_ENTRIES)
+}
+
+/// Returns which entry of the L1 table points to the L2 table for the guest's `offset`.
+fn l1_index(offset: u64) -> usize {
+    (offset / CLUSTER / TABLE_ENTRIES) as usize
 }
 
 /// Returns the position of the entry for the guest's `offset` within its L2 table.

@@ -1,5 +1,8 @@
 //! The XML of libvirt's backup jobs and checkpoints (its `formatbackup.rst` and
 //! `formatcheckpoint.rst`). libvirt leaves out the disks that neither lists.
+//!
+//! A *checkpoint* marks a point in time. From then on, a dirty bitmap in each disk records which
+//! blocks the guest writes, so that the next backup can copy only those.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +27,8 @@ pub struct PullBackup<'a> {
     pub socket: &'a str,
     /// The directory in which QEMU saves what the guest overwrites meanwhile.
     pub scratch_dir: &'a str,
-    /// The checkpoint since which the writes are exported too, as [`PullBackup::BITMAP`].
+    /// The checkpoint that an incremental backup starts from. QEMU then also exports the bitmap of
+    /// the blocks that were written since, under the name [`PullBackup::BITMAP`].
     pub since: Option<&'a str>,
 }
 
@@ -53,7 +57,7 @@ impl PullBackup<'_> {
     }
 }
 
-/// Returns the XML of a checkpoint whose bitmaps have its name.
+/// Returns the XML of a checkpoint. Its bitmap in each disk gets the checkpoint's name.
 pub fn checkpoint_xml(name: &str, disks: &[(&Disk, &OpenDisk)]) -> String {
     let disks = disks.iter().map(|(_, open)| {
         element("disk").set("name", &open.target).set("checkpoint", "bitmap").set("bitmap", name)

@@ -14,8 +14,8 @@ use super::settings::CloudInit;
 const SEED_BYTES: usize = 512 * 1024;
 
 impl CloudInit {
-    /// Returns the disk for the VM with this UUID and these cards, each with its index and MAC
-    /// address.
+    /// Returns the bytes of the seed disk for the VM `id`. `macs` has the index and the MAC address
+    /// of each of the VM's network cards.
     ///
     /// # Errors
     /// The files do not fit.
@@ -55,7 +55,7 @@ impl CloudInit {
     /// its shell, groups and sudo rule.
     fn cloud_config(&self) -> Value {
         if self.is_restored {
-            // These modules let a disk grow later, and change nothing else.
+            // A guest from a backup is already set up. Only the modules that let a disk grow run.
             return json!({
                 "preserve_hostname": true,
                 "cloud_init_modules": ["growpart", "resizefs"],
@@ -65,7 +65,8 @@ impl CloudInit {
         }
         let mut config = json!({"manage_etc_hosts": "localhost"});
         if let Some(user) = &self.user {
-            // Otherwise useradd fails if the image has a group of that name, such as `admin`.
+            // Without `primary_group`, useradd fails if the image already has a group with the
+            // user's name, such as `admin`.
             config["user"] = json!({"name": user, "primary_group": user});
             config["disable_root"] = json!(user != "root");
         }
@@ -91,7 +92,8 @@ impl CloudInit {
         // cloud-init applies the names at every boot, so a card keeps its name when another card is
         // removed.
         for (position, (index, mac)) in macs.iter().enumerate() {
-            // Clones share a machine ID, which is systemd's default identifier for DHCP.
+            // DHCP identifies the card by its MAC address. systemd would use the machine ID, which
+            // is the same in all clones.
             cards[format!("eth{index}")] = json!({
                 "match": {"macaddress": mac},
                 "set-name": format!("eth{index}"),
@@ -102,24 +104,30 @@ impl CloudInit {
         }
 
         let first_card = &mut cards[format!("eth{index}", index = first_index)];
-        let nets: Vec<IpNet> =
-            self.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        if !nets.is_empty() {
-            // Older versions of cloud-init fail on `to: default`.
-            let routes = self.gateways.iter().map(|via| {
-                json!({
-                    "to": if via.is_ipv4() { "0.0.0.0/0" } else { "::/0" },
-                    "via": via,
-                    "on-link": !nets.iter().any(|net| net.contains(via)),
-                })
-            });
-            first_card["dhcp4"] = json!(false);
-            first_card["addresses"] = json!(self.addresses);
-            first_card["routes"] = routes.collect();
-        }
+        self.set_fixed_addresses(first_card);
         if !self.dns.is_empty() {
             first_card["nameservers"] = json!({"addresses": self.dns});
         }
         json!({"version": 2, "ethernets": cards})
+    }
+
+    /// Replaces DHCP on a card with the fixed addresses and their default routes, if there are any.
+    fn set_fixed_addresses(&self, card: &mut Value) {
+        let nets: Vec<IpNet> =
+            self.addresses.iter().filter_map(|address| address.parse().ok()).collect();
+        if nets.is_empty() {
+            return;
+        }
+
+        let mut routes = Vec::new();
+        for gateway in &self.gateways {
+            // Older versions of cloud-init fail on `to: default`.
+            let destination = if gateway.is_ipv4() { "0.0.0.0/0" } else { "::/0" };
+            let is_outside_subnets = !nets.iter().any(|net| net.contains(gateway));
+            routes.push(json!({"to": destination, "via": gateway, "on-link": is_outside_subnets}));
+        }
+        card["dhcp4"] = json!(false);
+        card["addresses"] = json!(self.addresses);
+        card["routes"] = Value::Array(routes);
     }
 }

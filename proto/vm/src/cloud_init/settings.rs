@@ -28,8 +28,9 @@ pub struct CloudInit {
 }
 
 impl CloudInit {
-    /// Returns the settings of the new VM `name`. A clone inherits the login of its source,
-    /// unless it is for another user.
+    /// Returns the settings of the new VM `name`. For a clone, `source` has the settings of the VM
+    /// that is cloned. The clone inherits their DNS servers and their login as defaults, but not
+    /// the login if `options` has another user or a user-data file.
     pub(crate) fn new(
         name: &VmName,
         options: &CloudInitOptions,
@@ -40,28 +41,25 @@ impl CloudInit {
         check_login_conflicts(options, &source)?;
 
         let is_other_user = options.user.is_some() && options.user != source.user;
-        let inherited = if options.user_data.is_some() || is_other_user {
-            Self::default()
-        } else {
-            source.clone()
-        };
+        let replaces_login = options.user_data.is_some() || is_other_user;
+        let inherited_login = if replaces_login { Self::default() } else { source.clone() };
 
         let user = match &options.user {
             Some(user) => Some(parse_user(user)?),
-            None => inherited.user,
+            None => inherited_login.user,
         };
         let ssh_keys = if options.ssh_keys.is_empty() {
-            inherited.ssh_keys
+            inherited_login.ssh_keys
         } else {
             parse_keys(&options.ssh_keys)?
         };
         let password_hash = match &options.password {
             Some(password) => Some(hash_password(password, salt)?),
-            None => inherited.password_hash,
+            None => inherited_login.password_hash,
         };
         let user_data = match &options.user_data {
             Some(text) => Some(parse_user_data(text)?),
-            None => inherited.user_data,
+            None => inherited_login.user_data,
         };
         Ok(Self {
             hostname: options.hostname.as_ref().unwrap_or(name).to_string(),

@@ -54,8 +54,8 @@ pub(super) fn hash_password(password: &str, salt: u128) -> Result<String> {
         );
     }
     // Twelve bytes make the 16 characters of salt that crypt(3) reads.
-    let hash =
-        ShaCrypt::SHA512.hash_password_with_salt(password.as_bytes(), &salt.to_le_bytes()[..12]);
+    let salt_bytes = salt.to_le_bytes();
+    let hash = ShaCrypt::SHA512.hash_password_with_salt(password.as_bytes(), &salt_bytes[..12]);
     match hash {
         Ok(hash) => Ok(hash.to_string()),
         Err(error) => fail!(Failed, "the password cannot be hashed: {error}"),
@@ -177,8 +177,12 @@ pub(super) fn parse_addresses(options: &CloudInitOptions) -> Result<Vec<String>>
 /// Checks that each gateway is the only one of its IP version, and has a fixed address to serve.
 fn check_gateways(gateways: &[IpAddr], nets: &[IpNet]) -> Result<()> {
     for gateway in gateways {
-        let is_of_family = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
-        if !nets.iter().any(|net| is_of_family(&net.addr()) && net.addr() != *gateway) {
+        let has_same_version = |other: &IpAddr| other.is_ipv4() == gateway.is_ipv4();
+        let serves_an_address = nets
+            .iter()
+            .map(IpNet::addr)
+            .any(|address| has_same_version(&address) && address != *gateway);
+        if !serves_an_address {
             fail_at!(
                 "gateways",
                 Invalid,
@@ -186,7 +190,8 @@ fn check_gateways(gateways: &[IpAddr], nets: &[IpNet]) -> Result<()> {
                  its own"
             );
         }
-        if gateways.iter().filter(|other| is_of_family(other)).count() > 1 {
+        let gateways_of_version = gateways.iter().filter(|other| has_same_version(other)).count();
+        if gateways_of_version > 1 {
             fail_at!("gateways", Invalid, "a VM can have one gateway for IPv4, and one for IPv6");
         }
     }

@@ -1,10 +1,10 @@
-//! The rules for the fields of a [`Disk`], and the drive as which it appears in a domain.
+//! Creates and checks a [`Disk`], which is peerage's stored description of a disk, and parses a
+//! [`Drive`], which is a disk as it appears in libvirt's XML.
 
-use peerage_guest::vm::{ByteSize, DiskOptions, ImageFormat, OsType};
+use peerage_guest::vm::{DiskOptions, ImageFormat, OsType};
 use roxmltree::Node;
 
 use super::address::parse_pci_address;
-use crate::Result;
 use crate::models::DiskBus;
 use crate::spec::{Chain, Disk, PciAddress, VmSpec};
 use crate::xml::{number, text, value};
@@ -27,33 +27,30 @@ pub struct Drive {
 }
 
 impl Disk {
-    /// Returns a new disk for `vm`, without an instance or an address. `plan_chain` plans its
-    /// volume from the requested storage and size.
-    pub(crate) fn new(
-        vm: &VmSpec,
-        index: u8,
-        options: &DiskOptions,
-        plan_chain: impl FnOnce(Option<&str>, Option<ByteSize>) -> Result<Chain>,
-    ) -> Result<Self> {
-        let DiskOptions { storage, size } = options;
+    /// Returns a new disk for `vm`, with its data in `chain`. The caller assigns its `instance`
+    /// number and its PCI address.
+    pub(crate) fn new(vm: &VmSpec, index: u8, options: &DiskOptions, chain: Chain) -> Self {
+        // `chain` already reflects these options. The pattern makes sure that no new one is missed.
+        let DiskOptions { storage: _, size: _ } = options;
         let bus = match vm.disks.first() {
             // The guest has a driver for the bus of its first disk.
             Some(first_disk) => first_disk.bus.clone(),
             None if vm.platform.os == OsType::Windows => DiskBus::Sata,
             None => DiskBus::Virtio,
         };
-        Ok(Self {
+        Self {
             index,
             instance: None,
-            chain: plan_chain(storage.as_deref(), *size)?,
+            chain,
             bus,
             address: None,
             is_direct: true,
             is_detached: false,
-        })
+        }
     }
 
-    /// Returns whether a restore or a migration may accept its settings, which can be forged.
+    /// Returns whether the disk's settings are supported. A restore and a migration check this,
+    /// because they get the disk from outside, where it could have been forged.
     pub(crate) fn has_valid_settings(&self) -> bool {
         self.bus.is_supported()
     }

@@ -1,4 +1,4 @@
-//! The rules for the fields of a [`Nic`].
+//! Creates, changes and checks a network card, and reads one from libvirt's XML.
 
 use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{NicOptions, OsType};
@@ -52,8 +52,8 @@ impl Nic {
         Ok(())
     }
 
-    /// Returns whether a restore or a migration may accept its settings, which can be forged. The
-    /// caller checks its connection.
+    /// Returns whether the name of the card's model is free of special characters. A restore and a
+    /// migration check this, because their cards could be forged. The caller checks the network.
     pub(crate) fn has_valid_settings(&self) -> bool {
         is_plain_path(self.model.as_str())
     }
@@ -62,14 +62,19 @@ impl Nic {
     /// the card. A card without such an alias gets `position` as its index.
     pub(crate) fn parse(node: Node<'_, '_>, position: u8) -> Self {
         let alias = value(node, "alias@name").unwrap_or_default();
-        let suffix = alias.strip_prefix("ua-net").unwrap_or_default();
-        let (index, tag) = suffix.split_once(VLAN_MARK).unwrap_or((suffix, ""));
-        let network = text(node, "source@network");
+        let index_and_tag = alias.strip_prefix("ua-net").unwrap_or_default();
+        let (index, tag) = match index_and_tag.split_once(VLAN_MARK) {
+            Some((index, tag)) => (index, tag.parse::<u16>().ok()),
+            None => (index_and_tag, None),
+        };
+
+        let libvirt_network = text(node, "source@network");
+        let bridge = text(node, "source@bridge");
         Self {
             index: index.parse().unwrap_or(position),
-            is_libvirt_network: network.is_some(),
-            network: network.or_else(|| text(node, "source@bridge")).unwrap_or_default(),
-            tag: tag.parse().ok(),
+            is_libvirt_network: libvirt_network.is_some(),
+            network: libvirt_network.or(bridge).unwrap_or_default(),
+            tag,
             mac: text(node, "mac@address").unwrap_or_default(),
             mtu: number(node, "mtu@size"),
             model: value(node, "model@type").unwrap_or_default().into(),

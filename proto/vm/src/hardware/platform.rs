@@ -1,4 +1,4 @@
-//! The rules for the fields of a [`Platform`], with one function for each operation.
+//! Builds, changes and checks a [`Platform`], and reads one from libvirt's XML.
 //!
 //! A platform is a VM's memory, processor, machine type and firmware. The plans call these
 //! functions with the capabilities and the limits of the host on which the VM will run.
@@ -104,7 +104,8 @@ impl Platform {
         Ok(())
     }
 
-    /// Checks a clone's copy of a platform against the limits for new VMs.
+    /// Checks a clone's copy of a platform against the limits for new VMs, by passing its
+    /// values through the setters again. That also rounds the memory up to whole mebibytes.
     pub(crate) fn prepare_clone(&mut self, limits: Limits) -> Result<()> {
         self.set_memory(self.memory, limits)?;
         self.set_cores(self.cores, limits)
@@ -128,12 +129,15 @@ impl Platform {
 
         self.set_memory(saved.memory.min(limits.memory), limits)?;
         self.set_cores(saved.cores.min(limits.cores), limits)?;
-        self.kvm &= capabilities.kvm;
-        if saved.cpu != CpuModel::HostModel && !capabilities.can_run(&saved.cpu) {
+        self.kvm = saved.kvm && capabilities.kvm;
+
+        let can_run_cpu = saved.cpu == CpuModel::HostModel || capabilities.can_run(&saved.cpu);
+        if !can_run_cpu {
             self.cpu = default_cpu(capabilities);
         }
         if !capabilities.machines.contains(&saved.machine) {
-            // The addresses of the devices fit only their own chipset.
+            // The host's default machine has the q35 chipset. It can replace only another version
+            // of q35, because the PCI addresses of the devices depend on the chipset.
             if !saved.machine.contains("q35") {
                 fail!(
                     Refused,
@@ -210,8 +214,8 @@ impl Platform {
         }
     }
 
-    /// Returns the values by which pending changes and edits with virsh are found. `configured` is
-    /// the platform in the VM's spec.
+    /// Returns each setting as text. Comparing two summaries reveals the changes that await a
+    /// restart, and edits with virsh. `configured` is the platform that peerage has stored.
     pub(crate) fn summary(&self, configured: &Self) -> BTreeMap<HardwareItem, String> {
         let mut items = BTreeMap::from([
             (HardwareItem::Memory, self.memory.aligned().to_string()),
@@ -222,7 +226,8 @@ impl Platform {
             (HardwareItem::Tpm, self.tpm.to_string()),
             (HardwareItem::Localtime, (self.os == OsType::Windows).to_string()),
         ]);
-        // libvirt replaces host-model with a model when the domain starts.
+        // libvirt replaces host-model with a concrete model when the VM starts, which would look
+        // like a change.
         if configured.cpu != CpuModel::HostModel {
             items.insert(HardwareItem::Cpu, self.cpu.to_string());
         }
@@ -232,7 +237,8 @@ impl Platform {
     /// Returns the platform that a live migration must reproduce. Each field that a user can
     /// change comes from the `running` domain.
     pub(crate) fn without_pending_changes(&self, running: &Self) -> Self {
-        // libvirt has replaced host-model with a model and a list of features.
+        // host-model is kept. In the running VM, libvirt has expanded it into a model and a list of
+        // features, and a platform cannot hold that list.
         let cpu = if self.cpu == CpuModel::HostModel { &self.cpu } else { &running.cpu };
         Self { memory: running.memory, cores: running.cores, cpu: cpu.clone(), ..self.clone() }
     }

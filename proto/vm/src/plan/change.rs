@@ -1,4 +1,7 @@
 //! Plans changes to the hardware and the options of an existing VM.
+//!
+//! Nothing is changed here. The steps edit a [`Draft`], which starts as a copy of the VM's spec
+//! (its stored description). A *detached* disk keeps its data, but the VM starts without it.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,7 @@ use crate::domain::Domain;
 use crate::spec::{CDROM, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};
 
-/// Plans changes. `running_domain` is the state of the VM if it runs.
+/// Plans changes. `running_domain` is libvirt's view of the VM, or `None` if the VM is stopped.
 ///
 /// # Errors
 /// A change is invalid, would lose data, or the host cannot or may not provide it.
@@ -33,17 +36,24 @@ pub fn plan_change(
         None => repair_boot_order(&mut draft.spec, spec),
     }
 
-    let next = &mut draft.spec;
-    next.protection = changes.protection.unwrap_or(spec.protection);
-    next.template = changes.template.unwrap_or(spec.template);
-    next.onboot = changes.onboot.unwrap_or(spec.onboot && !next.template);
-    if next.template && next.onboot {
-        fail!(Refused, "a template cannot start, so it cannot start at boot");
-    }
-    if next.template && running_domain.is_some() {
+    change_options(&mut draft.spec, changes)?;
+    if draft.spec.template && running_domain.is_some() {
         fail!(Refused, "{} is running: stop it before you make it a template", spec.name);
     }
     draft.finish()
+}
+
+fn change_options(spec: &mut VmSpec, changes: &VmChanges) -> Result<()> {
+    spec.protection = changes.protection.unwrap_or(spec.protection);
+    spec.template = changes.template.unwrap_or(spec.template);
+
+    // By default, a VM that becomes a template no longer starts when its host boots.
+    let default_onboot = spec.onboot && !spec.template;
+    spec.onboot = changes.onboot.unwrap_or(default_onboot);
+    if spec.template && spec.onboot {
+        fail!(Refused, "a template cannot start, so it cannot start at boot");
+    }
+    Ok(())
 }
 
 fn change_cd(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
@@ -64,28 +74,18 @@ fn change_disks(
     running_domain: Option<&Domain>,
     changes: &VmChanges,
 ) -> Result<()> {
-    let name = &old.name;
-    if old.template && !(changes.grow_disks.is_empty() && changes.remove_disks.is_empty()) {
-        fail!(
-            Refused,
-            "{name} is a template, whose disks cannot change: change a clone, or convert it to a \
-             VM first"
-        );
-    }
-    if old.protection && !changes.remove_disks.is_empty() {
-        fail!(Refused, "{name} is protected: turn its protection off first");
-    }
+    check_disks_may_change(old, changes)?;
 
     for growth in &changes.grow_disks {
         grow_disk(draft, growth)?;
     }
 
-    // Until the removals, a disk has the same position in the draft as in the old spec.
     for disk in &changes.attach_disks {
         if changes.remove_disks.contains(disk) {
             fail!(Invalid, "a change cannot both attach and remove {disk}");
         }
-        draft.spec.disks[disk_position(old, disk)?].is_detached = false;
+        let position = disk_position(&draft.spec, disk)?;
+        draft.spec.disks[position].is_detached = false;
     }
 
     // Add before removing, so that a new volume never gets the name of a volume that still exists.
@@ -99,11 +99,28 @@ fn change_disks(
     Ok(())
 }
 
+fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
+    let name = &spec.name;
+    let grows_disks = !changes.grow_disks.is_empty();
+    let removes_disks = !changes.remove_disks.is_empty();
+    if spec.template && (grows_disks || removes_disks) {
+        fail!(
+            Refused,
+            "{name} is a template, whose disks cannot change: change a clone, or convert it to a \
+             VM first"
+        );
+    }
+    if spec.protection && removes_disks {
+        fail!(Refused, "{name} is protected: turn its protection off first");
+    }
+    Ok(())
+}
+
 fn grow_disk(draft: &mut Draft<'_>, growth: &DiskGrowth) -> Result<()> {
-    let DiskGrowth { disk, size, relative } = growth;
+    let DiskGrowth { disk, size: requested, relative } = growth;
     let position = disk_position(&draft.spec, disk)?;
     let current = draft.spec.disks[position].chain.size;
-    let bytes = if *relative { size.0.saturating_add(current.0) } else { size.0 };
+    let bytes = if *relative { requested.0.saturating_add(current.0) } else { requested.0 };
     let size = ByteSize(bytes).aligned();
     if size < current {
         fail_at!(
@@ -121,7 +138,7 @@ fn grow_disk(draft: &mut Draft<'_>, growth: &DiskGrowth) -> Result<()> {
 /// Removes a disk from the spec, or only detaches it if the running VM has it open.
 fn remove_or_detach_disk(draft: &mut Draft<'_>, removed: &Disk, running_domain: Option<&Domain>) {
     draft.spec.disks.retain(|other| other.index != removed.index);
-    if running_domain.is_some_and(|running_domain| running_domain.uses(removed)) {
+    if running_domain.is_some_and(|domain| domain.uses(removed)) {
         draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
         let disk = removed.name();
         draft.warnings.push(format!(
@@ -134,7 +151,6 @@ fn remove_or_detach_disk(draft: &mut Draft<'_>, removed: &Disk, running_domain: 
 fn change_nics(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
     let old_macs: Vec<String> = draft.spec.nics.iter().map(|nic| nic.mac.clone()).collect();
     for change in &changes.set_nets {
-        // `connect_and_add_nic` puts the changed card back.
         let nic = remove_nic(&mut draft.spec, change.net.as_str())?;
         draft.connect_and_add_nic(nic, &change.to)?;
     }

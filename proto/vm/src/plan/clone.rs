@@ -1,4 +1,7 @@
 //! Plans a clone: a new VM whose disks are copies of those of its source, or are linked to them.
+//!
+//! A *linked* disk shares its unchanged data with the source's disk, so the source must be a
+//! template, whose disks never change. The steps edit a [`Draft`] of the plan, and create nothing.
 
 use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
 
@@ -19,17 +22,7 @@ pub fn plan_clone(
     name: &VmName,
     options: &CloneOptions,
 ) -> Result<Plan> {
-    let can_link = source.template
-        && options.storage.is_none()
-        && source.attached_disks().all(|disk| disk.capabilities().has_linked_clones);
-    let is_linked = options.linked.unwrap_or(can_link);
-    if is_linked && !source.template {
-        fail!(
-            Refused,
-            "only a template can have linked clones: make {} a template, or make a full clone",
-            source.name
-        );
-    }
+    let is_linked = should_link_disks(source, options)?;
 
     let spec = VmSpec {
         id: VmId::from_random(host.random()),
@@ -59,18 +52,40 @@ pub fn plan_clone(
             draft.add_planned_volume(disk.index, storage, disk.chain.size.aligned(), content)?;
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
-    for nic in &source.nics {
-        let connection =
-            NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
-        let nic = Nic { mac: draft.random_mac(), ..nic.clone() };
-        draft.connect_and_add_nic(nic, &connection)?;
-    }
+    clone_nics(&mut draft, source)?;
 
     if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {
         draft.set_cloud_init(name, &options.cloud_init)?;
     }
     add_warnings(&mut draft, source, options);
     draft.finish()
+}
+
+/// Returns whether the clone gets linked disks, which is the default wherever they are possible.
+fn should_link_disks(source: &VmSpec, options: &CloneOptions) -> Result<bool> {
+    let can_link = source.template
+        && options.storage.is_none()
+        && source.attached_disks().all(|disk| disk.capabilities().has_linked_clones);
+    let is_linked = options.linked.unwrap_or(can_link);
+    if is_linked && !source.template {
+        fail!(
+            Refused,
+            "only a template can have linked clones: make {} a template, or make a full clone",
+            source.name
+        );
+    }
+    Ok(is_linked)
+}
+
+/// Gives the clone the network cards of its source, with new MAC addresses.
+fn clone_nics(draft: &mut Draft<'_>, source: &VmSpec) -> Result<()> {
+    for nic in &source.nics {
+        let connection =
+            NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
+        let nic = Nic { mac: draft.random_mac(), ..nic.clone() };
+        draft.connect_and_add_nic(nic, &connection)?;
+    }
+    Ok(())
 }
 
 fn add_warnings(draft: &mut Draft<'_>, source: &VmSpec, options: &CloneOptions) {

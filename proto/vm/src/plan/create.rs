@@ -1,11 +1,14 @@
 //! Plans a new VM from the user's options, and the defaults for its operating system.
+//!
+//! Nothing is created here. The steps edit a [`Draft`], which collects the VM's spec (its stored
+//! description), the volumes to create and the warnings for the user.
 
 use peerage_guest::vm::{CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, EMULATION_WARNING, Plan};
 use super::host::PlanHost;
-use crate::spec::{CDROM, Platform, VmSpec};
+use crate::spec::{CDROM, Chain, Platform, VmSpec};
 use crate::{Result, fail};
 
 /// Plans a VM.
@@ -62,16 +65,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
 
 /// Adds at least one disk. The first disk gets the image, and the others are empty.
 fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
-    let image = match &options.image {
-        Some(image) if image.name().is_iso() => {
-            fail!(Invalid, "{image} is a CD image: use it with --iso")
-        }
-        Some(image) => Some(draft.host.image(image)?.into_chain()),
-        None if options.linked => {
-            fail!(Invalid, "a linked disk needs an image: name one with --image")
-        }
-        None => None,
-    };
+    let image = look_up_disk_image(draft.host, options)?;
     let content = match &image {
         Some(image) if options.linked => DiskContent::LinkedTo(image),
         Some(image) => DiskContent::CopyOf(image),
@@ -84,4 +78,18 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
         draft.add_disk(disk, DiskContent::Empty)?;
     }
     Ok(())
+}
+
+/// Returns the image that the first disk starts from, if the user has named one.
+fn look_up_disk_image(host: &dyn PlanHost, options: &VmOptions) -> Result<Option<Chain>> {
+    match &options.image {
+        Some(image) if image.name().is_iso() => {
+            fail!(Invalid, "{image} is a CD image: use it with --iso")
+        }
+        Some(image) => Ok(Some(host.image(image)?.into_chain())),
+        None if options.linked => {
+            fail!(Invalid, "a linked disk needs an image: name one with --image")
+        }
+        None => Ok(None),
+    }
 }

@@ -1,7 +1,7 @@
 //! The steps of a plan that add a disk to a VM: its index, its size, and the volume to create.
 //!
 //! A disk's data is a [`Chain`]: its own volume, on top of any backing files (*bases*). A [`Fill`]
-//! tells the worker what to put into the volume when it carries out the plan.
+//! says what to put into the volume when the plan is carried out.
 
 use peerage_guest::vm::{ByteSize, DiskOptions};
 
@@ -43,13 +43,11 @@ impl Draft<'_> {
         content: DiskContent<'_>,
     ) -> Result<()> {
         let index = self.unused_disk_index()?;
-        // The spec is copied, because the closure borrows the whole draft.
-        let vm = self.spec.clone();
-        let mut disk = Disk::new(&vm, index, options, |storage, size| {
-            let size = self.new_disk_size(size, content)?;
-            self.add_planned_volume(index, storage, size, content)
-        })?;
+        let size = self.new_disk_size(options.size, content)?;
+        let chain = self.add_planned_volume(index, options.storage.as_deref(), size, content)?;
 
+        let mut disk = Disk::new(&self.spec, index, options, chain);
+        // This number distinguishes the disk from a removed one that had the same index.
         disk.instance = Some(self.host.random() as u32);
         if disk.bus == DiskBus::Virtio {
             disk.address = self.unused_disk_address(index);
@@ -68,8 +66,9 @@ impl Draft<'_> {
             DiskContent::Empty => ByteSize(0),
             DiskContent::CopyOf(source) | DiskContent::LinkedTo(source) => source.size.aligned(),
         };
-        let default_size =
-            self.spec.platform.os.default_disk_size().min(self.host.limits().disk).max(min_size);
+        let os_default = self.spec.platform.os.default_disk_size();
+        let host_limit = self.host.limits().disk;
+        let default_size = os_default.min(host_limit).max(min_size);
         let size = requested.unwrap_or(default_size).aligned();
         if size < min_size {
             fail_at!(
@@ -113,7 +112,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Returns the chain for the disk `index`, and adds its volume to those that the plan creates.
+    /// Adds a volume for the disk `index` to those that the plan creates. Returns its chain, from
+    /// which the caller builds the disk.
     pub(super) fn add_planned_volume(
         &mut self,
         index: u8,
@@ -128,7 +128,7 @@ impl Draft<'_> {
         let volume = self.host.new_volume(storage, &self.spec.id, index)?;
         let (fill, bases) = match content {
             DiskContent::Empty => (Fill::Empty, Vec::new()),
-            DiskContent::LinkedTo(source) => self.link(&volume, source)?,
+            DiskContent::LinkedTo(source) => self.linked_fill_and_bases(&volume, source)?,
             DiskContent::CopyOf(source) => (Fill::Copy(source.clone()), Vec::new()),
         };
         self.fills.push((index, fill));
@@ -137,11 +137,12 @@ impl Draft<'_> {
     }
 
     /// Returns the fill and the backing files with which `volume` shares the data of `source`.
-    fn link(&self, volume: &Volume, source: &Chain) -> Result<(Fill, Vec<Base>)> {
+    fn linked_fill_and_bases(&self, volume: &Volume, source: &Chain) -> Result<(Fill, Vec<Base>)> {
         if source.bases.len() >= BASES_MAX {
             fail!(Refused, "a disk can have at most {BASES_MAX} backing files: make a full clone");
         }
         match volume.link_to(&source.volume) {
+            // The new file starts empty, and the source's whole chain becomes its backing files.
             Some(CloneLink::Overlay(file)) => {
                 let base = Base {
                     file: file.clone(),
@@ -152,6 +153,7 @@ impl Draft<'_> {
                 bases.extend_from_slice(&source.bases);
                 Ok((Fill::Empty, bases))
             }
+            // The storage shares the data itself, as a thin pool of LVM does.
             Some(CloneLink::Native) => Ok((Fill::Snapshot(source.volume.id()), Vec::new())),
             None => fail!(
                 Refused,

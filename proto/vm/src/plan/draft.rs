@@ -1,7 +1,8 @@
 //! A plan, and the steps that creating, changing and cloning have in common.
 //!
-//! Each operation starts a [`Draft`] from a spec, edits it step by step, and finishes it into a
-//! [`Plan`], which the worker carries out. `disks.rs` and `nics.rs` have the steps for devices.
+//! Each operation starts a [`Draft`] from a spec, the stored description of a VM. It edits the
+//! draft step by step, and finishes it into a [`Plan`]. Nothing on the host changes until that plan
+//! is carried out. `disks.rs` and `nics.rs` have the steps for devices.
 
 use std::ops::Range;
 
@@ -22,17 +23,18 @@ pub const NICS_MAX: u8 = 8;
 pub const EMULATION_WARNING: &str =
     "the VM is emulated and slow, because its host had no KVM when it was created";
 
-/// The slots of the root bus for cards, and then for disks. The chipset uses none of them.
+/// The slots of the root PCI bus that devices get. The first [`NICS_MAX`] are meant for network
+/// cards, and the rest for disks. The chipset uses none of them.
 const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
 
 /// What a new volume starts with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fill {
-    /// Nothing of its own: zeros, or the data of its bases.
+    /// Nothing of its own: zeros, or the data of its backing files.
     Empty,
     /// A copy of this data.
     Copy(Chain),
-    /// A snapshot of this volume, which has the new volume's location.
+    /// A snapshot of this volume, which is in the same part of the storage as the new one.
     Snapshot(VolumeId),
 }
 
@@ -74,7 +76,8 @@ impl<'h> Draft<'h> {
         Ok(Plan { spec, fills, warnings })
     }
 
-    /// Names the UEFI variables after the UUID. libvirt would use the name, which can be reused.
+    /// Sets the path of the file with the UEFI variables, which is named after the VM's UUID.
+    /// libvirt would name the file after the VM, and a later VM can have the same name.
     pub(super) fn assign_nvram_path(&mut self) {
         let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
         let path = format!("{}/{}_VARS.fd", self.host.nvram_dir(), self.spec.id);
@@ -97,8 +100,9 @@ impl<'h> Draft<'h> {
         name: &VmName,
         options: &CloudInitOptions,
     ) -> Result<()> {
-        let settings =
-            CloudInit::new(name, options, self.spec.cloud_init.as_ref(), self.host.random())?;
+        let inherited = self.spec.cloud_init.as_ref();
+        let password_salt = self.host.random();
+        let settings = CloudInit::new(name, options, inherited, password_salt)?;
         if settings.has_fixed_address() && self.spec.nics.is_empty() {
             fail_at!(
                 "addresses",

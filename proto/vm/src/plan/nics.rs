@@ -18,16 +18,14 @@ impl Draft<'_> {
         let Some(index) = (0..NICS_MAX).find(|&index| !self.has_nic(index)) else {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
-        let nic = Nic::new(
-            index,
-            self.spec.platform.os,
-            self.random_mac(),
-            self.unused_pci_address(index),
-        );
+        let mac = self.random_mac();
+        let address = self.unused_pci_address(index);
+        let nic = Nic::new(index, self.spec.platform.os, mac, address);
         self.connect_and_add_nic(nic, options)
     }
 
-    /// Connects a card that is not in the spec, and adds it.
+    /// Connects a card to the bridge that `options` names, and adds it to the planned VM, which
+    /// must not have the card yet.
     pub(super) fn connect_and_add_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {
         let Bridge { mtu, is_vlan_aware } = self.host.bridge(&options.network)?;
         check_tag(options, is_vlan_aware)?;
@@ -54,7 +52,8 @@ impl Draft<'_> {
             .split(':')
             .map_while(|digits| u8::from_str_radix(digits, 16).ok())
             .take(MAC_PREFIX_BYTES_MAX);
-        let bytes = prefix_bytes.chain(self.host.random().to_le_bytes()).take(MAC_BYTES);
+        let random_bytes = self.host.random().to_le_bytes();
+        let bytes = prefix_bytes.chain(random_bytes).take(MAC_BYTES);
         let octets: Vec<String> = bytes.map(|byte| format!("{byte:02x}")).collect();
         octets.join(":")
     }

@@ -1,8 +1,11 @@
 //! Plans the VM that a backup becomes.
 //!
-//! Whoever can write to the storage can forge a backup's spec, so every path is derived again and
-//! the allowlist applies. Hardware that this host lacks is replaced, since the host may be the only
-//! one that is left.
+//! Nothing is restored here. The steps edit a [`Draft`], which collects the VM's new spec (its
+//! stored description), the volumes to create and the warnings for the user.
+//!
+//! Whoever can write to the storage can forge a backup's spec. So every path is derived again, and
+//! only the storages and networks that root allows are used. Hardware that this host lacks is
+//! replaced, since the host may be the only one that is left.
 //!
 //! A restore makes a new VM, or is *in place*: it replaces the disks and the hardware of an
 //! existing VM. Throughout, `saved` is the spec in the backup, and `current` is the spec of the
@@ -42,22 +45,12 @@ pub fn plan_restore(
 ) -> Result<Plan> {
     let saved = source.spec;
     check_saved_devices(source)?;
-    let identity = match current {
-        Some(_) if options.name.is_some() => {
-            fail!(Invalid, "a VM that is restored in place keeps its name")
-        }
-        Some(current) => current.clone(),
-        None => new_identity(host, saved, options)?,
-    };
 
-    let platform = saved.platform.clone();
-    let boot = saved.boot.clone();
-    let mut draft = Draft::new(
-        host,
-        VmSpec { platform, boot, disks: Vec::new(), nics: Vec::new(), ..identity },
-    );
-    let replacements = draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
-    draft.warnings.extend(replacements);
+    let spec = initial_spec(host, saved, current, options)?;
+    let mut draft = Draft::new(host, spec);
+    let hardware_warnings =
+        draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
+    draft.warnings.extend(hardware_warnings);
     keep_or_reset_firmware(&mut draft, source, current)?;
 
     let current_disks: &[Disk] = match current {
@@ -78,6 +71,48 @@ pub fn plan_restore(
     draft.finish()
 }
 
+/// Returns the spec that the plan starts from. It has the backup's platform (memory, processor and
+/// firmware) and boot order, but no disks or network cards yet.
+fn initial_spec(
+    host: &dyn PlanHost,
+    saved: &VmSpec,
+    current: Option<&VmSpec>,
+    options: &RestoreOptions,
+) -> Result<VmSpec> {
+    if current.is_some() && options.name.is_some() {
+        fail!(Invalid, "a VM that is restored in place keeps its name");
+    }
+    let mut spec = match current {
+        Some(current) => current.clone(),
+        None => new_vm_spec(host, saved, options)?,
+    };
+    spec.platform = saved.platform.clone();
+    spec.boot.clone_from(&saved.boot);
+    spec.disks.clear();
+    spec.nics.clear();
+    Ok(spec)
+}
+
+/// Returns the saved spec with the UUID, the name and the options of a new VM.
+fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -> Result<VmSpec> {
+    let id = VmId::from_random(host.random());
+    let name = match &options.name {
+        Some(name) => name.to_string(),
+        None => match saved.name.parse::<VmName>() {
+            Ok(name) => name.to_string(),
+            Err(why) => fail!(Invalid, "{why}"),
+        },
+    };
+    let cloud_init = if saved.template {
+        // The clones of a template have yet to boot, so they need the whole setup.
+        saved.cloud_init.clone()
+    } else {
+        // The guest is already set up, so cloud-init must not repeat that.
+        saved.cloud_init.clone().map(CloudInit::restored)
+    };
+    Ok(VmSpec { id, name, cd: None, onboot: false, protection: false, cloud_init, ..saved.clone() })
+}
+
 /// Plans a new volume for each disk of the backup.
 fn restore_disks(
     draft: &mut Draft<'_>,
@@ -86,21 +121,12 @@ fn restore_disks(
     options: &RestoreOptions,
 ) -> Result<()> {
     for disk in &source.spec.disks {
-        let backup = &source.chains[&disk.index];
-        let current_storage = current_disks
-            .iter()
-            .filter(|current| is_same_disk(current, disk))
-            .find_map(|current| current.chain.volume.storage());
-        let saved_storage = disk.chain.volume.storage();
-        let storage = options.storage.as_deref().or(current_storage).or(saved_storage);
+        let storage = options.storage.as_deref().or(default_storage(disk, current_disks));
         let is_default_storage = storage.is_some() && options.storage.is_none();
 
-        match draft.add_planned_volume(
-            disk.index,
-            storage,
-            backup.size,
-            DiskContent::CopyOf(backup),
-        ) {
+        let backup_files = &source.chains[&disk.index];
+        let content = DiskContent::CopyOf(backup_files);
+        match draft.add_planned_volume(disk.index, storage, backup_files.size, content) {
             Ok(chain) => draft.spec.disks.push(Disk { chain, ..disk.clone() }),
             Err(why) if is_default_storage => {
                 let message = format!("{why}; --storage restores the disks to another storage");
@@ -112,17 +138,39 @@ fn restore_disks(
     Ok(())
 }
 
+/// Returns the storage that a disk is on now, or else the one that it was on when it was backed up.
+fn default_storage<'d>(saved_disk: &'d Disk, current_disks: &'d [Disk]) -> Option<&'d str> {
+    for current_disk in current_disks {
+        if is_same_disk(current_disk, saved_disk)
+            && let Some(storage) = current_disk.chain.volume.storage()
+        {
+            return Some(storage);
+        }
+    }
+    saved_disk.chain.volume.storage()
+}
+
 /// Keeps the VM's disks that are not in the backup, as detached disks.
 fn detach_other_disks(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
     current_disks: &[Disk],
 ) -> Result<()> {
-    let is_in_backup =
-        |disk: &Disk| source.spec.disks.iter().any(|saved| is_same_disk(saved, disk));
-    let other_disks = current_disks.iter().filter(|disk| !is_in_backup(disk));
-    let (to_rename, with_free_name): (Vec<&Disk>, Vec<&Disk>) =
-        other_disks.partition(|disk| source.chains.contains_key(&disk.index));
+    let mut with_free_name = Vec::new();
+    let mut to_rename = Vec::new();
+    for disk in current_disks {
+        let is_in_backup = source.spec.disks.iter().any(|saved| is_same_disk(saved, disk));
+        if is_in_backup {
+            continue;
+        }
+        // A disk is named after its index, which a different disk in the backup may have too.
+        let is_name_taken = source.chains.contains_key(&disk.index);
+        if is_name_taken {
+            to_rename.push(disk);
+        } else {
+            with_free_name.push(disk);
+        }
+    }
 
     // The disks that can keep their names come first, so that no renamed disk takes such a name.
     for disk in with_free_name.into_iter().chain(to_rename) {
@@ -159,27 +207,8 @@ fn check_saved_devices(source: &RestoreSource<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the saved spec with the UUID, the name and the options of a new VM.
-fn new_identity(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) -> Result<VmSpec> {
-    let id = VmId::from_random(host.random());
-    let name = match &options.name {
-        Some(name) => name.to_string(),
-        None => match saved.name.parse::<VmName>() {
-            Ok(name) => name.to_string(),
-            Err(why) => fail!(Invalid, "{why}"),
-        },
-    };
-    let cloud_init = if saved.template {
-        // The clones of a template still have their first boot ahead.
-        saved.cloud_init.clone()
-    } else {
-        saved.cloud_init.clone().map(CloudInit::restored)
-    };
-    Ok(VmSpec { id, name, cd: None, onboot: false, protection: false, cloud_init, ..saved.clone() })
-}
-
-/// Keeps the backup's firmware build if the host has it. Otherwise the plan has no loader, and does
-/// not take the UEFI variables from the backup.
+/// Keeps the backup's build of the UEFI firmware if the host has it. The saved UEFI variables
+/// (`nvram`) fit only that build, so they are reset if the host lacks it.
 fn keep_or_reset_firmware(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
@@ -216,14 +245,15 @@ fn keep_or_reset_firmware(
     Ok(())
 }
 
-/// Connects the backup's network cards, and drops the cards that the VM lacks from the boot order.
+/// Connects the backup's network cards, and removes any other card from the boot order.
 fn restore_nics(
     draft: &mut Draft<'_>,
     saved: &VmSpec,
     current: Option<&VmSpec>,
     options: &RestoreOptions,
 ) -> Result<()> {
-    if options.network.as_deref() != Some("none") {
+    let wants_nics = options.network.as_deref() != Some("none");
+    if wants_nics {
         for nic in &saved.nics {
             restore_nic(draft, nic, current, options)?;
         }
@@ -241,6 +271,7 @@ fn restore_nics(
     Ok(())
 }
 
+/// Adds a card of the backup, on the network that the user has chosen or else on its saved network.
 fn restore_nic(
     draft: &mut Draft<'_>,
     nic: &Nic,
@@ -248,8 +279,9 @@ fn restore_nic(
     options: &RestoreOptions,
 ) -> Result<()> {
     // A card that the VM already has is kept unchecked. A VM that was defined outside peerage may
-    // be on a network that the allowlist would refuse.
-    if options.network.is_none() && current.is_some_and(|current| current.nics.contains(nic)) {
+    // be on a network that root does not allow for new cards.
+    let vm_has_nic = current.is_some_and(|current| current.nics.contains(nic));
+    if vm_has_nic && options.network.is_none() {
         draft.spec.nics.push(nic.clone());
         return Ok(());
     }

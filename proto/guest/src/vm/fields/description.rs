@@ -1,4 +1,5 @@
-//! The types that describe a hardware field.
+//! The types that describe a hardware field, such as a VM's memory. The CLI builds its flags from
+//! these descriptions, and the web UI its forms. A [`Help`] is a text in English and Chinese.
 
 use std::num::ParseIntError;
 
@@ -89,9 +90,9 @@ pub struct Choice {
 /// What it means to give no value for a field.
 #[derive(Clone, Copy)]
 pub enum Blank {
-    /// A new VM or device gets the default with this description, and others keep their value.
+    /// A new VM or device gets a default, which the text describes. An existing one is unchanged.
     Default(Help),
-    /// The field is cleared, which has this description.
+    /// The field is cleared. The text describes the result, such as "No VLAN".
     Unset(Help),
     /// The first choice is preselected, so there is always a value.
     FirstChoice,

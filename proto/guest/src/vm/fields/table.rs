@@ -1,4 +1,8 @@
 //! The hardware fields. `docs/CONTRIBUTING.md` says how to add one.
+//!
+//! The CLI builds its flags from these tables, and the web UI its forms. In each entry, `control`
+//! describes the input in a form, `set` parses the user's text into a request, and `get` returns
+//! the current value as text. A field with `change: None` is fixed once the VM exists.
 
 use peerage_model::settings::Help;
 use serde::Serialize;
