@@ -1,7 +1,8 @@
 //! The journal of a migration: a file in the state directory of each side, with that side's phase.
 //!
-//! The journal outlives its worker. It shows libvirt's hook whether the VM may start on this host,
-//! and lets a later worker finish or undo the migration. `migration` explains the phases.
+//! The journal outlives the worker process that runs the migration, so that a later worker can
+//! finish or undo it. The hook that libvirt runs before it starts a VM reads the journal too, to
+//! decide whether the VM may start on this host. `migration` explains the phases.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -41,49 +42,49 @@ impl Stored for Journal {
 }
 
 impl Journal {
-    pub(crate) fn read(state: &StateDir, id: &MigrationId) -> Result<Option<Self>> {
-        state.read_json(id, MIGRATION_EXTENSION)
+    pub(crate) fn read(state_dir: &StateDir, id: &MigrationId) -> Result<Option<Self>> {
+        state_dir.read_json(id, MIGRATION_EXTENSION)
     }
 
-    pub(crate) fn write(&self, state: &StateDir) -> Result<()> {
-        state.write_json(&self.state.id, MIGRATION_EXTENSION, self)
+    pub(crate) fn write(&self, state_dir: &StateDir) -> Result<()> {
+        state_dir.write_json(&self.state.id, MIGRATION_EXTENSION, self)
     }
 
     /// Deletes the journal and its lock file. That must be durable, since the other side deletes
     /// its own journal once it learns of it.
-    pub(crate) fn remove(&self, state: &StateDir) -> Result<()> {
+    pub(crate) fn remove(&self, state_dir: &StateDir) -> Result<()> {
         let id = &self.state.id;
-        for path in [state.path(id, MIGRATION_EXTENSION), state.path(lock_name(id), LOCK)] {
+        for path in [state_dir.path(id, MIGRATION_EXTENSION), state_dir.path(lock_name(id), LOCK)] {
             optional(fs::remove_file(&path).at(&path))?;
         }
-        state.sync()
+        state_dir.sync()
     }
 }
 
-/// Takes the lock that a migration's worker holds. The VM's own lock is left to the hook.
-pub(crate) fn lock(state: &StateDir, id: &MigrationId, wait: Duration) -> Result<File> {
-    state.lock(lock_name(id), LockMode::Exclusive, wait)
+/// Takes the lock of one migration, which a worker holds for as long as it works on it.
+pub(crate) fn lock(state_dir: &StateDir, id: &MigrationId, wait: Duration) -> Result<File> {
+    state_dir.lock(lock_name(id), LockMode::Exclusive, wait)
 }
 
-/// Takes the shared lock that every sending or receiving worker holds. A worker can outlive its
-/// agent and write its journal late, so the next agent's recovery checks this lock too.
-pub(crate) fn lock_as_worker(state: &StateDir) -> Result<File> {
-    state.lock(WORKERS_LOCK, LockMode::Shared, LOCK_TIMEOUT)
+/// Takes the shared lock that every sending or receiving worker holds. A worker can outlive the
+/// agent that started it. The lock tells a restarted agent that a journal may still appear.
+pub(crate) fn lock_as_worker(state_dir: &StateDir) -> Result<File> {
+    state_dir.lock(WORKERS_LOCK, LockMode::Shared, LOCK_TIMEOUT)
 }
 
 /// Returns whether any worker holds the lock of [`lock_as_worker`].
-pub(crate) fn has_workers(state: &StateDir) -> bool {
-    File::open(state.path(WORKERS_LOCK, LOCK)).is_ok_and(|file| file.try_lock().is_err())
+pub(crate) fn has_workers(state_dir: &StateDir) -> bool {
+    File::open(state_dir.path(WORKERS_LOCK, LOCK)).is_ok_and(|file| file.try_lock().is_err())
 }
 
 pub(crate) fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
-pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Journal>> {
+pub(crate) fn read_all(state_dir: &StateDir) -> Result<Vec<Journal>> {
     let mut journals = Vec::new();
-    for id in state.list(MIGRATION_EXTENSION)? {
-        if let Some(journal) = Journal::read(state, &id)? {
+    for id in state_dir.list(MIGRATION_EXTENSION)? {
+        if let Some(journal) = Journal::read(state_dir, &id)? {
             journals.push(journal);
         }
     }
@@ -91,11 +92,11 @@ pub(crate) fn read_all(state: &StateDir) -> Result<Vec<Journal>> {
 }
 
 /// Returns the migrations of which this host has a journal, after making their phases durable.
-pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
+pub(crate) fn list(state_dir: &StateDir) -> Result<Vec<MigrationState>> {
     let mut migrations = Vec::new();
-    for journal in read_all(state)? {
+    for journal in read_all(state_dir)? {
         // A migration is active while a worker holds its lock.
-        let lock_file = File::open(state.path(lock_name(&journal.state.id), LOCK));
+        let lock_file = File::open(state_dir.path(lock_name(&journal.state.id), LOCK));
         let is_active = lock_file.is_ok_and(|file| file.try_lock_shared().is_err());
         migrations.push(MigrationState { is_active, ..journal.state });
     }
@@ -103,14 +104,15 @@ pub(crate) fn list(state: &StateDir) -> Result<Vec<MigrationState>> {
     // The agent reports these phases to the other side, so a power cut must not undo them. Their
     // writers may not have synced them.
     if !migrations.is_empty() {
-        state.sync()?;
+        state_dir.sync()?;
     }
     Ok(migrations)
 }
 
-/// Returns the phase of the migration that locks a VM, if there is one.
-pub(crate) fn find_lock(state: &StateDir, vm: &VmId) -> Result<Option<MigrationPhase>> {
-    for journal in read_all(state)? {
+/// Returns the phase of the migration that keeps other operations off a VM, if there is one. This
+/// depends only on the journals, and not on any lock file.
+pub(crate) fn find_lock(state_dir: &StateDir, vm: &VmId) -> Result<Option<MigrationPhase>> {
+    for journal in read_all(state_dir)? {
         let migration = journal.state;
         if migration.vm == *vm && migration.phase.locks_vm() {
             return Ok(Some(migration.phase));

@@ -3,7 +3,11 @@
 //! In a migration, the source's worker listens for its QEMU, and the target's worker connects to
 //! its QEMU or qemu-nbd. Each worker passes the connection to its agent, which has no access to the
 //! sockets. The two agents relay the data between the hosts.
+//!
+//! There is one socket for each `DataChannel`: `Memory` has QEMU's migration stream, `Mirror` has
+//! the disks that QEMU has open, and `Copy` has a disk that qemu-nbd serves.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, chown};
@@ -67,30 +71,34 @@ impl Sockets {
         format!("{}/{}.tunnelmigrate.dest.{}", self.dir, kind as u8, name)
     }
 
-    /// Returns the parameters for libvirt's migration phases, for a VM that runs as `running`.
-    pub(crate) fn parameters(
+    /// Returns the parameters with which libvirt migrates a VM through these sockets.
+    /// `running_spec` is the hardware that the VM runs with, and `disks_to_copy` has disk indexes.
+    pub(crate) fn migration_parameters(
         &self,
         state: &StateDir,
-        running: &VmSpec,
-        is_copied: impl Fn(u8) -> bool,
+        running_spec: &VmSpec,
+        disks_to_copy: &BTreeSet<u8>,
     ) -> MigrationParameters {
+        let cloud_init_path = state.path(&running_spec.id, SEED);
+        let mirrored_disks =
+            running_spec.attached_disks().filter(|disk| disks_to_copy.contains(&disk.index));
         MigrationParameters {
-            id: running.id.clone(),
-            name: running.name.clone(),
-            xml: incoming_xml(running, &state.path(&running.id, SEED)),
+            id: running_spec.id.clone(),
+            name: running_spec.name.clone(),
+            xml: incoming_xml(running_spec, &cloud_init_path),
             memory_socket: self.path(DataChannel::Memory),
             disks_socket: self.path(DataChannel::Mirror),
-            disks: running
-                .attached_disks()
-                .filter(|disk| is_copied(disk.index))
-                .map(|disk| disk.target())
-                .collect(),
+            disks: mirrored_disks.map(|disk| disk.target()).collect(),
         }
     }
 
     /// Listens on the source's sockets for memory and disks. A thread for each socket passes its
     /// connections to the agent, until the process ends.
-    pub(crate) fn listen(&self, channel: &Arc<Channel>, qemu_user: QemuUser) -> Result<()> {
+    pub(crate) fn spawn_listeners(
+        &self,
+        channel: &Arc<Channel>,
+        qemu_user: QemuUser,
+    ) -> Result<()> {
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
             let path = self.path(kind);
             let vm_pid = qemu_pid(&self.vm_name);

@@ -3,29 +3,32 @@
 //!
 //! The other side then owns the VM, and whatever it uses on a shared storage must stay. A later
 //! worker repeats a deletion that was interrupted.
+//!
+//! By then, the path of a volume may belong to a disk of the new owner. So each side writes a
+//! *cleanup mark* to the storage for each disk that is copied, and deletes the volume only while
+//! that mark exists.
 
 use peerage_vm::Result;
 use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
-use crate::migration_journal::Journal;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
 use crate::storage::{dependents, spec_copies};
 
 impl Side<'_> {
     /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.
-    pub(super) fn delete(&mut self) -> Result<()> {
-        // A target writes the spec first, and both sides remove it last. No spec means no copy.
+    pub(super) fn delete_local_copy(&mut self) -> Result<()> {
+        // The spec is written first and removed last, so without it there is nothing to delete.
         let Some(spec) = self.read_spec()? else { return Ok(()) };
 
         // If QEMU still waits for the migration, closing our connection makes libvirt end it.
         self.worker.hypervisor.disconnect();
-        // That can race with `stop`, which therefore gets a second attempt.
-        if let Err(error) = self.stop() {
+        // That can race with `stop_qemu`, which therefore gets a second attempt.
+        if let Err(error) = self.stop_qemu() {
             warn!(vm = %spec.id, %error, "cannot stop QEMU; trying again");
-            self.stop()?;
+            self.stop_qemu()?;
         }
         let worker = self.worker;
         if worker.hypervisor.state(&spec.id)?.is_some() {
@@ -48,17 +51,13 @@ impl Side<'_> {
     /// Deletes this side's volumes, its metadata on the storages, and the firmware and TPM state.
     fn delete_files(&self, spec: &VmSpec) -> Result<()> {
         let worker = self.worker;
-        let unmarked_disks = self.delete_marked_volumes(spec)?;
+        let skipped_disks = self.delete_marked_volumes(spec)?;
 
         if self.journal.state.phase.is_of_source() {
-            // A storage has a copy of the spec beside the disks, and a claim for the images that
-            // the VM uses. Both must stay wherever the new owner uses the same storage.
-            let mut still_used = self.shared_part(spec);
-            still_used.disks.extend(unmarked_disks);
-            spec_copies::remove_stale(worker, spec, Some(&still_used))?;
-            dependents::release(spec, Some(&still_used))?;
+            self.remove_source_metadata(spec, skipped_disks)?;
         } else {
-            // The spec copies and claims are still the source's, so only empty directories go.
+            // The metadata on the storages still belongs to the source. The target removes only
+            // the directories that are now empty.
             for disk in &spec.disks {
                 worker.driver(&disk.chain.volume).remove_empty_parent();
             }
@@ -70,15 +69,25 @@ impl Side<'_> {
         state_files::remove(worker, spec)
     }
 
-    /// Deletes the volumes of the copied disks. Skips and returns those whose cleanup mark is
-    /// missing: this side's volume was deleted before or never created, so a file at its path is
-    /// the owner's.
+    /// Removes the copies of the spec that are kept beside the disks, and the claims that protect
+    /// the VM's images from deletion. Both stay wherever the new owner may use them: on shared
+    /// storages, and for `skipped_disks`.
+    fn remove_source_metadata(&self, spec: &VmSpec, skipped_disks: Vec<Disk>) -> Result<()> {
+        let mut used_by_new_owner = self.spec_on_shared_storages(spec);
+        used_by_new_owner.disks.extend(skipped_disks);
+        spec_copies::remove_stale(self.worker, spec, Some(&used_by_new_owner))?;
+        dependents::release(spec, Some(&used_by_new_owner))
+    }
+
+    /// Deletes this side's volumes of the copied disks. Returns the disks that it has skipped
+    /// because they have no cleanup mark, which means that their volume is already deleted or was
+    /// never created.
     fn delete_marked_volumes(&self, spec: &VmSpec) -> Result<Vec<Disk>> {
         let worker = self.worker;
-        let mut unmarked_disks = Vec::new();
+        let mut skipped_disks = Vec::new();
         for disk in self.copied_disks(spec) {
             if !self.cleanup_mark(spec, disk).permits_deletion()? {
-                unmarked_disks.push(disk.clone());
+                skipped_disks.push(disk.clone());
                 continue;
             }
             worker.channel.report(format_args!(
@@ -89,22 +98,25 @@ impl Side<'_> {
             info!(vm = %spec.id, volume = disk.path(), "deleting a volume");
             worker.driver(&disk.chain.volume).remove()?;
         }
-        Ok(unmarked_disks)
+        Ok(skipped_disks)
     }
 
     /// Returns `spec` with only the disks and the CD that stay in place on a shared storage.
-    fn shared_part(&self, spec: &VmSpec) -> VmSpec {
-        let Journal { shared, copied, .. } = &self.journal;
-        let is_shared = |storage: Option<&str>| storage.is_some_and(|id| shared.contains(id));
+    fn spec_on_shared_storages(&self, spec: &VmSpec) -> VmSpec {
+        let shared_storages = &self.journal.shared;
+        let copied_indexes = &self.journal.copied;
+        let is_shared =
+            |storage: Option<&str>| storage.is_some_and(|id| shared_storages.contains(id));
 
-        let mut part = spec.clone();
-        part.disks
-            .retain(|disk| is_shared(disk.chain.volume.storage()) && !copied.contains(&disk.index));
+        let mut shared_spec = spec.clone();
+        shared_spec.disks.retain(|disk| {
+            is_shared(disk.chain.volume.storage()) && !copied_indexes.contains(&disk.index)
+        });
         if let Some(cd) = &spec.cd
             && !is_shared(cd.dir.storage.as_deref())
         {
-            part.cd = None;
+            shared_spec.cd = None;
         }
-        part
+        shared_spec
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! `peerage_vm::migration::advance` is the state machine, and does no I/O. It calls the
 //! `Participant` methods here to store each phase and to perform each action, on both sides.
+//!
+//! A `Side` is this host's part in a migration, as source or as target. It stores its phase in a
+//! file, the journal, and then sends it to the other side in a *report*.
 
 use std::time::Duration;
 
@@ -14,33 +17,38 @@ use super::link::{Link, Message};
 use super::side::Side;
 use crate::error::interrupted;
 
-/// How long a side waits for the other's next report, before it leaves the rest to the agents.
+/// How long a worker waits for the other side's next report. It then exits, and the agents of the
+/// two hosts finish the handover with new workers.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Side<'_> {
-    /// Advances by the other side's reports, until this side's journal is gone. `on_message` gets
-    /// the other messages.
-    pub(super) fn follow_reports(
+    /// Passes each report of the other side to the state machine, until this side has finished and
+    /// removed its journal. Messages that are not reports go to `on_other_message`.
+    pub(super) fn finish_handover(
         &mut self,
         link: &Link,
-        mut on_message: impl FnMut(Message),
+        mut on_other_message: impl FnMut(Message),
     ) -> Result<()> {
         while self.has_journal {
             match link.receive_within(REPORT_TIMEOUT)? {
                 Message::Report(peer_phase) => self.on_report(peer_phase)?,
-                message => on_message(message),
+                message => on_other_message(message),
             }
         }
         Ok(())
     }
 
-    /// Advances by the other side's phase. `None` is its last report: it has removed its journal.
+    /// Passes the other side's phase to the state machine. `None` means that the other side has
+    /// finished, and will send no more reports.
     fn on_report(&mut self, peer_phase: Option<MigrationPhase>) -> Result<()> {
-        let Err(error) = advance(self, HandoverInput::Peer(peer_phase)) else { return Ok(()) };
+        let result = advance(self, HandoverInput::Peer(peer_phase));
         // The target's QEMU can hold the lock on a shared disk until it is discarded. So a source
         // that fails to restore its VM tries again at the next report.
         let can_retry = peer_phase.is_some() && self.phase() == Some(MigrationPhase::Aborting);
-        if can_retry { Ok(()) } else { Err(error) }
+        match result {
+            Err(_) if can_retry => Ok(()),
+            result => result,
+        }
     }
 
     /// Writes a phase to the journal durably, or removes the journal for `None`.
@@ -77,19 +85,21 @@ impl Side<'_> {
         self.worker.channel.send(&event);
     }
 
+    /// Performs an action. The side that keeps the VM also removes its cleanup marks, the markers
+    /// on the storages that would have allowed the migration to delete its volumes.
     fn carry_out(&mut self, action: Action) -> Result<()> {
         match action {
             Action::Restore => {
-                self.restore()?;
-                self.remove_marks();
+                self.restore_vm()?;
+                self.remove_cleanup_marks();
             }
-            Action::Stop => self.stop()?,
-            Action::Resume => self.resume(),
+            Action::Stop => self.stop_qemu()?,
+            Action::Resume => self.try_resume_vm(),
             Action::Activate => {
-                self.activate()?;
-                self.remove_marks();
+                self.activate_vm()?;
+                self.remove_cleanup_marks();
             }
-            Action::Delete => self.delete()?,
+            Action::Delete => self.delete_local_copy()?,
         }
         Ok(())
     }

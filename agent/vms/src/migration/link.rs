@@ -1,8 +1,11 @@
 //! The messages between the two workers of a migration, which their agents relay unread.
+//!
+//! A worker is the process that migrates the VM on one host, and it talks only to that host's
+//! agent. It writes to the agent through a `Channel`, and reads the agent's input as frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -30,22 +33,22 @@ pub(super) enum Message {
     Offer(Box<Offer>),
     /// The target has checked the VM. It names the disks to copy, and the shared storages.
     Answer { checks: MigrationChecks, copied: BTreeSet<u8>, shared: BTreeSet<String> },
-    /// The source has stored its journal.
+    /// The source begins the transfer, with the VM's UEFI variables, TPM state and cloud-init disk.
     Start(StateFiles),
     /// The target waits for the next disk that is not in use.
     Listening,
-    /// The cookie of libvirt's Begin from the source, or of Prepare from the target.
+    /// An XML document that one host's libvirt passes to the other's, to set up a live migration.
     Cookie(String),
     /// The source has sent everything, and its VM does not run. `files` has the state files that
     /// have changed since `Start`.
     Complete { cookie: Option<String>, files: StateFiles },
-    /// The target's VM runs. The time is that at which this message was read.
+    /// The target has resumed the VM. The time is not sent: the receiver fills in its own.
     Resumed(#[serde(skip, default = "Instant::now")] Instant),
-    /// A side has stored a phase, or has deleted its journal.
+    /// The sender has reached this phase. `None` means that it has finished the migration.
     Report(Option<MigrationPhase>),
     /// Why the target gives up.
     Failed(VmError),
-    /// The source has failed its own checks, or has made a dry run.
+    /// The source does not start the transfer, because a check has failed or this is a dry run.
     Decline,
     /// From this side's own agent: a user has cancelled the job.
     #[serde(skip)]
@@ -59,7 +62,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Starts reading the agent's input. `connect` serves its requests for data connections.
+    /// Starts a thread that reads the agent's input. The thread calls `connect` whenever the agent
+    /// asks for a data connection.
     pub(super) fn start(
         channel: &Arc<Channel>,
         frames: Receiver<Vec<u8>>,
@@ -67,27 +71,7 @@ impl Link {
     ) -> Self {
         let (sender, messages) = sync_channel(MESSAGES_MAX);
         let reader_channel = channel.clone();
-        thread::spawn(move || {
-            while let Some(input) = read_input(&frames) {
-                let message = match input {
-                    MigrationInput::Peer(text) => {
-                        serde_json::from_str(&text).map_err(|_| unexpected())
-                    }
-                    MigrationInput::Cancel => Ok(Message::Cancel),
-                    MigrationInput::Connect(kind) => {
-                        connect(kind);
-                        continue;
-                    }
-                };
-                // The main thread may be in a copy that the other side will never finish.
-                if ends_transfer(&message) {
-                    reader_channel.cancel();
-                }
-                if sender.send(message).is_err() {
-                    return;
-                }
-            }
-        });
+        thread::spawn(move || forward_messages(&frames, &sender, &reader_channel, connect));
         Self { channel: channel.clone(), messages }
     }
 
@@ -124,6 +108,32 @@ impl Message {
             }
             Self::Cancel => cancelled(),
             _ => unexpected(),
+        }
+    }
+}
+
+/// Parses the agent's input and queues its messages, until the input ends or the link is dropped.
+fn forward_messages(
+    frames: &Receiver<Vec<u8>>,
+    sender: &SyncSender<Result<Message>>,
+    channel: &Channel,
+    connect: impl Fn(DataChannel),
+) {
+    while let Some(input) = read_input(frames) {
+        let message = match input {
+            MigrationInput::Peer(text) => serde_json::from_str(&text).map_err(|_| unexpected()),
+            MigrationInput::Cancel => Ok(Message::Cancel),
+            MigrationInput::Connect(kind) => {
+                connect(kind);
+                continue;
+            }
+        };
+        // The main thread reads no messages while it copies data, so it must be interrupted.
+        if ends_transfer(&message) {
+            channel.cancel();
+        }
+        if sender.send(message).is_err() {
+            return;
         }
     }
 }

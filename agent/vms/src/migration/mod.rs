@@ -1,5 +1,6 @@
-//! Migrates a VM. A worker on each host drives its own libvirt, and the agents carry their messages
-//! and their data connections.
+//! Migrates a VM from one host, the source, to another, the target. On each host, the agent starts
+//! a worker: a root process that drives the local libvirt. The agents relay the messages and the
+//! data connections between the two workers.
 //!
 //! `source` and `target` check and transfer the VM. `handover` then passes its ownership on, in
 //! those workers or, through `settlement`, in later workers that finish an interrupted migration.
@@ -22,16 +23,20 @@
 //!
 //! # Lock order
 //!
-//! Each side first takes `migration-workers`, shared, which shows the recovery that a journal may
-//! still appear. Then:
+//! The locks are files. Each VM and each migration has one. In addition, `names` guards the names
+//! of the host's VMs, and `migrations` keeps two migrations of a VM from beginning at once.
+//!
+//! Each side first takes `migration-workers`, shared, which tells an agent that recovers from a
+//! crash that a worker may still write a journal. Then:
 //!
 //! - The source takes the VM's lock (shared), the migration's lock, and `migrations`.
 //! - The target takes the migration's lock, `names`, and the VM's lock (exclusive).
 //!
 //! Once the journal is stored, and on the target the VM's record, a side keeps only
-//! `migration-workers` and the migration's lock. The VM's lock is left to libvirt's hook. A later
-//! worker starts with the migration's lock alone. Under that lock, a side briefly takes a storage's
-//! lock to write a claim, or the VM's lock to remove the VM's record.
+//! `migration-workers` and the migration's lock. It releases the VM's lock because the hook, which
+//! libvirt runs whenever a VM starts, needs it. A later worker starts with the migration's lock
+//! alone. Under that lock, a side briefly takes a storage's lock to record which images the VM
+//! uses, or the VM's lock to remove the VM's record.
 //!
 //! Only the source takes the VM's lock before the migration's. That cannot deadlock, because the
 //! source does not wait for the migration's lock.

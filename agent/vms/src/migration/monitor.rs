@@ -30,43 +30,46 @@ pub(super) enum GuestState {
     Paused,
 }
 
-/// Runs `perform`, and returns its result or the reason for which it was aborted.
-pub(super) fn watch<T>(
+/// Calls `perform` while a second thread monitors the migration. If the monitor has aborted the
+/// migration, its reason replaces the error of `perform`.
+pub(super) fn run_monitored<T>(
     channel: &Channel,
     id: &VmId,
-    guest: GuestState,
+    initial_state: GuestState,
     perform: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
     // Without the monitor, the migration could be neither cancelled nor made to converge. So it
-    // must have its connection before the migration begins, and only a call opens that.
+    // must be connected before the migration begins. `Libvirt` connects at its first call, which is
+    // the only purpose of `run_state` here.
     let hypervisor = Libvirt::new()?;
     hypervisor.run_state(id)?;
 
     // Nothing is sent on this channel. Dropping the sender stops the monitor.
-    let (performing, ended) = sync_channel(0);
+    let (stop_sender, stop_receiver) = sync_channel(0);
     thread::scope(|scope| {
-        let monitor = scope.spawn(move || run(&hypervisor, channel, id, guest, &ended));
+        let monitor = scope
+            .spawn(move || monitor_job(&hypervisor, channel, id, initial_state, &stop_receiver));
         let result = perform();
-        drop(performing);
+        drop(stop_sender);
         let abort_reason = monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         result.map_err(|error| abort_reason.unwrap_or(error))
     })
 }
 
-/// Samples libvirt's job until `ended` is closed. Returns why the job was aborted, if it was.
-fn run(
+/// Samples libvirt's job until `stop_receiver` is closed. If it aborts the job, it returns why.
+fn monitor_job(
     hypervisor: &dyn Hypervisor,
     channel: &Channel,
     id: &VmId,
-    guest: GuestState,
-    ended: &Receiver<()>,
+    initial_state: GuestState,
+    stop_receiver: &Receiver<()>,
 ) -> Option<VmError> {
     let start = Instant::now();
     let mut convergence = Convergence::default();
     let mut abort_reason: Option<VmError> = None;
     let mut progress = ProgressReporter { channel, last_line_at: start, sent_at_last_line: 0 };
 
-    while ended.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    while stop_receiver.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         if abort_reason.is_none() {
             abort_reason = channel.check_cancelled().err();
         }
@@ -78,29 +81,15 @@ fn run(
             continue;
         }
 
-        if guest == GuestState::Running {
-            let run_state = hypervisor.run_state(id);
-            if run_state == Ok(RunState::PausedByMigration) {
-                channel.send(&VmEvent::Paused);
-            }
+        if initial_state == GuestState::Running {
+            notify_agent_if_paused(hypervisor, channel, id);
         }
 
-        let statistics = match hypervisor.job_statistics(id) {
-            Ok(Some(statistics)) => statistics,
-            Ok(None) => continue,
-            Err(error) => {
-                warn!(vm = %id, %error, "cannot sample the migration job");
-                continue;
-            }
-        };
-        let statistic = |name: &str| statistics.get(name).copied().unwrap_or_default();
-        let sample = Sample {
-            disk_backlog: statistic("disk_remaining"),
-            passes: statistic("memory_iteration"),
-            throttle: statistic("auto_converge_throttle"),
-        };
-        progress.report(statistic("data_processed"), statistic("data_remaining"), sample.throttle);
+        let Some(statistics) = read_statistics(hypervisor, id) else { continue };
+        let sample = statistics.sample;
+        progress.report(statistics.sent_bytes, statistics.remaining_bytes, sample.throttle);
 
+        // If the guest is too busy, `convergence` raises the allowed downtime, or gives up.
         let old_downtime = convergence.downtime();
         if let Err(why) = convergence.on_sample(sample, start.elapsed()) {
             abort_reason = Some(VmErrorKind::Failed.error(why));
@@ -110,6 +99,42 @@ fn run(
         }
     }
     abort_reason
+}
+
+/// Tells the agent if QEMU has paused the guest. The agent then lifts its bandwidth limit.
+fn notify_agent_if_paused(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId) {
+    if hypervisor.run_state(id) == Ok(RunState::PausedByMigration) {
+        channel.send(&VmEvent::Paused);
+    }
+}
+
+struct JobStatistics {
+    sent_bytes: u64,
+    remaining_bytes: u64,
+    /// The numbers that show whether the migration converges.
+    sample: Sample,
+}
+
+/// Returns the statistics of the VM's job, or `None` if it has no job or libvirt fails.
+fn read_statistics(hypervisor: &dyn Hypervisor, id: &VmId) -> Option<JobStatistics> {
+    let statistics = match hypervisor.job_statistics(id) {
+        Ok(Some(statistics)) => statistics,
+        Ok(None) => return None,
+        Err(error) => {
+            warn!(vm = %id, %error, "cannot sample the migration job");
+            return None;
+        }
+    };
+    let statistic = |name: &str| statistics.get(name).copied().unwrap_or_default();
+    Some(JobStatistics {
+        sent_bytes: statistic("data_processed"),
+        remaining_bytes: statistic("data_remaining"),
+        sample: Sample {
+            disk_backlog: statistic("disk_remaining"),
+            passes: statistic("memory_iteration"),
+            throttle: statistic("auto_converge_throttle"),
+        },
+    })
 }
 
 /// Lets QEMU pause the guest for up to `limit`, and reports the limit if libvirt accepts it.

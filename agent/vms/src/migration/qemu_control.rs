@@ -1,7 +1,10 @@
 //! The actions of a migration's handover that stop the VM or let it run, through libvirt.
 //!
-//! After a commit, the source calls `stop`, and the target `resume` and then `activate`. After an
-//! abort, the source calls `restore`. Each action can be repeated after a crash.
+//! After a commit, the source calls `stop_qemu`, and the target calls `try_resume_vm` and then
+//! `activate_vm`. After an abort, the source calls `restore_vm`.
+//!
+//! A `Side` is this host's part in the migration, and its journal is the state that it has stored.
+//! After a crash, a new process reads the journal and repeats the action.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -39,17 +42,18 @@ impl Side<'_> {
     fn end_job(&mut self) -> Result<()> {
         let hypervisor = &self.worker.hypervisor;
         let id = &self.journal.state.vm;
+        // An aborted migration must not be confirmed, because that would end the source's QEMU.
+        self.confirm_parameters = None;
         // If the job is waiting for its next phase, closing our connection makes libvirt end it.
-        self.pending_confirm = None;
         hypervisor.disconnect();
 
         let deadline = Instant::now() + JOB_END_TIMEOUT;
         let mut last_error = None;
-        while self.run_state()? != RunState::Off && hypervisor.job_statistics(id) != Ok(None) {
+        while self.may_have_job()? {
             if Instant::now() >= deadline {
                 fail!(Failed, "libvirt has not ended the migration of {}", self.journal.state.name);
             }
-            // A failed abort is repeated until the deadline.
+            // A failed abort is repeated until the deadline, but logged only if its error is new.
             if let Err(error) = hypervisor.abort_job(id)
                 && last_error.as_ref() != Some(&error)
             {
@@ -61,8 +65,16 @@ impl Side<'_> {
         Ok(())
     }
 
+    /// Returns `false` once the VM is off, or libvirt says that it has no job.
+    fn may_have_job(&self) -> Result<bool> {
+        if self.run_state()? == RunState::Off {
+            return Ok(false);
+        }
+        Ok(self.worker.hypervisor.job_statistics(self.vm()) != Ok(None))
+    }
+
     /// Lets the source's VM run again after an abort, as it did before the migration.
-    pub(super) fn restore(&mut self) -> Result<()> {
+    pub(super) fn restore_vm(&mut self) -> Result<()> {
         self.end_job()?;
 
         let hypervisor = &self.worker.hypervisor;
@@ -70,21 +82,21 @@ impl Side<'_> {
         match self.run_state()? {
             RunState::PausedByMigration if self.journal.was_running => {
                 hypervisor.migration().resume(id)?;
-                // The target's QEMU has announced the MAC addresses when it had loaded the memory.
-                // If this announcement fails, the switches relearn them when the guest next sends.
+                // The target's QEMU may already have announced the VM's MAC addresses, so point the
+                // switches back here. If that fails, they relearn them from the guest's traffic.
                 if let Err(error) = hypervisor.migration().announce(id) {
                     warn!(vm = %id, %error, "cannot announce the MAC addresses");
                 }
             }
-            // An operator takes back a VM that the source had released, and so had stopped.
+            // The source had already committed and ended its QEMU, but an operator keeps the VM.
             RunState::Off if self.is_decided_by_operator && self.journal.was_running => {
-                self.start()?
+                self.start_from_disks()?
             }
-            // The host has rebooted, and the journal has made libvirt's hook refuse the autostart.
+            // The host has rebooted, and the unfinished migration has blocked the VM's autostart.
             RunState::Off if self.journal.boot != boot_id() => {
                 let starts_at_boot = hypervisor.state(id)?.is_some_and(|domain| domain.autostart);
                 if starts_at_boot {
-                    self.start()?;
+                    self.start_from_disks()?;
                 }
             }
             _ => {}
@@ -94,7 +106,7 @@ impl Side<'_> {
 
     /// Starts a VM that has lost its memory. A failed start is only a warning. A disk that cannot
     /// be opened is an error, so that the action is retried once its storage is back.
-    fn start(&self) -> Result<()> {
+    fn start_from_disks(&self) -> Result<()> {
         if let Some(spec) = self.read_spec()? {
             for disk in spec.attached_disks() {
                 volumes::open(self.worker, &disk.chain)?;
@@ -118,10 +130,11 @@ impl Side<'_> {
     }
 
     /// Ends this side's QEMU. Fails if its guest is running.
-    pub(super) fn stop(&mut self) -> Result<()> {
+    pub(super) fn stop_qemu(&mut self) -> Result<()> {
         let hypervisor = &self.worker.hypervisor;
-        if let Some(parameters) = self.pending_confirm.take() {
-            // If Confirm fails to end QEMU, it is destroyed below.
+        if let Some(parameters) = self.confirm_parameters.take() {
+            // Confirm is libvirt's last step of a live migration, and ends the source's QEMU. If it
+            // fails, QEMU is killed below.
             if let Err(error) = hypervisor.migration().confirm_migration(&parameters) {
                 warn!(vm = %self.vm(), %error, "cannot confirm the migration");
             }
@@ -133,8 +146,8 @@ impl Side<'_> {
         Ok(())
     }
 
-    /// Lets the target's paused QEMU run. If that fails, `activate` tries again.
-    pub(super) fn resume(&self) {
+    /// Lets the target's paused QEMU run. If that fails, `activate_vm` tries again.
+    pub(super) fn try_resume_vm(&self) {
         if !self.journal.was_running {
             return;
         }
@@ -145,7 +158,7 @@ impl Side<'_> {
     }
 
     /// Records the target as the owner, and lets the VM run if it ran before the migration.
-    pub(super) fn activate(&self) -> Result<()> {
+    pub(super) fn activate_vm(&self) -> Result<()> {
         if let Some(spec) = self.record_ownership()? {
             define(self.worker, &spec)?;
         }
@@ -153,7 +166,7 @@ impl Side<'_> {
             RunState::PausedByMigration | RunState::PausedByUser if self.journal.was_running => {
                 self.worker.hypervisor.migration().resume(self.vm())
             }
-            RunState::Off if self.journal.was_running => self.start(),
+            RunState::Off if self.journal.was_running => self.start_from_disks(),
             _ => Ok(()),
         }
     }

@@ -2,7 +2,14 @@
 //!
 //! The agent, on the source or the target, starts a new worker for each attempt. It passes on the
 //! other side's phase or an operator's decision, and reports the resulting phase to the other side.
-//! The parent module lists the phases.
+//!
+//! Each side stores its phase in a file, the journal, and `advance` is the state machine that takes
+//! it through these phases:
+//!
+//! | side | the VM moves | the VM stays |
+//! | --- | --- | --- |
+//! | source | Sending, Released, Deleting | Sending, Aborting, Aborted |
+//! | target | Receiving, Ready, Activating, Committed | Receiving, possibly Ready, Discarding |
 
 use std::time::Duration;
 
@@ -33,9 +40,11 @@ pub(crate) fn settle(
     peer: &str,
     input: HandoverInput,
 ) -> Result<Option<MigrationState>> {
-    let Some(Journal { state, .. }) = Journal::read(&worker.state, id)? else { return Ok(None) };
+    let Some(Journal { state: migration, .. }) = Journal::read(&worker.state, id)? else {
+        return Ok(None);
+    };
     // Only the worker that has received the VM can know that the transfer is complete.
-    if state.peer != peer || input == HandoverInput::Transferred {
+    if migration.peer != peer || input == HandoverInput::Transferred {
         fail!(Refused, "that node has no part in the migration {id}");
     }
 
@@ -44,7 +53,7 @@ pub(crate) fn settle(
         Err(error) if error.kind == VmErrorKind::Busy => {
             // The holder of the lock may have written this phase and not yet synced it.
             worker.state.sync()?;
-            return Ok(Some(MigrationState { is_active: true, ..state }));
+            return Ok(Some(MigrationState { is_active: true, ..migration }));
         }
         Err(error) => return Err(error),
     };
@@ -55,9 +64,10 @@ pub(crate) fn settle(
     worker.state.sync()?;
     let Some(journal) = journal else { return Ok(None) };
 
-    Sockets::new(worker, id, &state.name).remove_dir();
+    Sockets::new(worker, id, &migration.name).remove_dir();
     let mut side = Side::from_stored(worker, journal);
-    let problem = side.apply(input).err().map(|error| error.message);
+    let result = side.recover_and_apply(input);
+    let problem = result.err().map(|error| error.message);
     if !side.has_journal {
         return Ok(None);
     }
@@ -65,34 +75,41 @@ pub(crate) fn settle(
 }
 
 impl Side<'_> {
-    /// Advances as far as this side can alone, and then by `input`. Only the last attempt's result
-    /// is returned, since `input` may overcome a failure of the first.
-    fn apply(&mut self, input: HandoverInput) -> Result<()> {
-        // This comes first, so that a source in `Sending` aborts even if the target has voted.
-        let first_attempt = advance(self, HandoverInput::Interrupted);
+    /// First takes the steps that need no input, and then applies `input`. If `input` is applied,
+    /// an error of the first part is ignored, because `input` may get the migration past it.
+    fn recover_and_apply(&mut self, input: HandoverInput) -> Result<()> {
+        // A source that was interrupted in `Sending` must abort, even if the target is `Ready`. So
+        // the target's phase is ignored until the source has left `Sending`.
+        let recovery_result = advance(self, HandoverInput::Interrupted);
         let has_yet_to_abort = self.phase() == Some(MigrationPhase::Sending);
         match input {
-            HandoverInput::Operator(resolution) => self.resolve(resolution),
+            HandoverInput::Operator(resolution) => self.apply_operator_decision(resolution),
             HandoverInput::Peer(_) if !has_yet_to_abort => advance(self, input),
-            _ => first_attempt,
+            _ => recovery_result,
         }
     }
 
     /// Applies an operator's decision to keep or to discard this side's copy.
-    fn resolve(&mut self, resolution: Resolution) -> Result<()> {
+    fn apply_operator_decision(&mut self, resolution: Resolution) -> Result<()> {
         self.is_decided_by_operator = true;
         info!(vm = %self.vm(), ?resolution, "an operator decides the handover");
         if let Some(phase) = self.phase() {
             match resolution {
-                Resolution::Discard => self.prepare_to_discard(phase)?,
-                Resolution::Keep => self.prepare_to_keep(phase)?,
+                Resolution::Discard => {
+                    self.check_may_discard(phase)?;
+                    self.exempt_volumes_from_deletion()?;
+                }
+                Resolution::Keep => {
+                    self.check_may_keep(phase)?;
+                    self.repair_kept_copy(phase)?;
+                }
             }
         }
         advance(self, HandoverInput::Operator(resolution))
     }
 
-    /// Checks that an operator may discard this copy, and exempts its volumes from the deletion.
-    fn prepare_to_discard(&mut self, phase: MigrationPhase) -> Result<()> {
+    /// Refuses to discard a copy that this node owns, or that is running.
+    fn check_may_discard(&self, phase: MigrationPhase) -> Result<()> {
         use MigrationPhase::{Deleting, Discarding, Ready, Released};
         if !matches!(phase, Ready | Released | Deleting | Discarding) {
             let name = &self.journal.state.name;
@@ -102,14 +119,18 @@ impl Side<'_> {
                  --keep-disks`"
             );
         }
-        self.check_not_running()?;
+        self.check_not_running()
+    }
 
-        self.remove_marks();
+    /// Makes sure that discarding this copy leaves its volumes, and lists them for the operator.
+    fn exempt_volumes_from_deletion(&mut self) -> Result<()> {
+        // A cleanup mark is a marker on a storage that allows the migration to delete a volume.
+        self.remove_cleanup_marks();
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         let kept_disks = self.copied_disks(&spec);
 
-        // A volume that only this host can reach is deleted without a cleanup mark. An empty
-        // `copied` protects such volumes too, even from a later worker that repeats the deletion.
+        // A volume that only this host can reach is deleted even without a mark. But no worker
+        // deletes a disk that the journal does not list as copied, so empty that list too.
         self.journal.copied.clear();
         self.journal.write(&self.worker.state)?;
         for disk in kept_disks {
@@ -118,15 +139,21 @@ impl Side<'_> {
         Ok(())
     }
 
-    /// Checks that an operator may keep this copy, and repairs its definition or its ownership.
-    fn prepare_to_keep(&self, phase: MigrationPhase) -> Result<()> {
+    /// Refuses to keep a copy whose deletion has begun.
+    fn check_may_keep(&self, phase: MigrationPhase) -> Result<()> {
+        if matches!(phase, MigrationPhase::Deleting | MigrationPhase::Discarding) {
+            let name = &self.journal.state.name;
+            fail!(Refused, "the other node owns {name}, so this copy can only be discarded");
+        }
+        Ok(())
+    }
+
+    /// Makes the copy that an operator keeps usable on this host.
+    fn repair_kept_copy(&self, phase: MigrationPhase) -> Result<()> {
         match phase {
-            MigrationPhase::Deleting | MigrationPhase::Discarding => {
-                let name = &self.journal.state.name;
-                fail!(Refused, "the other node owns {name}, so this copy can only be discarded");
-            }
+            // In these phases, the decision skips the action that would have made the VM usable.
             MigrationPhase::Aborting | MigrationPhase::Activating => self.redefine_and_unmark()?,
-            // The target may have taken over the spec copies and claims on a shared storage.
+            // The target may already have recorded itself as the owner on a shared storage.
             MigrationPhase::Released => {
                 self.record_ownership()?;
             }
@@ -135,12 +162,12 @@ impl Side<'_> {
         Ok(())
     }
 
-    /// Defines the domain and removes the cleanup marks, in place of the action that an operator's
-    /// decision skips. If libvirt refuses, the marks stay, and the decision still takes effect.
+    /// Defines the VM in libvirt, and removes the cleanup marks. If libvirt refuses, the marks
+    /// stay. That is only logged, so that the operator's decision still takes effect.
     fn redefine_and_unmark(&self) -> Result<()> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         match define(self.worker, &spec) {
-            Ok(()) => self.remove_marks(),
+            Ok(()) => self.remove_cleanup_marks(),
             Err(error) => warn!(vm = %spec.id, %error, "cannot define the domain"),
         }
         Ok(())

@@ -2,6 +2,10 @@
 //!
 //! The journal is the file that stores the side's phase. `handover` takes a `Side` through the
 //! phases, with the actions in `qemu_control` and `deletion`.
+//!
+//! A disk that is copied has a volume on each side, and the side that loses the VM deletes its own.
+//! That can happen much later, when the same path may belong to another disk. So a volume that
+//! other hosts can reach is deleted only while its *cleanup mark*, a marker on its storage, exists.
 
 use peerage_engines::MigrationParameters;
 use peerage_guest::vm::{VmEvent, VmId};
@@ -25,8 +29,9 @@ pub(super) struct Side<'a> {
     pub(super) has_journal: bool,
     /// The link to the other side's worker. A worker that continues after an interruption has none.
     link: Option<&'a Link>,
-    /// The arguments for libvirt's Confirm, once the source has performed the migration.
-    pub(super) pending_confirm: Option<MigrationParameters>,
+    /// The arguments for Confirm, the libvirt call that ends the source's QEMU after a live
+    /// migration. They are set from the end of the memory transfer until the commit or the abort.
+    pub(super) confirm_parameters: Option<MigrationParameters>,
     /// Whether an operator has told this worker to keep or to discard its copy of the VM.
     pub(super) is_decided_by_operator: bool,
 }
@@ -34,7 +39,8 @@ pub(super) struct Side<'a> {
 impl<'a> Side<'a> {
     /// Stores the first phase, which keeps other operations off the VM, and notifies the agent.
     pub(super) fn begin(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Self> {
-        // A write that fails at its last sync leaves the journal in place.
+        // Even a failed write can leave the journal behind. `interrupted` marks the error so that
+        // the agent starts a recovery.
         journal.write(&worker.state).map_err(interrupted)?;
         let state = &journal.state;
         info!(vm = %state.vm, migration = %state.id, phase = ?state.phase, "handover begun");
@@ -49,14 +55,13 @@ impl<'a> Side<'a> {
             journal,
             has_journal: true,
             link: None,
-            pending_confirm: None,
+            confirm_parameters: None,
             is_decided_by_operator: false,
         }
     }
 
-    /// Writes a cleanup mark for each copied disk: a marker on its storage that allows this
-    /// migration to delete the volume later.
-    pub(super) fn write_marks(&self, spec: &VmSpec) -> Result<()> {
+    /// Writes a cleanup mark for each copied disk, so that this migration may delete its volume.
+    pub(super) fn write_cleanup_marks(&self, spec: &VmSpec) -> Result<()> {
         for disk in self.copied_disks(spec) {
             self.cleanup_mark(spec, disk).write()?;
         }
@@ -64,7 +69,7 @@ impl<'a> Side<'a> {
     }
 
     /// Removes the cleanup marks of the disks that this side keeps.
-    pub(super) fn remove_marks(&self) {
+    pub(super) fn remove_cleanup_marks(&self) {
         let spec = match self.read_spec() {
             Ok(Some(spec)) => spec,
             Ok(None) => return,
@@ -108,14 +113,18 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// Makes this node the owner of the VM's disks, and of its claims and spec copies on the
-    /// storages. Returns the VM's spec, or does nothing if this host has none.
+    /// Records on the storages that this node owns the VM. It claims the images that the VM uses,
+    /// so that no host deletes them, gives QEMU access to the disks, and names this node in the
+    /// copies of the spec that are kept beside the disks.
+    ///
+    /// Returns the VM's spec. If this host has none, does nothing and returns `None`.
     pub(super) fn record_ownership(&self) -> Result<Option<VmSpec>> {
         let record = self.worker.state.read(self.vm())?;
         let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };
         dependents::claim(&[&spec], &self.worker.context.node)?;
 
-        // The VM is whole without these two updates, and a full storage must not keep it locked.
+        // These two failures are only warnings. The VM is complete without the updates, and a full
+        // storage must not keep the migration from ending.
         let disks_updated = volumes::give_to_qemu(self.worker, &spec, qemu_user);
         let copies_updated = spec_copies::take_over(self.worker, &spec);
         if let Err(why) = disks_updated {

@@ -19,8 +19,8 @@ use tracing::warn;
 
 use super::link::{Link, Message};
 use super::side::Side;
-use super::source_checks::{check_copied, check_vm};
-use super::source_transfer::transfer;
+use super::source_checks::{check_disks_can_be_deleted, check_vm};
+use super::source_transfer::Transfer;
 use crate::host::Host;
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::sockets::Sockets;
@@ -31,7 +31,8 @@ use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
-/// Checks a migration and, unless it is a dry run, carries it out.
+/// Checks a migration and, unless it is a dry run or a check fails, carries it out. `departure` is
+/// the request, and `frames` is the input from this host's agent. Returns the checks' results.
 pub(crate) fn send(
     worker: &Worker,
     departure: &Departure,
@@ -49,22 +50,8 @@ pub(crate) fn send(
         Some(vm_lock)
     };
 
-    // Both sides check the migration. Probes are markers on the storages, by which the target
-    // recognizes those that it shares. They are removed when dropped, after its answer.
-    let mut source_checks = check_vm(worker, &vm);
-    let offer = build_offer(worker, &vm, departure)?;
-    let probes = Probes::write(worker, &offer.spec, &offer.id);
-    link.send(&Message::Offer(offer.clone().into()));
-    let (mut checks, copied, shared) = match link.receive()? {
-        Message::Answer { checks, copied, shared } => (checks, copied, shared),
-        message => return Err(message.into_error()),
-    };
-    drop(probes);
-    if let Err(why) = check_copied(worker, &offer.spec, &copied) {
-        source_checks.push(CheckKind::LinkedClones.failed_with(&why));
-    }
-    // The source's checks are listed first.
-    checks.checks.splice(..0, source_checks);
+    let Plan { offer, checks, disks_to_copy, shared_storages } =
+        negotiate(worker, &link, &vm, departure)?;
     if worker.context.is_dry_run || checks.failure().is_some() {
         link.send(&Message::Decline);
         return Ok(checks);
@@ -76,23 +63,59 @@ pub(crate) fn send(
         }
     }
 
-    // Store the journal, which then protects the VM in place of its lock.
+    // Once it is stored, the journal protects the VM in place of the VM's lock: other operations
+    // check for it, and so does the hook that libvirt runs before it starts a VM.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
-    let journal = first_journal(departure, &offer, copied, shared);
-    let mut side = begin_exclusively(worker, &link, journal)?;
+    let journal = first_journal(departure, &offer, disks_to_copy, shared_storages);
+    let mut side = store_journal(worker, &link, journal)?;
     drop(vm_lock);
 
     let sockets = Sockets::new(worker, &offer.id, &offer.spec.name);
-    let transferred = transfer(worker, &link, &offer, &sockets, &mut side);
+    let transfer = Transfer { worker, link: &link, offer: &offer, sockets: &sockets };
+    let transfer_result = transfer.run(&mut side);
     sockets.remove_dir();
-    match transferred {
+    match transfer_result {
         Ok(paused_at) => {
-            release(worker, &link, &mut side, paused_at)?;
+            commit_and_report_downtime(worker, &link, &mut side, paused_at)?;
             Ok(checks)
         }
         Err(cause) => Err(abort(&link, &mut side, cause)),
     }
+}
+
+/// What the two sides have found out before anything is transferred.
+struct Plan {
+    /// The description of the VM that the target has received.
+    offer: Offer,
+    /// The results of the source's checks, followed by those of the target's.
+    checks: MigrationChecks,
+    /// The indexes of the disks that need a new volume on the target.
+    disks_to_copy: BTreeSet<u8>,
+    shared_storages: BTreeSet<String>,
+}
+
+/// Checks the VM on this host, offers it to the target, and waits for the target's answer.
+fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Result<Plan> {
+    let mut results = check_vm(worker, vm);
+    let offer = build_offer(worker, vm, departure)?;
+
+    // A probe is a temporary marker on a storage. If the target sees it, the hosts share that
+    // storage. Dropping the probes removes them.
+    let probes = Probes::write(worker, &offer.spec, &offer.id);
+    link.send(&Message::Offer(offer.clone().into()));
+    let (target_checks, disks_to_copy, shared_storages) = match link.receive()? {
+        Message::Answer { checks, copied, shared } => (checks, copied, shared),
+        message => return Err(message.into_error()),
+    };
+    drop(probes);
+
+    if let Err(why) = check_disks_can_be_deleted(worker, &offer.spec, &disks_to_copy) {
+        results.push(CheckKind::LinkedClones.failed_with(&why));
+    }
+    results.extend(target_checks.checks);
+    let checks = MigrationChecks { checks: results, free_memory: target_checks.free_memory };
+    Ok(Plan { offer, checks, disks_to_copy, shared_storages })
 }
 
 fn first_journal(
@@ -110,7 +133,8 @@ fn first_journal(
         is_active: false,
         problem: None,
     };
-    let was_running = offer.running.is_some() && !offer.is_paused;
+    let is_live = offer.running.is_some();
+    let was_running = is_live && !offer.is_paused;
     Journal { state, copied, shared, was_running, boot: boot_id() }
 }
 
@@ -123,20 +147,22 @@ fn abort(link: &Link, side: &mut Side<'_>, mut cause: VmError) -> VmError {
         warn!(vm = %side.vm(), %error, "cannot abort the migration yet");
     }
     // If this fails too, the journal stays, and a later worker continues from it.
-    let followed = side.follow_reports(link, |message| {
-        // The source may have seen only a broken data connection, or its own cancellation.
+    let handover_result = side.finish_handover(link, |message| {
+        // The target's error says more. The source may have seen only its consequence, such as a
+        // broken data connection.
         if matches!(message, Message::Failed(_)) {
             cause = message.into_error();
         }
     });
-    if let Err(error) = followed {
+    if let Err(error) = handover_result {
         warn!(vm = %side.vm(), %error, "leaving the abort to a later worker");
     }
     cause
 }
 
-/// Stores the journal, unless another migration has done so under the same shared lock of the VM.
-fn begin_exclusively<'a>(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Side<'a>> {
+/// Stores the journal, and returns this host's side of the migration. Fails if the VM is already
+/// migrating: its lock is shared, so two workers can get this far at once.
+fn store_journal<'a>(worker: &'a Worker, link: &'a Link, journal: Journal) -> Result<Side<'a>> {
     let _lock = worker.state.lock("migrations", LockMode::Exclusive, LOCK_TIMEOUT)?;
     Vm::check_not_migrating(worker, &journal.state.vm)?;
     Side::begin(worker, link, journal)
@@ -175,15 +201,16 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     })
 }
 
-/// Commits the migration after the target's vote, and follows the handover to its end.
-fn release(
+/// Commits the migration after the target's vote, and runs the handover to its end. The downtime
+/// lasts from `paused_at`, when the VM was paused here, until the target has resumed it.
+fn commit_and_report_downtime(
     worker: &Worker,
     link: &Link,
     side: &mut Side<'_>,
     paused_at: Option<Instant>,
 ) -> Result<()> {
     advance(side, HandoverInput::Peer(Some(MigrationPhase::Ready)))?;
-    side.follow_reports(link, |message| {
+    side.finish_handover(link, |message| {
         if let Message::Resumed(resumed_at) = message
             && let Some(paused_at) = paused_at
         {

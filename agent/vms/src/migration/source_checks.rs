@@ -35,11 +35,14 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
     let spec = &vm.spec;
     let name = &spec.name;
     vm.check_unchanged(ExternalEdits::Refuse)?;
-    let Some(live) = &vm.live else {
+    let Some(running_domain) = &vm.live else {
         return Ok(CheckKind::State.ok("the VM is stopped, so only its disks and settings move"));
     };
 
-    let changes = live.differences(&live.running_spec(spec))?;
+    // The target starts its QEMU from a spec, so a spec must be able to describe all hardware that
+    // the VM has now. Derive that spec from the running domain, and see whether anything is lost.
+    let running_spec = running_domain.running_spec(spec);
+    let changes = running_domain.differences(&running_spec)?;
     let changed_items: Vec<_> = changes.into_iter().map(|change| change.item.to_string()).collect();
     let differences = changed_items.join(", ");
     if !differences.is_empty() {
@@ -64,8 +67,9 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
     }
 }
 
-/// Refuses a paused VM that may not have run since it arrived. Its disks are then still inactive,
-/// and QEMU 7.2 crashes at the end of another migration.
+/// Refuses a paused VM that may not have run since an earlier migration brought it here. QEMU
+/// activates the disks of such a VM only when it resumes, and QEMU 7.2 crashes at the end of a
+/// migration with inactive disks.
 fn check_disks_are_active(name: &str) -> Result<()> {
     if may_have_arrived_by_migration(name) {
         fail!(
@@ -85,9 +89,14 @@ fn may_have_arrived_by_migration(name: &str) -> bool {
     command_line.split(|byte| *byte == 0).any(|argument| argument == b"-incoming")
 }
 
-/// Checks that the disks which are copied can be deleted afterwards.
-pub(super) fn check_copied(worker: &Worker, spec: &VmSpec, copied: &BTreeSet<u8>) -> Result<()> {
-    let disks = spec.disks.iter().filter(|disk| copied.contains(&disk.index));
+/// Checks that the source may delete its volumes once they have been copied: no other VM uses them,
+/// and no other node has adopted this VM. `disks_to_copy` has the indexes of the disks.
+pub(super) fn check_disks_can_be_deleted(
+    worker: &Worker,
+    spec: &VmSpec,
+    disks_to_copy: &BTreeSet<u8>,
+) -> Result<()> {
+    let disks = spec.disks.iter().filter(|disk| disks_to_copy.contains(&disk.index));
     let volumes: Vec<&Volume> = disks.map(|disk| &disk.chain.volume).collect();
     match dependents::check_unused(worker, &volumes, Some(&spec.id)) {
         Err(why) if why.kind == VmErrorKind::Refused && spec.template => fail!(

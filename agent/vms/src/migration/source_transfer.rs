@@ -27,55 +27,14 @@ use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
 use crate::worker::Worker;
 
-/// Sends the VM, and waits for the target's vote. Returns since when a running VM has been paused.
-pub(super) fn transfer(
-    worker: &Worker,
-    link: &Link,
-    offer: &Offer,
-    sockets: &Sockets,
-    side: &mut Side<'_>,
-) -> Result<Option<Instant>> {
-    let spec = &offer.spec;
-    let mut sent_files = SentFiles::default();
-    let copied = side.journal.copied.clone();
-    side.write_marks(spec)?;
-    link.send(&Message::Start(sent_files.read_changes(worker, spec)?));
-    expect_report(link.receive()?, MigrationPhase::Receiving)?;
-
-    for disk in idle_disks(spec, offer.running.as_ref(), &copied) {
-        match link.receive()? {
-            Message::Listening => copy_disk(worker, disk)?,
-            message => return Err(message.into_error()),
-        }
-    }
-
-    let mut cookie = None;
-    let mut paused_at = None;
-    if let Some(running) = &offer.running {
-        let parameters =
-            sockets.parameters(&worker.state, running, |index| copied.contains(&index));
-        sockets.create_dir()?;
-        sockets.listen(&worker.channel, Host::new(worker)?.capabilities.qemu_user)?;
-        let outcome = migrate_live(worker, link, offer, &parameters)?;
-        cookie = Some(outcome.cookie);
-        paused_at = outcome.paused_at;
-        side.pending_confirm = Some(parameters);
-    }
-
-    let files = sent_files.read_changes(worker, spec)?;
-    link.send(&Message::Complete { cookie, files });
-    // A stopped VM can wait while the target writes its disks out.
-    let vote =
-        if offer.running.is_some() { link.receive_within(REPORT_TIMEOUT) } else { link.receive() };
-    expect_report(vote?, MigrationPhase::Ready)?;
-
-    worker.channel.check_cancelled()?;
-    // A VM that has been resumed or started with virsh is ahead of the target's copy.
-    let run_state = worker.hypervisor.run_state(&spec.id)?;
-    if run_state == RunState::Running {
-        fail!(Failed, "{} was resumed on its source during the migration", spec.name);
-    }
-    Ok(paused_at)
+/// What the source needs to send one VM.
+pub(super) struct Transfer<'a> {
+    pub(super) worker: &'a Worker,
+    /// Carries the messages to and from the target.
+    pub(super) link: &'a Link,
+    /// The description of the VM that the target has accepted.
+    pub(super) offer: &'a Offer,
+    pub(super) sockets: &'a Sockets,
 }
 
 /// The result of libvirt's Perform phase.
@@ -86,57 +45,137 @@ struct PerformOutcome {
     paused_at: Option<Instant>,
 }
 
-/// Runs libvirt's Begin and Perform phases. The target runs Prepare between them.
-fn migrate_live(
-    worker: &Worker,
-    link: &Link,
-    offer: &Offer,
-    parameters: &MigrationParameters,
-) -> Result<PerformOutcome> {
-    let begin_cookie = worker.hypervisor.migration().begin_migration(parameters)?;
-    link.send(&Message::Cookie(begin_cookie));
-    let prepare_cookie = match link.receive()? {
-        Message::Cookie(cookie) => sanitize_cookie(&cookie, &offer.spec, &offer.id)?,
-        message => return Err(message.into_error()),
-    };
+impl Transfer<'_> {
+    /// Sends the VM, and waits until the target has all of it. `side` is this host's state of the
+    /// migration, with which the caller then commits or aborts.
+    ///
+    /// Returns the time at which a live migration paused the VM, if that is known.
+    pub(super) fn run(&self, side: &mut Side<'_>) -> Result<Option<Instant>> {
+        let spec = &self.offer.spec;
+        // This is the hardware that the VM runs with now, or `None` if the VM is stopped.
+        let running_spec = self.offer.running.as_ref();
+        let disks_to_copy = side.journal.copied.clone();
 
-    if parameters.disks.is_empty() {
-        worker.channel.report("sending the memory of the running VM");
-    } else {
-        worker.channel.report("sending the disks and then the memory of the running VM");
-    }
-    let guest = if offer.is_paused { GuestState::Paused } else { GuestState::Running };
-    let (cookie, ended_at) = monitor::watch(&worker.channel, &offer.spec.id, guest, || {
-        let cookie =
-            worker.hypervisor.migration().perform_migration(parameters, &prepare_cookie)?;
-        Ok((cookie, Instant::now()))
-    })?;
-    if guest == GuestState::Running {
-        worker.channel.send(&VmEvent::Paused);
+        // These markers on the storages allow this host to delete its volumes after the commit.
+        side.write_cleanup_marks(spec)?;
+
+        // The VM's small files go first: its UEFI variables, TPM state and cloud-init disk.
+        let mut sent_files = SentFiles::default();
+        let initial_files = sent_files.read_changes(self.worker, spec)?;
+        self.link.send(&Message::Start(initial_files));
+        expect_report(self.link.receive()?, MigrationPhase::Receiving)?;
+
+        for disk in idle_disks(spec, running_spec, &disks_to_copy) {
+            match self.link.receive()? {
+                Message::Listening => send_idle_disk(self.worker, disk)?,
+                message => return Err(message.into_error()),
+            }
+        }
+
+        let mut cookie = None;
+        let mut paused_at = None;
+        if let Some(running_spec) = running_spec {
+            let parameters =
+                self.sockets.migration_parameters(&self.worker.state, running_spec, &disks_to_copy);
+            self.listen_for_qemu()?;
+            let outcome = self.migrate_live(&parameters)?;
+            cookie = Some(outcome.cookie);
+            paused_at = outcome.paused_at;
+            // The commit needs these for Confirm, the libvirt call that ends this host's QEMU.
+            side.confirm_parameters = Some(parameters);
+        }
+
+        // A running guest may have changed its small files during the transfer.
+        let changed_files = sent_files.read_changes(self.worker, spec)?;
+        self.link.send(&Message::Complete { cookie, files: changed_files });
+        self.wait_until_target_is_ready()?;
+
+        self.worker.channel.check_cancelled()?;
+        self.check_not_resumed()?;
+        Ok(paused_at)
     }
 
-    let paused_at = match downtime_ms(&cookie) {
-        Some(paused_ms) => ended_at.checked_sub(Duration::from_millis(paused_ms)),
-        None => None,
-    };
-    Ok(PerformOutcome { cookie, paused_at })
+    /// Opens the local sockets to which QEMU sends the memory and the disks.
+    fn listen_for_qemu(&self) -> Result<()> {
+        self.sockets.create_dir()?;
+        let qemu_user = Host::new(self.worker)?.capabilities.qemu_user;
+        self.sockets.spawn_listeners(&self.worker.channel, qemu_user)
+    }
+
+    /// Runs libvirt's Begin and Perform phases. The target runs Prepare between them.
+    fn migrate_live(&self, parameters: &MigrationParameters) -> Result<PerformOutcome> {
+        let offer = self.offer;
+        let channel = &self.worker.channel;
+        let libvirt = self.worker.hypervisor.migration();
+
+        let begin_cookie = libvirt.begin_migration(parameters)?;
+        self.link.send(&Message::Cookie(begin_cookie));
+        let prepare_cookie = match self.link.receive()? {
+            Message::Cookie(cookie) => sanitize_cookie(&cookie, &offer.spec, &offer.id)?,
+            message => return Err(message.into_error()),
+        };
+
+        if parameters.disks.is_empty() {
+            channel.report("sending the memory of the running VM");
+        } else {
+            channel.report("sending the disks and then the memory of the running VM");
+        }
+        let initial_state = if offer.is_paused { GuestState::Paused } else { GuestState::Running };
+        let (cookie, ended_at) =
+            monitor::run_monitored(channel, &offer.spec.id, initial_state, || {
+                let cookie = libvirt.perform_migration(parameters, &prepare_cookie)?;
+                Ok((cookie, Instant::now()))
+            })?;
+        // Perform leaves the VM paused.
+        if initial_state == GuestState::Running {
+            channel.send(&VmEvent::Paused);
+        }
+
+        let paused_at = match downtime_ms(&cookie) {
+            Some(paused_ms) => ended_at.checked_sub(Duration::from_millis(paused_ms)),
+            None => None,
+        };
+        Ok(PerformOutcome { cookie, paused_at })
+    }
+
+    /// Waits while the target syncs its disks. Only a live migration has a timeout here, because
+    /// its guest is paused in the meantime.
+    fn wait_until_target_is_ready(&self) -> Result<()> {
+        let is_live = self.offer.running.is_some();
+        let message = if is_live {
+            self.link.receive_within(REPORT_TIMEOUT)?
+        } else {
+            self.link.receive()?
+        };
+        expect_report(message, MigrationPhase::Ready)
+    }
+
+    /// Fails if someone has resumed or started the VM with virsh. The target's copy is then stale.
+    fn check_not_resumed(&self) -> Result<()> {
+        let spec = &self.offer.spec;
+        if self.worker.hypervisor.run_state(&spec.id)? == RunState::Running {
+            fail!(Failed, "{} was resumed on its source during the migration", spec.name);
+        }
+        Ok(())
+    }
 }
 
-/// Returns the copied disks that no QEMU has open, in the order in which they are sent.
+/// Returns the disks that must be copied and that no QEMU has open, in the order of their transfer.
 pub(super) fn idle_disks<'s>(
     spec: &'s VmSpec,
-    running: Option<&VmSpec>,
-    copied: &BTreeSet<u8>,
+    running_spec: Option<&VmSpec>,
+    disks_to_copy: &BTreeSet<u8>,
 ) -> Vec<&'s Disk> {
-    let mut idle = copied.clone();
-    if let Some(running) = running {
-        for disk in running.attached_disks() {
-            idle.remove(&disk.index);
+    let mut idle_indexes = disks_to_copy.clone();
+    if let Some(running_spec) = running_spec {
+        for disk in running_spec.attached_disks() {
+            idle_indexes.remove(&disk.index);
         }
     }
-    spec.disks.iter().filter(|disk| idle.contains(&disk.index)).collect()
+    spec.disks.iter().filter(|disk| idle_indexes.contains(&disk.index)).collect()
 }
 
+/// Fails unless `message` says that the target has reached the phase `expected`.
 fn expect_report(message: Message, expected: MigrationPhase) -> Result<()> {
     match message {
         Message::Report(Some(phase)) if phase == expected => Ok(()),
@@ -145,9 +184,10 @@ fn expect_report(message: Message, expected: MigrationPhase) -> Result<()> {
 }
 
 /// Sends an idle disk to the target's qemu-nbd, over a connection that the agents relay.
-fn copy_disk(worker: &Worker, disk: &Disk) -> Result<()> {
+fn send_idle_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     worker.channel.report(format_args!("sending {} ({})", disk.name(), disk.chain.size));
-    // The agent's stall timeout depends on the size, so this report is not rate-limited.
+    // The agent needs the disk's size to decide when the copy has stalled. So this event is sent
+    // directly, and bypasses the rate limit for progress reports.
     worker.channel.send(&VmEvent::Progress(0, disk.chain.size.0));
 
     let (qemu_end, agent_end) = UnixStream::pair().at("NBD")?;

@@ -39,8 +39,9 @@ pub(crate) fn receive(
     frames: Receiver<Vec<u8>>,
 ) -> Result<MigrationChecks> {
     let _worker_lock = journal::lock_as_worker(&worker.state)?;
-    let sockets = Arc::new(OnceLock::<Sockets>::new());
-    let link = start_link(worker, frames, sockets.clone());
+    // The link's thread needs the paths of the data sockets, which are not known until later.
+    let sockets_cell = Arc::new(OnceLock::<Sockets>::new());
+    let link = start_link(worker, frames, sockets_cell.clone());
 
     // Check the offer, and wait for the source to start or to decline.
     let offer = match link.receive()? {
@@ -48,7 +49,7 @@ pub(crate) fn receive(
         message => return Err(message.into_error()),
     };
     let host = TargetHost::new(worker, &offer)?;
-    let arrival = check_offer(worker, &host, &offer);
+    let arrival = plan_and_check(worker, &host, &offer);
     let shared = shared_storages(&host, &offer.spec);
     let checks = arrival.checks.clone();
     link.send(&Message::Answer {
@@ -57,49 +58,44 @@ pub(crate) fn receive(
         shared: shared.clone(),
     });
     let may_start = checks.failure().is_none() && !worker.context.is_dry_run;
-    let files = match link.receive()? {
+    let initial_files = match link.receive()? {
         Message::Start(files) if may_start => files,
         Message::Decline => return Ok(checks),
         message => return Err(message.into_error()),
     };
 
-    // Store the journal and the spec. Once the journal exists, a failure needs an `abort`.
+    // Store the journal and the spec. The hook, which libvirt runs before it starts a VM, reads the
+    // journal. Once the journal exists, every failure must go through `abort` to remove it.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let reservation = Reservation::take(worker, &offer, &arrival.spec)?;
-    let mut side = Side::begin(worker, &link, first_journal(peer, &offer, &arrival, shared))?;
+    let journal = first_journal(peer, &offer, &arrival, shared);
+    let mut side = Side::begin(worker, &link, journal)?;
     let qemu_user = host.qemu_user();
-    if let Err(cause) = reservation.commit(worker, &arrival.spec, qemu_user) {
+    if let Err(cause) = reservation.store_spec_and_unlock(worker, &arrival.spec, qemu_user) {
         abort(&link, &mut side, &cause)?;
         return Err(cause);
     }
 
     // Receive the disks and the memory.
-    let sockets = sockets.get_or_init(|| Sockets::new(worker, &offer.id, &arrival.spec.name));
-    let transfer = Transfer {
-        worker,
-        link: &link,
-        offer: &offer,
-        arrival,
-        sockets,
-        qemu_user,
-        pending_finish: None,
-    };
-    if let Err(cause) = transfer.run(&side, &files) {
+    let sockets = sockets_cell.get_or_init(|| Sockets::new(worker, &offer.id, &arrival.spec.name));
+    let transfer = Transfer::new(worker, &link, &offer, arrival, sockets, qemu_user);
+    if let Err(cause) = transfer.run(&side, &initial_files) {
         abort(&link, &mut side, &cause)?;
         return Err(cause);
     }
 
-    // Vote, and carry out the source's decision. Only its reports matter from here on.
+    // Tell the source that the VM is complete, and carry out its decision to commit or to abort.
     advance(&mut side, HandoverInput::Transferred)?;
-    side.follow_reports(&link, |_other_message| {})?;
+    side.finish_handover(&link, |_other_message| {})?;
     Ok(checks)
 }
 
-/// Plans the VM's place on this host. The plan's checks say whether the VM can move here.
-fn check_offer(worker: &Worker, host: &TargetHost<'_>, offer: &Offer) -> Arrival {
+/// Returns the plan for the offered VM: its spec on this host, the disks that must be copied, and
+/// the results of the checks that say whether it can move here.
+fn plan_and_check(worker: &Worker, host: &TargetHost<'_>, offer: &Offer) -> Arrival {
     let mut arrival = plan_arrival(host, offer);
-    if let Err(why) = check_vacancy(worker, &arrival.spec) {
+    if let Err(why) = check_no_conflict(worker, &arrival.spec) {
         arrival.checks.checks.push(CheckKind::State.failed_with(&why));
     }
     arrival
@@ -112,11 +108,11 @@ struct Reservation {
 }
 
 impl Reservation {
-    /// Takes the locks, and repeats the check that `check_offer` made without them.
+    /// Takes the locks, and repeats the check that `plan_and_check` made without them.
     fn take(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<Self> {
         let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
         let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-        check_vacancy(worker, spec)?;
+        check_no_conflict(worker, spec)?;
         if Journal::read(&worker.state, &offer.id)?.is_some() {
             fail!(Refused, "the other node has reused the ID of a migration");
         }
@@ -124,7 +120,12 @@ impl Reservation {
     }
 
     /// Stores the VM's spec, and then releases the locks, even if that has failed.
-    fn commit(self, worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) -> Result<()> {
+    fn store_spec_and_unlock(
+        self,
+        worker: &Worker,
+        spec: &VmSpec,
+        qemu_user: QemuUser,
+    ) -> Result<()> {
         write_record(worker, spec, qemu_user)
     }
 }
@@ -144,7 +145,8 @@ fn first_journal(
         is_active: false,
         problem: None,
     };
-    let was_running = offer.running.is_some() && !offer.is_paused;
+    let is_live = offer.running.is_some();
+    let was_running = is_live && !offer.is_paused;
     Journal { state, copied: arrival.copied.clone(), shared, was_running, boot: boot_id() }
 }
 
@@ -157,12 +159,18 @@ fn abort(link: &Link, side: &mut Side<'_>, cause: &VmError) -> Result<()> {
     advance(side, HandoverInput::Interrupted)
 }
 
-/// Starts the link to the source. The agent's requests for data connections are answered without a
-/// socket until `sockets` is set.
-fn start_link(worker: &Worker, frames: Receiver<Vec<u8>>, sockets: Arc<OnceLock<Sockets>>) -> Link {
+/// Starts the link, which carries the messages to and from the source.
+///
+/// The link's thread also serves this host's agent, which asks for a connection to the local QEMU
+/// or qemu-nbd for each data stream. A reply without a socket means that there is no connection.
+fn start_link(
+    worker: &Worker,
+    frames: Receiver<Vec<u8>>,
+    sockets_cell: Arc<OnceLock<Sockets>>,
+) -> Link {
     let channel = worker.channel.clone();
     Link::start(&worker.channel, frames, move |kind| {
-        if let Some(sockets) = sockets.get()
+        if let Some(sockets) = sockets_cell.get()
             && let Some(stream) = sockets.connect(kind)
         {
             channel.send_socket(&VmEvent::Stream(kind), stream.as_fd());
@@ -181,8 +189,9 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     storages.filter(|storage| host.sees_probe(storage)).map(str::to_owned).collect()
 }
 
-/// Checks that this host has nothing of the VM, and no other VM with its name.
-fn check_vacancy(worker: &Worker, spec: &VmSpec) -> Result<()> {
+/// Checks that the VM's UUID, files and name are unused on this host, and that the host may have
+/// one more VM.
+fn check_no_conflict(worker: &Worker, spec: &VmSpec) -> Result<()> {
     let domains = worker.hypervisor.list()?;
     let name = &spec.name;
     if domains.iter().any(|(id, _)| *id == spec.id)

@@ -27,19 +27,7 @@ pub(super) struct TargetHost<'a> {
 
 impl<'a> TargetHost<'a> {
     pub(super) fn new(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
-        // Running VMs that are still arriving will need their memory too.
-        let mut free_memory = free_memory();
-        for journal in journal::read_all(&worker.state)? {
-            let is_arriving =
-                journal.state.phase == MigrationPhase::Receiving && journal.was_running;
-            if is_arriving
-                && let Some(record) = worker.state.read(&journal.state.vm)?
-                && let Some(spec) = record.spec
-            {
-                free_memory.0 = free_memory.0.saturating_sub(spec.platform.memory.0);
-            }
-        }
-
+        let free_memory = unreserved_memory(worker)?;
         let host = Host::new(worker)?;
         let qemu_version = worker.hypervisor.migration().qemu_version()?;
         Ok(Self { worker, host, offer, qemu_version, free_memory })
@@ -48,6 +36,22 @@ impl<'a> TargetHost<'a> {
     pub(super) fn qemu_user(&self) -> QemuUser {
         self.host.capabilities.qemu_user
     }
+}
+
+/// Returns the host's free memory, minus the memory of the running VMs that it is still receiving.
+fn unreserved_memory(worker: &Worker) -> Result<ByteSize> {
+    let ByteSize(mut free_bytes) = free_memory();
+    // Each unfinished migration has a journal.
+    for journal in journal::read_all(&worker.state)? {
+        let is_arriving = journal.state.phase == MigrationPhase::Receiving && journal.was_running;
+        if is_arriving
+            && let Some(record) = worker.state.read(&journal.state.vm)?
+            && let Some(spec) = record.spec
+        {
+            free_bytes = free_bytes.saturating_sub(spec.platform.memory.0);
+        }
+    }
+    Ok(ByteSize(free_bytes))
 }
 
 impl ArrivalHost for TargetHost<'_> {
@@ -63,9 +67,11 @@ impl ArrivalHost for TargetHost<'_> {
         self.qemu_version
     }
 
+    /// Looks for the probe, a marker that the source has just written to its storage of this name.
     fn sees_probe(&self, storage: &str) -> bool {
         let vm = &self.offer.spec.id;
-        // Any volume leads to its storage's markers, but the storage may allow only CD images.
+        // The lookup takes any volume on the storage, even one that does not exist. Use the VM's
+        // first disk or, if the storage allows no disks, its directory of CD images.
         let volume = if let Ok(volume) = self.disk_volume(storage, vm, 0) {
             volume
         } else if let Ok(isos) = locations::content_dir(self.worker, storage, StorageUse::Isos) {

@@ -4,6 +4,8 @@
 //! running VM with its other disks, in the phases Begin (source), Prepare (target), Perform
 //! (source) and Finish (target). Each phase returns a cookie, an XML document for the next phase.
 
+use std::collections::BTreeSet;
+
 use peerage_engines::{MigrationParameters, RunState};
 use peerage_guest::vm::{DataChannel, MigrationPhase, VmError, VmErrorKind};
 use peerage_vm::Result;
@@ -25,71 +27,117 @@ use crate::storage::volumes;
 use crate::transaction::define;
 use crate::worker::Worker;
 
-/// The target's work in the phase `Receiving`.
+/// What the target needs to receive one VM.
 pub(super) struct Transfer<'a> {
-    pub(super) worker: &'a Worker,
-    pub(super) link: &'a Link,
-    pub(super) offer: &'a Offer,
-    pub(super) arrival: Arrival,
-    pub(super) sockets: &'a Sockets,
-    pub(super) qemu_user: QemuUser,
-    /// The arguments for libvirt's Finish, while its QEMU waits for that.
-    pub(super) pending_finish: Option<MigrationParameters>,
+    worker: &'a Worker,
+    /// Carries the messages to and from the source.
+    link: &'a Link,
+    /// The source's description of the VM.
+    offer: &'a Offer,
+    /// The VM's spec on this host.
+    spec: VmSpec,
+    /// The hardware that the VM runs with now, or `None` if the VM is stopped.
+    running_spec: Option<VmSpec>,
+    /// The indexes of the disks that need a new volume on this host.
+    disks_to_copy: BTreeSet<u8>,
+    sockets: &'a Sockets,
+    qemu_user: QemuUser,
+    /// The arguments for Finish. They are set only between Prepare and Finish.
+    finish_parameters: Option<MigrationParameters>,
 }
 
-impl Transfer<'_> {
-    /// Receives the VM. Even after a failure, removes the sockets and ends a QEMU that still waits.
+impl<'a> Transfer<'a> {
+    pub(super) fn new(
+        worker: &'a Worker,
+        link: &'a Link,
+        offer: &'a Offer,
+        arrival: Arrival,
+        sockets: &'a Sockets,
+        qemu_user: QemuUser,
+    ) -> Self {
+        Self {
+            worker,
+            link,
+            offer,
+            spec: arrival.spec,
+            running_spec: arrival.running,
+            disks_to_copy: arrival.copied,
+            sockets,
+            qemu_user,
+            finish_parameters: None,
+        }
+    }
+
+    /// Receives the VM, and then cleans up, even after a failure. `side` is this host's state of
+    /// the migration. `initial_files` has the VM's UEFI variables, TPM state and cloud-init disk.
     pub(super) fn run(mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
         let result = self.receive_vm(side, initial_files);
-        self.end_qemu();
+        self.cancel_unfinished_migration();
         self.sockets.remove_dir();
         result
     }
 
     /// Receives the VM, and returns once all of it is on this host's disks.
     fn receive_vm(&mut self, side: &Side<'_>, initial_files: &StateFiles) -> Result<()> {
-        // The cleanup marks come first, because a disk file without one would not be deleted.
-        side.write_marks(&self.arrival.spec)?;
-        self.create_vm(initial_files)?;
+        // An abort deletes a disk file only if a marker on its storage allows that. So the markers
+        // must exist before the files do.
+        side.write_cleanup_marks(&self.spec)?;
+        self.create_volumes_and_update_specs()?;
+        self.store_and_define_vm(initial_files)?;
         self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
 
-        let Arrival { spec, running, copied, .. } = &self.arrival;
         self.sockets.create_dir()?;
-        for disk in idle_disks(spec, running.as_ref(), copied) {
-            self.receive_disk(disk)?;
+        for disk in idle_disks(&self.spec, self.running_spec.as_ref(), &self.disks_to_copy) {
+            self.receive_idle_disk(disk)?;
         }
 
-        let mut mirrored_layers: Vec<Layer> = Vec::new();
-        if let Some(running) = running {
-            self.pending_finish = Some(self.prepare_qemu(running)?);
-            for disk in running.attached_disks().filter(|disk| copied.contains(&disk.index)) {
-                mirrored_layers.extend(volumes::open(self.worker, &disk.chain)?);
+        if let Some(running_spec) = self.running_spec.clone() {
+            self.receive_running_vm(&running_spec)
+        } else {
+            self.complete_stopped_vm()
+        }
+    }
+
+    /// Waits for the source's last message, and writes the files that have changed since its first.
+    fn complete_stopped_vm(&self) -> Result<()> {
+        match self.link.receive()? {
+            Message::Complete { cookie: None, files } => files.write(self.worker, &self.spec),
+            message => Err(unexpected_message_error(message)),
+        }
+    }
+
+    /// Has a new QEMU receive the memory and the disks that are in use. Then syncs those disks, and
+    /// writes the files that the guest has changed in the meantime.
+    fn receive_running_vm(&mut self, running_spec: &VmSpec) -> Result<()> {
+        let parameters = self.start_incoming_qemu(running_spec)?;
+        self.finish_parameters = Some(parameters);
+
+        let mut images_to_sync: Vec<Layer> = Vec::new();
+        for disk in running_spec.attached_disks() {
+            if self.disks_to_copy.contains(&disk.index) {
+                images_to_sync.extend(volumes::open(self.worker, &disk.chain)?);
             }
         }
 
-        // A live migration must end with a cookie, and any other without one.
-        let (cookie, changed_files) = match self.link.receive()? {
-            Message::Complete { cookie, files } if cookie.is_some() == running.is_some() => {
-                (cookie, files)
-            }
-            message => return Err(stopped_by(message)),
+        // The two QEMUs transfer the data while this waits.
+        let (perform_cookie, changed_files) = match self.link.receive()? {
+            Message::Complete { cookie: Some(cookie), files } => (cookie, files),
+            message => return Err(unexpected_message_error(message)),
         };
-        if let Some(parameters) = self.pending_finish.take()
-            && let Some(cookie) = cookie
-        {
-            let cookie = sanitize_cookie(&cookie, spec, &self.offer.id)?;
+        if let Some(parameters) = self.finish_parameters.take() {
+            let cookie = sanitize_cookie(&perform_cookie, &self.spec, &self.offer.id)?;
             self.worker.hypervisor.migration().finish_migration(&parameters, Some(&cookie))?;
         }
 
-        // The source's QEMU has flushed each mirror before it closed it.
-        for layer in &mirrored_layers {
-            layer.sync()?;
+        // The source's QEMU has flushed each disk that it copied, so the images have all the data.
+        for image in &images_to_sync {
+            image.sync()?;
         }
-        changed_files.write(self.worker, spec)
+        changed_files.write(self.worker, &self.spec)
     }
 
     /// Receives an idle disk through qemu-nbd, and syncs it.
-    fn receive_disk(&self, disk: &Disk) -> Result<()> {
+    fn receive_idle_disk(&self, disk: &Disk) -> Result<()> {
         self.link.send(&Message::Listening);
         let layers = volumes::open(self.worker, &disk.chain)?;
         let socket = self.sockets.path(DataChannel::Copy);
@@ -100,12 +148,12 @@ impl Transfer<'_> {
 
     /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the
     /// arguments for the Finish phase.
-    fn prepare_qemu(&self, running: &VmSpec) -> Result<MigrationParameters> {
+    fn start_incoming_qemu(&self, running_spec: &VmSpec) -> Result<MigrationParameters> {
         let worker = self.worker;
-        let Arrival { spec, copied, .. } = &self.arrival;
-        let begin_cookie = sanitize_cookie(&self.expect_cookie()?, spec, &self.offer.id)?;
+        let begin_cookie = self.receive_cookie()?;
+        let begin_cookie = sanitize_cookie(&begin_cookie, &self.spec, &self.offer.id)?;
         let parameters =
-            self.sockets.parameters(&worker.state, running, |index| copied.contains(&index));
+            self.sockets.migration_parameters(&worker.state, running_spec, &self.disks_to_copy);
         self.sockets.give_to_qemu(self.qemu_user)?;
 
         let prepare_cookie =
@@ -114,39 +162,45 @@ impl Transfer<'_> {
         Ok(parameters)
     }
 
-    fn expect_cookie(&self) -> Result<String> {
+    fn receive_cookie(&self) -> Result<String> {
         match self.link.receive()? {
             Message::Cookie(cookie) => Ok(cookie),
-            message => Err(stopped_by(message)),
+            message => Err(unexpected_message_error(message)),
         }
     }
 
-    /// Creates the volumes and the files, and defines the domain. libvirt would delete the TPM's
-    /// state if the QEMU of a transient domain ended.
-    fn create_vm(&mut self, files: &StateFiles) -> Result<()> {
-        let worker = self.worker;
-        let Arrival { spec, running, copied, .. } = &mut self.arrival;
-        worker.hypervisor.disconnect();
-        for disk in spec.disks.iter_mut().filter(|disk| copied.contains(&disk.index)) {
-            volumes::create(worker, disk, &Fill::Empty, self.qemu_user)?;
-        }
-
-        // Creating a volume has shown whether its storage allows direct I/O.
-        if let Some(running) = running {
-            for (running_disk, disk) in running.disks.iter_mut().zip(&spec.disks) {
-                running_disk.is_direct = disk.is_direct;
+    /// Creates an empty volume for each disk that must be copied. That shows whether its storage
+    /// allows direct I/O, which is noted in both specs.
+    fn create_volumes_and_update_specs(&mut self) -> Result<()> {
+        // libvirt may restart during a long operation. The next call connects to it again.
+        self.worker.hypervisor.disconnect();
+        for disk in &mut self.spec.disks {
+            if self.disks_to_copy.contains(&disk.index) {
+                volumes::create(self.worker, disk, &Fill::Empty, self.qemu_user)?;
             }
         }
 
-        write_record(worker, spec, self.qemu_user)?;
-        files.write(worker, spec)?;
-        define(worker, &VmSpec { onboot: false, ..spec.clone() })
+        if let Some(running_spec) = &mut self.running_spec {
+            for (running_disk, disk) in running_spec.disks.iter_mut().zip(&self.spec.disks) {
+                running_disk.is_direct = disk.is_direct;
+            }
+        }
+        Ok(())
     }
 
-    /// Ends a QEMU that waits for the migration. If QEMU has exited by itself, its error goes into
-    /// the output, since the source sees only a broken connection.
-    fn end_qemu(&mut self) {
-        let Some(parameters) = self.pending_finish.take() else { return };
+    /// Stores the VM's spec and files, and defines it in libvirt without autostart. If the VM had
+    /// no definition, libvirt would delete its TPM's state as soon as its QEMU ended.
+    fn store_and_define_vm(&self, files: &StateFiles) -> Result<()> {
+        write_record(self.worker, &self.spec, self.qemu_user)?;
+        files.write(self.worker, &self.spec)?;
+        define(self.worker, &VmSpec { onboot: false, ..self.spec.clone() })
+    }
+
+    /// Ends the QEMU that Prepare has started, unless the transfer got as far as Finish. If QEMU
+    /// has exited by itself, shows its error to the user, since the source sees only a broken
+    /// connection.
+    fn cancel_unfinished_migration(&mut self) {
+        let Some(parameters) = self.finish_parameters.take() else { return };
         let hypervisor = &self.worker.hypervisor;
         let run_state = hypervisor.run_state(&parameters.id);
         let has_exited = run_state == Ok(RunState::Off);
@@ -162,9 +216,10 @@ impl Transfer<'_> {
     }
 }
 
-/// Returns the error for a message that ends the transfer. A report means that the source has
-/// aborted and knows why, so it becomes a cancellation, which is not sent back.
-fn stopped_by(message: Message) -> VmError {
+/// Returns the error for a message that came instead of the expected one. If the source reports a
+/// new phase, it has aborted. That becomes a cancellation, the one kind of error that the target
+/// does not send back to the source.
+fn unexpected_message_error(message: Message) -> VmError {
     match message {
         Message::Report(_) => VmErrorKind::Cancelled.error(message.into_error()),
         _ => message.into_error(),

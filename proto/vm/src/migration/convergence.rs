@@ -23,8 +23,8 @@ const THROTTLED_PASSES_MAX: u64 = 3;
 /// writes too slowly to be throttled further, but whose migration never quite finishes.
 const PASSES_MAX: u64 = 100;
 
-/// The largest backlog of the disks must fall from one such period to the next. A burst of writes
-/// that is much shorter does not end a migration.
+/// The length of the periods in which the disks' backlog is compared. Its peak must fall from each
+/// period to the next. A period is long, so that a short burst of writes does not end a migration.
 const DISK_PERIOD: Duration = Duration::from_secs(300);
 
 /// The statistics of a running migration.
@@ -59,14 +59,15 @@ pub enum ConvergenceError {
 #[derive(Debug, Clone)]
 pub struct Convergence {
     downtime: Duration,
-    last: Sample,
-    /// The passes with the current downtime.
-    passes: u64,
+    last_sample: Sample,
+    /// How many passes over the memory were made since `downtime` was last raised.
+    passes_at_downtime: u64,
     /// How many of those passes had the strongest throttle.
     throttled_passes: u64,
     /// When the current [`DISK_PERIOD`] began.
     period_start: Duration,
-    /// The largest backlog of the disks in the previous period.
+    /// The largest backlog of the disks in the previous period. It starts at `u64::MAX`, so that
+    /// the first period counts as progress.
     previous_backlog_peak: u64,
     /// The largest backlog of the disks in the current period.
     backlog_peak: u64,
@@ -76,8 +77,8 @@ impl Default for Convergence {
     fn default() -> Self {
         Self {
             downtime: DOWNTIME_FIRST,
-            last: Sample::default(),
-            passes: 0,
+            last_sample: Sample::default(),
+            passes_at_downtime: 0,
             throttled_passes: 0,
             period_start: Duration::ZERO,
             previous_backlog_peak: u64::MAX,
@@ -97,43 +98,50 @@ impl Convergence {
     /// # Errors
     /// The migration must be aborted.
     pub fn on_sample(&mut self, sample: Sample, now: Duration) -> Result<(), ConvergenceError> {
-        // The memory is sent once the disks have caught up.
+        // QEMU copies the disks first, and begins its first pass over the memory only after that.
         if sample.passes == 0 && sample.disk_backlog > 0 {
-            self.check_disks(sample.disk_backlog, now)?;
+            self.track_disk_backlog(sample.disk_backlog, now)?;
         }
 
-        let last = std::mem::replace(&mut self.last, sample);
-        // Short passes count once for each sample, since QEMU adjusts its throttle by the second.
-        if sample.passes > last.passes {
-            self.passes += 1;
-            if last.throttle >= THROTTLE_MAX {
-                self.throttled_passes += 1;
-            }
-        }
-
-        if self.passes >= PASSES_MAX || self.throttled_passes >= THROTTLED_PASSES_MAX {
+        self.count_pass(sample);
+        if self.passes_at_downtime >= PASSES_MAX || self.throttled_passes >= THROTTLED_PASSES_MAX {
             if self.downtime >= DOWNTIME_MAX {
                 return Err(ConvergenceError::TooBusy(sample.throttle));
             }
             self.downtime *= 2;
-            self.passes = 0;
+            self.passes_at_downtime = 0;
             self.throttled_passes = 0;
         }
         Ok(())
     }
 
-    /// Fails at the end of a period whose largest backlog is not below the previous period's.
-    fn check_disks(&mut self, backlog: u64, now: Duration) -> Result<(), ConvergenceError> {
+    /// Counts a pass if QEMU has begun one since the last sample, and remembers `sample`. Several
+    /// short passes count as one, because QEMU adjusts its throttle only once per second.
+    fn count_pass(&mut self, sample: Sample) {
+        if sample.passes > self.last_sample.passes {
+            self.passes_at_downtime += 1;
+            if self.last_sample.throttle >= THROTTLE_MAX {
+                self.throttled_passes += 1;
+            }
+        }
+        self.last_sample = sample;
+    }
+
+    /// Records the backlog. At the end of a period, starts the next one if the peak has fallen, and
+    /// fails otherwise.
+    fn track_disk_backlog(&mut self, backlog: u64, now: Duration) -> Result<(), ConvergenceError> {
         let peak = self.backlog_peak.max(backlog);
         if now.saturating_sub(self.period_start) < DISK_PERIOD {
             self.backlog_peak = peak;
-        } else if peak < self.previous_backlog_peak {
-            self.period_start = now;
-            self.previous_backlog_peak = peak;
-            self.backlog_peak = 0;
-        } else {
+            return Ok(());
+        }
+
+        if peak >= self.previous_backlog_peak {
             return Err(ConvergenceError::DisksTooBusy);
         }
+        self.period_start = now;
+        self.previous_backlog_peak = peak;
+        self.backlog_peak = 0;
         Ok(())
     }
 }

@@ -17,13 +17,13 @@ const KEPT: [&str; 5] = ["feature", "nbd", "statistics", "cpu", "capabilities"];
 /// The most levels in a kept element, including itself. No such element has grandchildren.
 const DEPTH_MAX: usize = 2;
 
-/// Returns a cookie of the other host as this host's libvirt may see it.
+/// Rebuilds a cookie from the other host, so that it is safe to pass to this host's libvirt.
 ///
 /// The migration's ID stands in for the other host's UUID. libvirt refuses a cookie with the UUID
 /// of its own host, and cloned hosts and some mainboards share a UUID.
 ///
 /// # Errors
-/// It holds a definition, or a value that is not a plain word.
+/// The cookie holds a domain definition, or a value that is not a plain word.
 pub fn sanitize_cookie(cookie: &str, spec: &VmSpec, migration: &MigrationId) -> Result<String> {
     let document = parse(cookie)?;
     let mut content = [
@@ -37,15 +37,16 @@ pub fn sanitize_cookie(cookie: &str, spec: &VmSpec, migration: &MigrationId) -> 
 
     for child in document.root_element().children().filter(Node::is_element) {
         let name = child.tag_name().name();
-        let is_valid = if KEPT.contains(&name) {
-            copy_element(child, 1, &mut content).is_some()
-        } else {
-            // Other elements are dropped, but a definition is refused.
-            name != "domain"
+        // A domain definition is refused. Any other element that is not needed is dropped.
+        let sanitized = match name {
+            "domain" => None,
+            _ if KEPT.contains(&name) => rebuild_element(child, 1),
+            _ => continue,
         };
-        if !is_valid {
+        let Some(xml) = sanitized else {
             fail!(Refused, "the other node has sent migration data with an invalid element {name}");
-        }
+        };
+        content += &xml;
     }
     Ok(format!("<qemu-migration>{content}</qemu-migration>"))
 }
@@ -56,29 +57,29 @@ pub fn downtime_ms(cookie: &str) -> Option<u64> {
     value(document.root_element(), "statistics/downtime")?.parse().ok()
 }
 
-/// Appends an element and its children to `xml`. Returns `None` if the element is nested too
-/// deeply, or has a name or a value that is not a plain word.
-fn copy_element(node: Node<'_, '_>, depth: usize, xml: &mut String) -> Option<()> {
+/// Returns the XML of an element and its children, or `None` if the element is nested too deeply,
+/// or has a name or a value that is not a plain word.
+fn rebuild_element(node: Node<'_, '_>, depth: usize) -> Option<String> {
     if depth > DEPTH_MAX {
         return None;
     }
 
     let name = plain_word(node.tag_name().name())?;
-    *xml += &format!("<{name}");
+    let mut xml = format!("<{name}");
     for attribute in node.attributes() {
         // libvirt writes no prefixes. Without its prefix, `a:x` could duplicate `x`.
         if attribute.namespace().is_some() {
             return None;
         }
-        *xml += &format!(" {}='{}'", plain_word(attribute.name())?, plain_word(attribute.value())?);
+        xml += &format!(" {}='{}'", plain_word(attribute.name())?, plain_word(attribute.value())?);
     }
     let text = node.text().unwrap_or_default().trim();
-    *xml += &format!(">{}", plain_word(text)?);
+    xml += &format!(">{}", plain_word(text)?);
     for child in node.children().filter(Node::is_element) {
-        copy_element(child, depth + 1, xml)?;
+        xml += &rebuild_element(child, depth + 1)?;
     }
-    *xml += &format!("</{name}>");
-    Some(())
+    xml += &format!("</{name}>");
+    Some(xml)
 }
 
 /// Returns `text` if it has only letters, digits, dots, underscores and hyphens.

@@ -1,9 +1,9 @@
 //! The handover of a VM: a two-phase commit whose coordinator is the source.
 //!
-//! The target votes by storing `Ready`. The source then stores `Released`, or at any time before
-//! that `Aborting`. No input is a timeout, so a target that has voted waits for as long as it
-//! takes. Each side keeps its record until the other's report shows that it is no longer needed, so
-//! a missing record never has to be interpreted as a decision.
+//! The target votes by storing `Ready` once it has the whole VM. The source then commits by storing
+//! `Released`. Until it has done so, it can abort by storing `Aborting`. There are no timeouts, so
+//! a target that has voted waits until it learns the decision. The side that gets the VM keeps its
+//! record until the other has finished, so a missing record never has to be read as a decision.
 //!
 //! Every action is idempotent, since a crash can fall between it and the next phase.
 //!
@@ -66,7 +66,8 @@ pub fn advance<P: Participant>(side: &mut P, mut input: HandoverInput) -> Result
         }
         side.store(next)?;
         // An operator's decision applies to one step only. A repeated `Keep` would skip the next
-        // action and delete the record, which the other node needs if it returns.
+        // action and delete the record, which the other node needs if it returns. `Interrupted`
+        // takes only the steps that need no input.
         if matches!(input, HandoverInput::Operator(_)) {
             input = HandoverInput::Interrupted;
         }
@@ -96,14 +97,22 @@ impl Step {
         Self { action: None, next: None }
     }
 
-    /// Performs `action` first.
-    fn after(self, action: Action) -> Self {
-        Self { action: Some(action), ..self }
+    fn perform_then_enter(action: Action, phase: MigrationPhase) -> Self {
+        Self { action: Some(action), next: Some(phase) }
+    }
+
+    fn perform_then_wait_in(action: Action, current: MigrationPhase) -> Self {
+        Self::perform_then_enter(action, current)
+    }
+
+    fn perform_then_finish(action: Action) -> Self {
+        Self { action: Some(action), next: None }
     }
 }
 
 /// Returns what a side does in a phase. `Peer` has the phase that the other side reports, or `None`
-/// if that side has no record.
+/// if that side has no record. `Operator` is a person's decision about this side's copy of the VM,
+/// made when the other node is gone.
 fn transition(phase: MigrationPhase, input: HandoverInput) -> Step {
     use HandoverInput::{Operator, Peer, Transferred};
     use Resolution::{Discard, Keep};
@@ -114,9 +123,9 @@ fn transition(phase: MigrationPhase, input: HandoverInput) -> Step {
         (Sending, _) | (Released, Operator(Keep)) => Step::enter(Aborting),
         // An operator gives up on an action that keeps failing.
         (Aborting, Operator(Keep)) => Step::enter(Aborted),
-        (Aborting, _) => Step::enter(Aborted).after(Action::Restore),
+        (Aborting, _) => Step::perform_then_enter(Action::Restore, Aborted),
         (Released, Peer(Some(Committed)) | Operator(Discard)) => Step::enter(Deleting),
-        (Released, _) => Step::wait_in(Released).after(Action::Stop),
+        (Released, _) => Step::perform_then_wait_in(Action::Stop, Released),
 
         // The target.
         (Receiving, Peer(Some(Sending))) => Step::wait_in(Receiving),
@@ -124,16 +133,17 @@ fn transition(phase: MigrationPhase, input: HandoverInput) -> Step {
         (Receiving, _) | (Ready, Peer(Some(Aborting | Aborted)) | Operator(Discard)) => {
             Step::enter(Discarding)
         }
-        // The source's decision is durable, so the VM need not wait for a write here.
+        // The VM resumes before the new phase is stored, to shorten its downtime. That is safe
+        // because the source has already stored its decision.
         (Ready, Peer(Some(Released)) | Operator(Keep)) => {
-            Step::enter(Activating).after(Action::Resume)
+            Step::perform_then_enter(Action::Resume, Activating)
         }
         // An operator gives up on an activation that keeps failing.
         (Activating, Operator(Keep)) => Step::enter(Committed),
-        (Activating, _) => Step::enter(Committed).after(Action::Activate),
+        (Activating, _) => Step::perform_then_enter(Action::Activate, Committed),
 
         // Either side.
-        (Deleting | Discarding, _) => Step::finish().after(Action::Delete),
+        (Deleting | Discarding, _) => Step::perform_then_finish(Action::Delete),
         (Aborted | Committed, Peer(None) | Operator(Keep)) => Step::finish(),
         (Ready | Aborted | Committed, _) => Step::wait_in(phase),
     }

@@ -3,6 +3,8 @@
 //! A disk is *shared* if both nodes reach the same volume, and is otherwise *copied* to a new one.
 //! To find out, the source writes a probe file to the disk's storage, and the target looks for it.
 //! The copy of a disk that the running VM has open is a *mirror*, which QEMU makes.
+//!
+//! A disk's *chain* is its own volume and, for a linked clone, the base images below that volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +26,20 @@ pub(super) fn place_disks(
     disks: &mut [Disk],
     checks: &mut Checklist,
 ) -> BTreeSet<u8> {
-    let mut planner =
-        DiskPlanner { host, offer, checks, copied: BTreeSet::new(), needed: BTreeMap::new() };
+    let mut planner = DiskPlanner {
+        host,
+        offer,
+        checks,
+        disks_to_copy: BTreeSet::new(),
+        needed_bytes: BTreeMap::new(),
+    };
     for disk in disks {
         if let Err(why) = planner.place_disk(disk) {
             planner.checks.push(CheckKind::Storage.failed_with(&why));
             break;
         }
     }
-    planner.copied
+    planner.disks_to_copy
 }
 
 struct DiskPlanner<'a> {
@@ -40,9 +47,9 @@ struct DiskPlanner<'a> {
     offer: &'a Offer,
     checks: &'a mut Checklist,
     /// The indexes of the disks that must be copied.
-    copied: BTreeSet<u8>,
+    disks_to_copy: BTreeSet<u8>,
     /// The bytes that the copies take so far, by storage.
-    needed: BTreeMap<String, u64>,
+    needed_bytes: BTreeMap<String, u64>,
 }
 
 impl DiskPlanner<'_> {
@@ -52,19 +59,31 @@ impl DiskPlanner<'_> {
 
         let name = disk.name();
         let source_storage = disk.chain.volume.storage();
-        let Some(storage) = self.offer.storage.as_deref().or(source_storage).map(str::to_owned)
-        else {
+        let requested_storage = self.offer.storage.as_deref();
+        let Some(storage) = requested_storage.or(source_storage).map(str::to_owned) else {
             fail!(Refused, "{name} is on no storage: choose one with --storage");
         };
-        let volume = self.host.disk_volume(&storage, &self.offer.spec.id, disk.index)?;
-        if source_storage == Some(&storage) && self.host.sees_probe(&storage) {
-            // Only a volume with one of the names that peerage gives this disk is shared. Any
-            // other, such as that of an adopted VM, is copied below.
-            let shared = volume.alternatives().find_map(|usual| usual.shared_chain(&disk.chain));
-            if let Some(chain) = shared {
-                return self.share_disk(disk, chain, &storage);
-            }
-        } else if self.offer.storage.is_none() && self.host.is_marked_shared(&storage) {
+        match self.find_shared_chain(disk, &storage)? {
+            Some(chain) => self.plan_sharing(disk, chain, &storage),
+            None => self.plan_copy(disk, &storage),
+        }
+    }
+
+    /// Returns the disk's chain with the target's paths if both nodes reach it on `storage`, or
+    /// `None` if the disk must be copied. Fails if the storage is wrongly configured as shared.
+    fn find_shared_chain(&self, disk: &Disk, storage: &str) -> Result<Option<Chain>> {
+        let usual_volume = self.host.disk_volume(storage, &self.offer.spec.id, disk.index)?;
+        let keeps_storage = disk.chain.volume.storage() == Some(storage);
+        if keeps_storage && self.host.sees_probe(storage) {
+            // The volume must have one of the names that peerage would give this disk. A volume
+            // with any other name, such as that of an adopted VM, is copied.
+            let chain =
+                usual_volume.alternatives().find_map(|volume| volume.shared_chain(&disk.chain));
+            return Ok(chain);
+        }
+
+        let is_storage_requested = self.offer.storage.is_some();
+        if !is_storage_requested && self.host.is_marked_shared(storage) {
             fail!(
                 Refused,
                 "the storage {storage} should be shared, but the target does not see a file that \
@@ -72,7 +91,7 @@ impl DiskPlanner<'_> {
                  --storage"
             );
         }
-        self.copy_disk(disk, &storage)
+        Ok(None)
     }
 
     /// Checks a disk's index, bus and size, since the source is not trusted.
@@ -94,7 +113,7 @@ impl DiskPlanner<'_> {
     }
 
     /// Keeps a disk on a storage that both nodes share. `chain` is its chain on the target.
-    fn share_disk(&mut self, disk: &mut Disk, chain: Chain, storage: &str) -> Result<()> {
+    fn plan_sharing(&mut self, disk: &mut Disk, chain: Chain, storage: &str) -> Result<()> {
         let name = disk.name();
         if !disk.chain.bases.iter().all(|base| is_plain_path(&base.file.file)) {
             fail!(Refused, "{name} has settings that the target does not accept");
@@ -142,8 +161,8 @@ impl DiskPlanner<'_> {
         Ok(())
     }
 
-    /// Plans a full copy of a disk to a new volume, and counts the space that the copy needs.
-    fn copy_disk(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
+    /// Points `disk` at a new volume on `storage`, after checking that a full copy fits there.
+    fn plan_copy(&mut self, disk: &mut Disk, storage: &str) -> Result<()> {
         let name = disk.name();
         let volume = self.host.plan_host().new_volume(storage, &self.offer.spec.id, disk.index)?;
         let size = disk.chain.size;
@@ -182,12 +201,13 @@ impl DiskPlanner<'_> {
 
         let format = volume.capabilities().format;
         disk.chain = Chain { volume, format, size, bases: Vec::new() };
-        self.copied.insert(disk.index);
+        self.disks_to_copy.insert(disk.index);
         Ok(())
     }
 
     fn is_mirrored(&self, disk: &Disk) -> bool {
-        self.offer.running.as_ref().is_some_and(|running| running.has_attached_disk(disk.index))
+        let Some(running_spec) = &self.offer.running else { return false };
+        running_spec.has_attached_disk(disk.index)
     }
 
     /// Returns the space that a copy of `disk` takes in `volume`.
@@ -206,7 +226,7 @@ impl DiskPlanner<'_> {
 
     /// Adds to the space that the copies need on a storage, and returns the new total.
     fn add_needed_space(&mut self, storage: &str, ByteSize(bytes): ByteSize) -> ByteSize {
-        let total = self.needed.entry(storage.to_owned()).or_default();
+        let total = self.needed_bytes.entry(storage.to_owned()).or_default();
         *total = total.saturating_add(bytes);
         ByteSize(*total)
     }

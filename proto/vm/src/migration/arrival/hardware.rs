@@ -2,6 +2,8 @@
 //! offered VM.
 //!
 //! To *localize* a part is to check it, and to replace the source's paths in it with the target's.
+//! The *offer* is the source's description of the VM. `plan_host()` has the target's capabilities
+//! and limits, which are the same as for a new VM.
 
 use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck, VmId};
@@ -48,7 +50,7 @@ pub(super) fn localize_hardware(
 }
 
 /// Checks one spec. A check returns an error if the target cannot provide the part at all, and
-/// otherwise passes its finding to [`Self::report`].
+/// otherwise passes its finding to [`Self::report_if_on_arrival`].
 struct HardwareChecker<'a> {
     host: &'a dyn ArrivalHost,
     offer: &'a Offer,
@@ -57,8 +59,9 @@ struct HardwareChecker<'a> {
 }
 
 impl HardwareChecker<'_> {
-    /// Lists a finding about the hardware on arrival. For the next start, users see only errors.
-    fn report(&mut self, check: MigrationCheck) {
+    /// Adds a finding to the checklist, unless it is about the hardware at the next start. For that
+    /// hardware, users see only the errors.
+    fn report_if_on_arrival(&mut self, check: MigrationCheck) {
         if self.hardware == Hardware::OnArrival {
             self.checks.push(check);
         }
@@ -105,7 +108,7 @@ impl HardwareChecker<'_> {
 
         let is_host_cpu = cpu.depends_on_host();
         if is_host_cpu && self.offer.is_live() {
-            // `check_portability` reports it.
+            // `check_portability` refuses the live migration of a VM that uses its host's CPU.
             return Ok(());
         }
         if !is_host_cpu && !capabilities.can_run(cpu) {
@@ -115,7 +118,9 @@ impl HardwareChecker<'_> {
                  guest set --cpu`"
             );
         }
-        self.report(CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")));
+        self.report_if_on_arrival(
+            CheckKind::Cpu.ok(format!("the target can run the CPU model {cpu}")),
+        );
         Ok(())
     }
 
@@ -133,7 +138,9 @@ impl HardwareChecker<'_> {
         if let Some(format) = platform.unsupported_firmware_format() {
             fail!(Refused, "the VM's firmware has the unsupported format {format:?}");
         }
-        self.report(CheckKind::Machine.ok(format!("the target has the machine type {machine}")));
+        self.report_if_on_arrival(
+            CheckKind::Machine.ok(format!("the target has the machine type {machine}")),
+        );
         Ok(())
     }
 
@@ -177,7 +184,7 @@ impl HardwareChecker<'_> {
         } else {
             CheckKind::Memory.warning(message)
         };
-        self.report(check);
+        self.report_if_on_arrival(check);
         Ok(())
     }
 
@@ -227,15 +234,18 @@ impl HardwareChecker<'_> {
                  it leaves behind, and its connections will end"
             ))
         };
-        self.report(check);
+        self.report_if_on_arrival(check);
         Ok(())
     }
 
+    /// Replaces the source's CD image with the target's. If the target has none, empties the drive
+    /// and fails.
     fn localize_cd(&mut self, cd: &mut Option<FileRef>) -> Result<()> {
-        let Some(label) = cd.take().map(|file| file.label()) else {
-            self.report(CheckKind::Cd.ok("the CD drive is empty"));
+        let Some(source_image) = cd.take() else {
+            self.report_if_on_arrival(CheckKind::Cd.ok("the CD drive is empty"));
             return Ok(());
         };
+        let label = source_image.label();
         let Some(image) = self.find_cd_image(&label) else {
             fail!(
                 Refused,
@@ -244,7 +254,7 @@ impl HardwareChecker<'_> {
             );
         };
         *cd = Some(image.file);
-        self.report(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
+        self.report_if_on_arrival(CheckKind::Cd.ok(format!("the target has the CD image {label}")));
         Ok(())
     }
 

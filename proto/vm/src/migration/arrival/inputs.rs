@@ -15,13 +15,15 @@ use crate::spec::{Chain, VmSpec, Volume};
 pub struct Offer {
     /// The ID of the migration.
     pub id: MigrationId,
-    /// The spec for its next start, with the current sizes of its disks.
+    /// The spec for the VM's next start, with the current sizes of its disks.
     pub spec: VmSpec,
-    /// The hardware with which it runs now, which lacks the pending changes.
+    /// The hardware that the VM runs with now, without the changes that wait for its next start. It
+    /// is `None` if the VM is stopped.
     pub running: Option<VmSpec>,
-    /// Whether a user has paused it.
+    /// Whether the VM is paused. This matters only if `running` is set.
     pub is_paused: bool,
-    /// The storage for all disks.
+    /// The storage that the user has chosen for all disks. Without one, each disk goes to the
+    /// target's storage with the same ID as its current one.
     pub storage: Option<String>,
     /// The bytes that a copy of each disk takes, by index.
     pub allocated: BTreeMap<u8, u64>,
@@ -51,7 +53,7 @@ pub struct Capacity {
 
 /// What the checks need to know of the target.
 pub trait ArrivalHost {
-    /// Returns what the plan of a new VM would know of the target.
+    /// Returns the target's capabilities, limits, bridges and images, as used to plan a new VM.
     fn plan_host(&self) -> &dyn PlanHost;
     /// Returns the memory that is free, and not promised to another incoming VM.
     fn free_memory(&self) -> ByteSize;
@@ -63,7 +65,8 @@ pub trait ArrivalHost {
     fn is_marked_shared(&self, storage: &str) -> bool;
     /// Returns where a disk of a VM is on a storage, whether or not it exists.
     fn disk_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
-    /// Checks that a chain exists as described, and that its locks reach other hosts.
+    /// Checks that a disk's volume and base images exist as described, and that other hosts see the
+    /// file locks on their storage.
     fn verify(&self, chain: &Chain) -> Result<()>;
     /// Returns the free space of a volume's storage.
     fn capacity(&self, volume: &Volume) -> Result<Capacity>;

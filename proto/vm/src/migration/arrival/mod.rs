@@ -22,13 +22,13 @@ use crate::spec::VmSpec;
 /// What a VM becomes on the target. It is valid only if no check has failed.
 #[derive(Debug, Clone)]
 pub struct Arrival {
-    /// The checks.
+    /// The results of the target's checks.
     pub checks: MigrationChecks,
-    /// The spec.
+    /// The spec for the VM's next start, with the target's paths.
     pub spec: VmSpec,
-    /// The hardware of the QEMU that receives its memory.
+    /// The hardware of the QEMU that receives the VM's memory, or `None` if the VM is stopped.
     pub running: Option<VmSpec>,
-    /// The indexes of the disks that are copied. The others are on shared storages.
+    /// The indexes of the disks that must be copied. The others are on shared storages.
     pub copied: BTreeSet<u8>,
 }
 
@@ -40,7 +40,8 @@ pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
     let mut spec = offer.spec.clone();
     let copied = place_disks(host, offer, &mut spec.disks, &mut checks);
 
-    // A running VM can have pending changes, so both of its sets of hardware must fit the target.
+    // `localize_hardware` checks a spec, and replaces the source's paths in it with the target's.
+    // A running VM has two specs that must fit: one for now, and one for its next start.
     let running = match &offer.running {
         Some(offered) => {
             localize_hardware(host, offer, &mut spec, Hardware::AtNextStart, &mut checks);
