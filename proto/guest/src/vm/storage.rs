@@ -123,7 +123,7 @@ impl VmStorage {
             _ if purpose == StorageUse::Backups => {
                 format!(
                     "the storage {id} has the type {type_name}, to which peerage cannot back up: \
-                 choose a directory or a share"
+                     choose a directory or a share"
                 )
             }
             StorageBackend::Unsupported => format!(
