@@ -94,25 +94,39 @@ pub(super) async fn run_backup_command(
             list_backups(&request, client, console).await
         }
         Some(VmBackupCommand::Status) => show_status(client, console).await,
-        Some(VmBackupCommand::Verify(args)) => {
-            let (node, selected) =
-                select_backup(&args.backup, args.on, Choice::Newest, client).await?;
-            let BackupRef { storage, uuid, backup } = selected.id;
-            args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
-        }
+        Some(VmBackupCommand::Verify(args)) => verify_backup(args, client, console).await,
         Some(VmBackupCommand::Remove { args, confirmation }) => {
-            let (node, selected) =
-                select_backup(&args.backup, args.on, Choice::Exact, client).await?;
-            let loss = format!("this deletes the backup {}", selected.label());
-            confirmation.require(&loss, console)?;
-            let BackupRef { storage, uuid, backup } = selected.id;
-            args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
+            remove_backup(args, confirmation, client, console).await
         }
     }
 }
 
-/// Replaces a VM of the form NODE/NAME by its UUID, and makes its node the default. A bare name or
-/// UUID is not looked up, because that VM may be gone.
+async fn verify_backup(
+    args: StoredBackupArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (node, selected) = select_backup(&args.backup, args.on, Choice::Newest, client).await?;
+    let BackupRef { storage, uuid, backup } = selected.id;
+    args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
+}
+
+async fn remove_backup(
+    args: StoredBackupArgs,
+    confirmation: Confirmation,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let (node, selected) = select_backup(&args.backup, args.on, Choice::Exact, client).await?;
+    let loss = format!("this deletes the backup {}", selected.label());
+    confirmation.require(&loss, console)?;
+    let BackupRef { storage, uuid, backup } = selected.id;
+    args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
+}
+
+/// If the request names its VM as NODE/NAME, replaces that by its UUID, and uses the storages
+/// of the VM's node unless `--on` has chosen another. A bare name or UUID is not looked up, because
+/// that VM may have been deleted.
 async fn resolve_existing_vm(request: &mut ListVmBackups, client: &Client) -> CliResult {
     let Some(guest) = &request.vm else { return Ok(()) };
     if !guest.contains('/') {
@@ -151,6 +165,7 @@ async fn list_backups(
         let origin = &backup.origin;
         let kind = if origin.parent.is_some() { "incremental" } else { "full" };
         let size = backup.size.to_string();
+        // The origin says where and how a backup was made. Its time is 0 if that is unknown.
         let is_origin_known = origin.time_ms > 0;
         let if_known = |text| if is_origin_known { text } else { "-" };
         table.add_row([
@@ -179,11 +194,10 @@ fn format_state(backup: &VmBackup) -> String {
 
 async fn show_status(client: &Client, console: &mut Console) -> CliResult {
     let coverage = client.call(&GetBackupCoverage {}).await?;
-    if !coverage.missing.is_empty() {
-        console.warn(format_args!(
-            "the VMs of these nodes are unknown: {}",
-            coverage.missing.join(", ")
-        ));
+    let unknown_nodes = &coverage.missing;
+    if !unknown_nodes.is_empty() {
+        console
+            .warn(format_args!("the VMs of these nodes are unknown: {}", unknown_nodes.join(", ")));
     }
     if console.wants_json() {
         return console.print_json(&coverage);

@@ -103,17 +103,17 @@ pub(super) async fn run_job_command(
             if console.wants_json() {
                 return console.print_json(&jobs);
             }
-            print_jobs(&jobs, client, console).await
+            show_jobs(&jobs, client, console).await
         }
         BackupJobCommand::Add(args) => {
             let request = AddBackupJob { job: args.job.clone(), options: args.into_options() };
             let details = client.call(&request).await?;
-            print_job(details, client, console).await
+            show_job(details, client, console).await
         }
         BackupJobCommand::Set(args) => {
             let request = SetBackupJob { job: args.job.clone(), options: args.into_options() };
             let details = client.call(&request).await?;
-            print_job(details, client, console).await
+            show_job(details, client, console).await
         }
         BackupJobCommand::Run { job } => {
             let details = client.call(&RunBackupJob { job }).await?;
@@ -137,24 +137,21 @@ fn print_outcome(details: &BackupJobDetails, done: &str, console: &mut Console) 
     Ok(())
 }
 
-async fn print_job(details: BackupJobDetails, client: &Client, console: &mut Console) -> CliResult {
+async fn show_job(details: BackupJobDetails, client: &Client, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(&details);
     }
-    print_jobs(&[details], client, console).await
+    show_jobs(&[details], client, console).await
 }
 
 /// Prints a table of jobs, and warns of each job that has a problem or selects no VM.
-async fn print_jobs(
-    jobs: &[BackupJobDetails],
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
+async fn show_jobs(jobs: &[BackupJobDetails], client: &Client, console: &mut Console) -> CliResult {
     if jobs.is_empty() {
         console.print_info("there are no backup jobs: `peerage guest backup-job add` adds one");
         return Ok(());
     }
 
+    // The coverage lists each VM with the IDs of the jobs that select it.
     let coverage = client.call(&GetBackupCoverage {}).await?;
     let mut table = Table::new(&[
         "JOB",
@@ -169,39 +166,47 @@ async fn print_jobs(
         "COMMENT",
     ]);
     for job in jobs {
-        let vm_count = coverage.vms.iter().filter(|vm| vm.jobs.contains(&job.job)).count();
-        let mut warn = |why: &str| console.warn(format_args!("{}: {why}", job.job));
-        if let Some(problem) = &job.problem {
-            warn(problem);
-        }
-        if vm_count == 0 {
-            warn("it selects no VM of libvirt");
-        }
-
-        let next_run = match &job.next {
-            // The first 19 characters of an RFC 3339 time end with the whole seconds.
-            Some(time) => format!("{time:.19}Z"),
-            None => "disabled".to_owned(),
-        };
-        let target = if job.exclude.is_empty() {
-            job.target.clone()
-        } else {
-            format!("{} except {}", job.target, job.exclude)
-        };
-        let verify_interval =
-            if job.verify_days == 0 { "no".to_owned() } else { format!("{}d", job.verify_days) };
-        table.add_row([
-            job.job.as_str(),
-            &job.schedule,
-            &next_run,
-            &target,
-            &vm_count.to_string(),
-            &job.storage,
-            &job.retention,
-            &verify_interval,
-            if job.freeze { "yes" } else { "no" },
-            &job.comment,
-        ]);
+        let job_id = &job.job;
+        let vm_count = coverage.vms.iter().filter(|vm| vm.jobs.contains(job_id)).count();
+        warn_of_problems(job, vm_count, console);
+        add_job_row(&mut table, job, vm_count);
     }
     console.print_table(&table)
+}
+
+fn warn_of_problems(job: &BackupJobDetails, vm_count: usize, console: &mut Console) {
+    let mut warn = |why: &str| console.warn(format_args!("{}: {why}", job.job));
+    if let Some(problem) = &job.problem {
+        warn(problem);
+    }
+    if vm_count == 0 {
+        warn("it selects no VM of libvirt");
+    }
+}
+
+fn add_job_row(table: &mut Table, job: &BackupJobDetails, vm_count: usize) {
+    let next_run = match &job.next {
+        // The first 19 characters of an RFC 3339 time end with the whole seconds.
+        Some(time) => format!("{time:.19}Z"),
+        None => "disabled".to_owned(),
+    };
+    let target = if job.exclude.is_empty() {
+        job.target.clone()
+    } else {
+        format!("{} except {}", job.target, job.exclude)
+    };
+    let verify_interval =
+        if job.verify_days == 0 { "no".to_owned() } else { format!("{}d", job.verify_days) };
+    table.add_row([
+        job.job.as_str(),
+        &job.schedule,
+        &next_run,
+        &target,
+        &vm_count.to_string(),
+        &job.storage,
+        &job.retention,
+        &verify_interval,
+        if job.freeze { "yes" } else { "no" },
+        &job.comment,
+    ]);
 }

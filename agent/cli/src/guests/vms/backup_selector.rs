@@ -21,29 +21,46 @@ pub(super) enum Choice {
     Exact,
 }
 
-/// Returns the name of the node that was asked, and the backup.
+/// The parts of `STORAGE/VM[/TIME]`.
+struct Selector<'t> {
+    storage: &'t str,
+    vm: &'t str,
+    /// The start of the time, without colons, as it is written in the names of backups.
+    time_prefix: Option<String>,
+}
+
+fn parse_selector(text: &str, choice: Choice) -> Result<Selector<'_>, ApiError> {
+    let parts: Vec<&str> = text.split_terminator('/').collect();
+    match parts[..] {
+        [storage, vm] if choice == Choice::Newest => {
+            Ok(Selector { storage, vm, time_prefix: None })
+        }
+        [storage, vm, time] if !time.is_empty() => {
+            Ok(Selector { storage, vm, time_prefix: Some(time.replace(':', "")) })
+        }
+        _ => {
+            let message = format!("{text:?} does not name a backup: write STORAGE/VM/TIME");
+            Err(usage_error(message).hint(HINT))
+        }
+    }
+}
+
+/// Finds the backup that `text` names on the storages of `node`, which defaults to this node.
+/// Returns the name of that node, and the backup.
 pub(super) async fn select_backup(
     text: &str,
     node: Option<String>,
     choice: Choice,
     client: &Client,
 ) -> Result<(String, VmBackup), ApiError> {
-    let parts: Vec<&str> = text.split_terminator('/').collect();
-    // A backup's name starts with its time without colons, so the greatest name is the newest.
-    let (storage, vm, time_prefix) = match parts[..] {
-        [storage, vm] if choice == Choice::Newest => (storage, vm, String::new()),
-        [storage, vm, time] if !time.is_empty() => (storage, vm, time.replace(':', "")),
-        _ => {
-            let message = format!("{text:?} does not name a backup: write STORAGE/VM/TIME");
-            return Err(usage_error(message).hint(HINT));
-        }
-    };
-
+    let Selector { storage, vm, time_prefix } = parse_selector(text, choice)?;
     let request =
         ListVmBackups { node, storage: Some(storage.to_owned()), vm: Some(vm.to_owned()) };
     let list = client.call(&request).await?;
     let mut matches = list.backups;
-    matches.retain(|backup| backup.id.backup.as_str().starts_with(&time_prefix));
+    if let Some(prefix) = &time_prefix {
+        matches.retain(|backup| backup.id.backup.as_str().starts_with(prefix));
+    }
 
     let uuids: BTreeSet<&str> = matches.iter().map(|backup| backup.id.uuid.as_str()).collect();
     if uuids.len() > 1 {
@@ -59,6 +76,7 @@ pub(super) async fn select_backup(
         return Err(usage_error(message).hint(HINT));
     }
 
+    // A backup's name (`id.backup`) starts with its time, so the greatest name is the newest.
     let Some(newest) = matches.iter().max_by_key(|backup| &backup.id.backup) else {
         let message = format!("{} has no backup {text}", list.node);
         let hint = match list.problems.first() {
@@ -70,7 +88,9 @@ pub(super) async fn select_backup(
     Ok((list.node, newest.clone()))
 }
 
-/// Returns the shortest name that selects a backup among `all`.
+/// Returns a name that selects only this backup among `all`. That is its label, STORAGE/VM/TIME,
+/// unless the VM was renamed or another backup has the same label. Then it is the full ID, which
+/// has the VM's UUID.
 pub(super) fn unique_label(backup: &VmBackup, all: &[VmBackup]) -> String {
     let is_vm_renamed =
         all.iter().any(|other| other.id.uuid == backup.id.uuid && other.name != backup.name);

@@ -2,8 +2,9 @@
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use peerage_api::ApiError;
 use peerage_api::vms::{
-    ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges,
+    ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges, VmDetails,
 };
 
 use super::devices::{
@@ -95,6 +96,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         protection: args.protection,
         template: args.template,
         force: args.force,
+        // Flags such as `--memory` and `--cores` have already been parsed into this value.
         ..args.hardware.request
     };
     if changes == VmChanges::default() {
@@ -106,7 +108,14 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
     let request = ChangeVm { node, uuid, changes, dry_run: args.job.dry_run };
     let deletes_disks = !request.changes.remove_disks.is_empty() && !args.keep_disks;
     if deletes_disks && !request.dry_run && !args.confirmation.yes {
-        warn_of_disk_loss(&request, client, console).await?;
+        // A dry run comes first, so that the user is not asked about a change that would fail.
+        client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
+        let lookup = GetVm { node: request.node.clone(), uuid: request.uuid.clone() };
+        let vm = client.call(&lookup).await?;
+
+        let loss = loss_of_disks(vm, &request.changes.remove_disks);
+        require_terminal(&loss, console)?;
+        console.warn(loss.message);
         args.confirmation.ask(&format!("Remove them from {}?", args.guest), console)?;
     }
 
@@ -114,25 +123,15 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
     args.job.follow_and_report(VmAction::Change, &accepted, client, console).await
 }
 
-/// Lists the disks that a change removes. Fails if there is no terminal to confirm on.
-async fn warn_of_disk_loss(
-    request: &ChangeVm,
-    client: &Client,
-    console: &mut Console,
-) -> CliResult {
-    // A dry run comes first, so that the user is not asked about a change that would be refused.
-    client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
-
-    let vm = client.call(&GetVm { node: request.node.clone(), uuid: request.uuid.clone() }).await?;
+/// Describes what removing these disks does. On a terminal the description is shown as a warning.
+/// Without one, it is the error with which the command fails.
+fn loss_of_disks(vm: VmDetails, disk_names: &[String]) -> ApiError {
     let mut disks = vm.disks;
-    disks.retain(|disk| request.changes.remove_disks.contains(&disk.name));
+    disks.retain(|disk| disk_names.contains(&disk.name));
     let summary = if vm.running {
         "this detaches these disks if the VM uses them, and otherwise deletes them"
     } else {
         "this deletes these disks and their data"
     };
-    let loss = disk_loss_error(summary, &disks);
-    require_terminal(&loss, console)?;
-    console.warn(loss.message);
-    Ok(())
+    disk_loss_error(summary, &disks)
 }

@@ -53,19 +53,17 @@ pub(super) struct CloudInitArgs {
 }
 
 impl CloudInitArgs {
-    /// Reads the files and the password.
+    /// Checks the flags, reads the files that they name, and reads the password from the terminal
+    /// or from stdin.
     pub(super) fn read(self, console: &mut Console) -> Result<CloudInitOptions, CliError> {
         let piped_keys = self.ssh_key.iter().filter(|path| is_standard_stream(path)).count();
-        if piped_keys + usize::from(self.password_stdin) > 1 {
+        let stdin_readers = piped_keys + usize::from(self.password_stdin);
+        if stdin_readers > 1 {
             let error = usage_error("only one option can read stdin".to_owned());
             return Err(error.hint("give the SSH keys as files").into());
         }
 
-        let (dhcp, addresses): (Vec<_>, Vec<_>) =
-            self.ip.into_iter().partition(|ip| ip.eq_ignore_ascii_case("dhcp"));
-        if !dhcp.is_empty() && !addresses.is_empty() {
-            return Err(usage_error("--ip takes either dhcp or fixed addresses".to_owned()).into());
-        }
+        let addresses = fixed_addresses(self.ip)?;
 
         let mut ssh_keys = Vec::new();
         for path in &self.ssh_key {
@@ -99,6 +97,16 @@ impl CloudInitArgs {
     }
 }
 
+/// Returns the addresses among the values of `--ip`. An empty list stands for DHCP.
+fn fixed_addresses(values: Vec<String>) -> Result<Vec<String>, ApiError> {
+    let (dhcp, addresses): (Vec<_>, Vec<_>) =
+        values.into_iter().partition(|ip| ip.eq_ignore_ascii_case("dhcp"));
+    if !dhcp.is_empty() && !addresses.is_empty() {
+        return Err(usage_error("--ip takes either dhcp or fixed addresses".to_owned()));
+    }
+    Ok(addresses)
+}
+
 /// Reads a text file, and converts CRLF to LF. A script with CRLF would not run in the guest.
 fn read_unix_text(path: &Path, console: &mut Console) -> Result<String, ApiError> {
     Ok(read_text_file(path, FILE_BYTES_MAX, console)?.replace("\r\n", "\n"))
@@ -124,7 +132,8 @@ fn read_public_keys(path: &Path, console: &mut Console) -> Result<String, ApiErr
 }
 
 fn looks_like_public_key(line: &str) -> bool {
-    // After its type, a key starts with the 32-bit length of that type (RFC 4253, 6.6), in Base64.
+    // A key is written `TYPE BASE64`. The encoded data starts with the length of the type as a
+    // 32-bit number (RFC 4253, 6.6), whose three leading zero bytes are `AAAA` in Base64.
     line.split_whitespace().skip(1).any(|word| word.starts_with("AAAA"))
 }
 

@@ -126,6 +126,7 @@ pub(super) async fn create_vm(
         cloud_init: args.cloud_init.read(console)?,
         onboot: args.onboot,
         start: args.start,
+        // Flags such as `--memory` and `--cores` have already been parsed into this value.
         ..args.hardware.request
     };
 
@@ -138,12 +139,15 @@ pub(super) async fn create_vm(
 
 pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Console) -> CliResult {
     let (node, uuid) = select_vm(&args.guest, client).await?;
-    let NewVmName { node: target, name } = args.name;
-    if target.is_some_and(|target| !args.guest.starts_with(&format!("{target}/"))) {
+    let NewVmName { node: target_node, name } = args.name;
+    if let Some(target) = target_node
+        && !args.guest.starts_with(&format!("{target}/"))
+    {
         let error = usage_error("a clone is created on the node of its source".to_owned());
         return Err(error.hint(format!("give only its name, {name}")).into());
     }
 
+    // Without either flag, the node decides whether the clone is linked.
     let linked = if args.linked {
         Some(true)
     } else if args.full {

@@ -45,7 +45,15 @@ impl<T> OrNone<T> {
 /// Parses `STORAGE:SIZE`, `SIZE` or `STORAGE`, followed by any other fields.
 pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
     let mut parts = text.split(',');
-    let text = parts.next().unwrap_or_default();
+    let mut disk = parse_storage_and_size(parts.next().unwrap_or_default())?;
+    // The size is positional, so `size=` is not among the keys.
+    let fields = DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE).collect();
+    set_fields(&mut disk, fields, parts, DeviceError::Disk)?;
+    Ok(disk)
+}
+
+/// Parses `STORAGE:SIZE`, or one of the two. A single word that starts with a letter is a storage.
+fn parse_storage_and_size(text: &str) -> Result<DiskOptions, DeviceError> {
     let (storage, size) = match text.split_once(':') {
         Some((storage, size)) => (Some(storage), Some(size)),
         None if text.starts_with(|first: char| first.is_ascii_alphabetic()) => (Some(text), None),
@@ -59,9 +67,6 @@ pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
     if let Some(size) = size {
         disk.size = Some(size.parse::<ByteSize>().map_err(DeviceError::Size)?);
     }
-    // The size is positional, so `size=` is not among the keys.
-    let fields = DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE).collect();
-    set_fields(&mut disk, fields, parts, DeviceError::Disk)?;
     Ok(disk)
 }
 
@@ -92,7 +97,9 @@ pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
     Ok(net)
 }
 
-/// Applies pairs of the form `KEY=VALUE`. An unknown or repeated key is a `syntax_error`.
+/// Parses pairs of the form `KEY=VALUE` into `options`. Each of the `fields` has the name of a key,
+/// and a function `set` that parses its value. Returns `syntax_error` if a pair is malformed, or if
+/// its key is unknown or repeated.
 fn set_fields<'t, Options, Details>(
     options: &mut Options,
     fields: Vec<&DeviceField<Options, Details>>,

@@ -1,4 +1,7 @@
-//! `peerage guest hardware`, whose table is also the plan of a dry run.
+//! `peerage guest hardware`. A dry run of another command prints the same table for its plan.
+//!
+//! `VM_FIELDS`, `DISK_FIELDS` and `NIC_FIELDS` list the hardware fields, such as the memory. Each
+//! has a function `get`, which returns its value as text if it is set.
 
 use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VM_FIELDS};
 use peerage_api::vms::{
@@ -21,6 +24,16 @@ pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Con
 }
 
 pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) -> CliResult {
+    console.print_table(&hardware_table(node, vm))?;
+
+    if !vm.pending.is_empty() {
+        console.print_info("pending changes take effect once the VM is stopped and started");
+    }
+    print_warnings(vm, console);
+    Ok(())
+}
+
+fn hardware_table(node: &str, vm: &VmDetails) -> Table {
     let mut table = Table::default();
     let mut add = |label: &str, value: &str| table.add_row([label, value]);
     add("name", &format!("{node}/{}", vm.name));
@@ -54,13 +67,7 @@ pub(super) fn print_hardware(node: &str, vm: &VmDetails, console: &mut Console) 
     for change in &vm.pending {
         add("pending", &format_pending(change));
     }
-    console.print_table(&table)?;
-
-    if !vm.pending.is_empty() {
-        console.print_info("pending changes take effect once the VM is stopped and started");
-    }
-    print_warnings(vm, console);
-    Ok(())
+    table
 }
 
 pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {

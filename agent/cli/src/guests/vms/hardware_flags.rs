@@ -8,7 +8,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use peerage_api::vms::fields::{Blank, Input, Setter, VM_FIELDS, VmField};
+use peerage_api::vms::fields::{Blank, Input, Setter, VM_FIELDS, ValueError, VmField};
 use peerage_api::vms::{VmChanges, VmOptions};
 
 /// A request in which only the hardware fields are filled in.
@@ -44,7 +44,7 @@ impl HardwareRequest for VmChanges {
 
 impl<R: HardwareRequest> Args for HardwareFlags<R> {
     fn augment_args(command: Command) -> Command {
-        command.args(VM_FIELDS.iter().filter_map(flag::<R>))
+        command.args(VM_FIELDS.iter().filter_map(build_flag::<R>))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -73,24 +73,29 @@ impl<R: HardwareRequest> FromArgMatches for HardwareFlags<R> {
 }
 
 /// Returns the flag of a field, if the request has the field.
-fn flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
+fn build_flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
     let setter = R::setter(field)?;
     let mut arg =
         Arg::new(field.flag).long(field.flag).value_name(field.value_name).help(setter.help);
 
     if let Input::Choice(choices) = field.control.input {
-        if R::HAS_DEFAULTS && matches!(field.control.blank, Blank::FirstChoice) {
+        let is_first_the_default = matches!(field.control.blank, Blank::FirstChoice);
+        if R::HAS_DEFAULTS && is_first_the_default {
             arg = arg.default_value(choices[0].value);
         }
         let values = choices.iter().map(|choice| choice.value);
         return Some(arg.value_parser(PossibleValuesParser::new(values)));
     }
 
-    // Validates the text by setting it on a throwaway request, and keeps it as text. clap names the
-    // flag in an error only if that error comes from the flag's value parser.
+    // clap names the flag in an error only if the error comes from the flag's value parser. So the
+    // text is parsed twice: here only to validate it, and in `update_from_arg_matches` to store it.
     let set = setter.set;
-    let check = move |text: &str| set(&mut R::default(), text).map(|()| text.to_owned());
-    Some(arg.value_parser(check))
+    let validate = move |text: &str| -> Result<String, ValueError> {
+        let mut throwaway_request = R::default();
+        set(&mut throwaway_request, text)?;
+        Ok(text.to_owned())
+    };
+    Some(arg.value_parser(validate))
 }
 
 #[cfg(test)]

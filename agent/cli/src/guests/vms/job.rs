@@ -1,4 +1,7 @@
 //! What all commands on VMs do once their request is accepted: print the plan, or follow the job.
+//!
+//! A node answers such a request with a *plan*, which describes the VM as it will be. Unless the
+//! request is a dry run, the node also starts a job, and returns the ID of the task that tracks it.
 
 use clap::Args;
 use peerage_api::vms::{VmResult, VmTask};
@@ -68,8 +71,8 @@ impl JobArgs {
         client: &Client,
         console: &mut Console,
     ) -> CliResult {
-        let VmTask { node, task, plan, notes } = accepted;
-        let is_dry_run = task.is_none();
+        let VmTask { node, task: task_id, plan, notes } = accepted;
+        let is_dry_run = task_id.is_none();
         if console.wants_json() && (self.detach || is_dry_run) {
             return console.print_json(accepted);
         }
@@ -78,7 +81,7 @@ impl JobArgs {
         }
 
         let guest = format!("{node}/{}", plan.name);
-        let Some(task) = task else {
+        let Some(task_id) = task_id else {
             print_hardware(node, plan, console)?;
             console.print_info(action.describe_dry_run(&guest));
             return Ok(());
@@ -86,11 +89,11 @@ impl JobArgs {
         if self.detach {
             // The job's output has these warnings too, but `--detach` does not show that output.
             print_warnings(plan, console);
-            print_follow_hint(task, console);
-            return console.print_line(&to_single_line(task));
+            print_follow_hint(task_id, console);
+            return console.print_line(&to_single_line(task_id));
         }
 
-        let result: VmResult = follow_job(task, client, console).await?;
+        let result: VmResult = follow_job(task_id, client, console).await?;
         print_next_steps(action, &guest, &result, console);
         if console.wants_json() { console.print_json(&VmReport { node, result }) } else { Ok(()) }
     }

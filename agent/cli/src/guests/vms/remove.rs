@@ -57,8 +57,8 @@ async fn confirm_removal(request: &RemoveVm, client: &Client, console: &mut Cons
     Ok(())
 }
 
-/// Lists the disks whose loss the user must confirm. The list is the message of an `ApiError`,
-/// because `Console::confirm_by_name` takes that type.
+/// Builds the refusal that lists the disks which would be lost. Without a terminal, the command
+/// fails with this error. On a terminal, its message is shown before the user is asked.
 pub(super) fn disk_loss_error(summary: &str, disks: &[DiskDetails]) -> ApiError {
     let mut lines = vec![summary.to_owned()];
     for disk in disks {

@@ -3,7 +3,7 @@
 use clap::Args;
 use peerage_api::ApiError;
 use peerage_api::guests::{Guest, ListGuests};
-use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm};
+use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::VmName;
 
 use super::backup_selector::{Choice, select_backup};
@@ -54,19 +54,13 @@ pub(super) async fn restore_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
+    let Destination { node, name } = parse_destination(args.name.as_deref(), args.on)?;
 
-    // The storage may also hold backups of a deleted VM of the same name. To rule those out, a
-    // restore in place replaces the name in STORAGE/VM/TIME by the UUID of the existing VM.
-    let mut parts: Vec<String> = args.backup.split('/').map(str::to_owned).collect();
-    if args.in_place
-        && let [_storage, vm, ..] = parts.as_mut_slice()
-        && let Some(original) = find_existing_vm(vm, node.as_deref(), client).await?
-    {
-        node = Some(original.node_id);
-        *vm = original.key;
-    }
-    let (node, selected) = select_backup(&parts.join("/"), node, Choice::Newest, client).await?;
+    let (node, selected) = if args.in_place {
+        select_backup_of_existing_vm(&args.backup, node, client).await?
+    } else {
+        select_backup(&args.backup, node, Choice::Newest, client).await?
+    };
 
     let label = selected.label();
     let BackupRef { storage, uuid, backup } = selected.id;
@@ -88,6 +82,29 @@ pub(super) async fn restore_vm(
     let accepted = console.with_progress("checking", client.call(&request)).await?;
     let action = if args.in_place { VmAction::Change } else { VmAction::Create };
     args.job.follow_and_report(action, &accepted, client, console).await
+}
+
+/// Selects the backup for a restore in place, and returns it with the name of the node to use.
+///
+/// The storage may also hold backups of a deleted VM of the same name. To rule those out, the name
+/// in STORAGE/VM/TIME is replaced by the UUID of the existing VM, and that VM's node is asked.
+async fn select_backup_of_existing_vm(
+    selector: &str,
+    node: Option<String>,
+    client: &Client,
+) -> Result<(String, VmBackup), ApiError> {
+    const VM_PART: usize = 1;
+    let mut parts: Vec<String> = selector.split('/').map(str::to_owned).collect();
+    let existing_vm = match parts.get(VM_PART) {
+        Some(name) => find_existing_vm(name, node.as_deref(), client).await?,
+        None => None,
+    };
+    let Some(Guest { node_id, key: uuid, .. }) = existing_vm else {
+        return select_backup(selector, node, Choice::Newest, client).await;
+    };
+
+    parts[VM_PART] = uuid;
+    select_backup(&parts.join("/"), Some(node_id), Choice::Newest, client).await
 }
 
 /// Combines the argument `[NODE/]NAME` with the node of `--on`.
@@ -124,6 +141,7 @@ async fn find_existing_vm(
     vms.retain(|vm| {
         let is_named = vm.name.eq_ignore_ascii_case(name_or_uuid) || vm.key == name_or_uuid;
         let is_on_node = node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node));
+        // Only an outdated entry of the list has an age.
         let is_current = vm.age_s.is_none();
         is_named && is_on_node && is_current
     });

@@ -19,7 +19,8 @@ use crate::view::View;
 /// The path of the form. It edits the job that the parameter `job` names, or else adds a job.
 pub(super) const PATH: &str = "/backup/job";
 
-/// The values of the field `do`.
+/// The buttons in the table of jobs post their action in the field `do`. The form that saves a job
+/// has no such field.
 const ACTIONS: &[(&str, Action)] =
     &[("run", Action::Run), ("remove", Action::Remove), ("", Action::Save)];
 
@@ -50,14 +51,14 @@ pub(super) async fn show_form(view: View, Query(query): Query<Entries>) -> Respo
 /// Runs, removes or saves a job, as the field `do` says.
 pub(super) async fn change_job(view: View, Form(entries): Form<Entries>) -> Response {
     let job = entries.raw("job").to_owned();
-    let outcome = match entries.action(ACTIONS) {
-        Err(rejection) => Err(rejection.error),
-        Ok(Action::Run) => view.call(RunBackupJob { job }).await,
-        Ok(Action::Remove) => view.call(RemoveBackupJob { job }).await,
-        Ok(Action::Save) => match save(&view, &entries).await {
-            Ok(saved) => Ok(saved),
-            Err(error) => return render_form(&view, &entries, Some(&error)),
-        },
+    let action = match entries.action(ACTIONS) {
+        Ok(action) => action,
+        Err(rejection) => return view.render_error_page(&rejection.error),
+    };
+    let outcome = match action {
+        Action::Run => view.call(RunBackupJob { job }).await,
+        Action::Remove => view.call(RemoveBackupJob { job }).await,
+        Action::Save => return save_or_show_form(&view, &entries).await,
     };
     match outcome {
         Ok(_) => Redirect::to(Page::Backup.path()).into_response(),
@@ -65,31 +66,44 @@ pub(super) async fn change_job(view: View, Form(entries): Form<Entries>) -> Resp
     }
 }
 
+async fn save_or_show_form(view: &View, entries: &Entries) -> Response {
+    match save(view, entries).await {
+        Ok(_) => Redirect::to(Page::Backup.path()).into_response(),
+        Err(error) => render_form(view, entries, Some(&error)),
+    }
+}
+
+/// Changes the job whose ID is in the hidden field `job`. If that field is empty, adds a job.
 async fn save(view: &View, entries: &Entries) -> Result<BackupJobDetails, EntryError> {
-    let missing = view.messages().vms.enter_value;
+    let options = parse_options(view, entries)?;
+    let saved = match entries.text("job") {
+        Some(job) => view.submit(SetBackupJob { job, options }).await,
+        None => {
+            let job = entries.require("name", view.messages().vms.enter_value)?;
+            view.submit(AddBackupJob { job, options }).await
+        }
+    };
+    Ok(saved?)
+}
+
+fn parse_options(view: &View, entries: &Entries) -> Result<JobOptions, EntryError> {
     let days = entries
         .parse("verify_days")
         .map_err(|_| EntryError::at("verify_days", view.messages().vm_backups.wrong_days))?;
 
     // Every option is sent, so that an emptied field resets the option to its default.
     let text_or = |name, default: &str| entries.text(name).or(Some(default.to_owned()));
-    let options = JobOptions {
+    Ok(JobOptions {
         schedule: text_or("schedule", "02:00"),
         target: text_or("target", "all"),
         exclude: text_or("exclude", ""),
-        storage: Some(entries.require("storage", missing)?),
+        storage: Some(entries.require("storage", view.messages().vms.enter_value)?),
         retention: text_or("retention", ""),
         verify_days: Some(days.unwrap_or(0)),
         freeze: Some(!entries.is_on("no_freeze")),
         enabled: Some(!entries.is_on("disabled")),
         comment: text_or("comment", ""),
-    };
-
-    let saved = match entries.text("job") {
-        Some(job) => view.submit(SetBackupJob { job, options }).await,
-        None => view.submit(AddBackupJob { job: entries.require("name", missing)?, options }).await,
-    };
-    Ok(saved?)
+    })
 }
 
 fn to_entries(job: BackupJobDetails) -> Entries {
@@ -110,12 +124,13 @@ fn to_entries(job: BackupJobDetails) -> Entries {
 
 fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
-    let job = entries.raw("job");
+    let job_id = entries.raw("job");
+    let is_new_job = job_id.is_empty();
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #backup-job method="post" action=(PATH) {
-                input type="hidden" name="job" value=(job);
-                (render_fields(widgets, job))
+                input type="hidden" name="job" value=(job_id);
+                (render_fields(widgets, is_new_job))
                 div.foot {
                     button.btn.primary { (labels.save) }
                     a.btn href=(Page::Backup.path()) { (view.messages().shell.cancel) }
@@ -124,19 +139,19 @@ fn render_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Re
             }
         }
     });
-    let form = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root)).unwrap_or(form);
-    render_page(view, format!("{} {job}", labels.job).trim_end(), &form, error)
+    let denied_notice = view.render_denied_notice(Privilege::GuestBackup.on(Resource::Root));
+    let title = format!("{} {job}", labels.job, job = job_id);
+    render_page(view, title.trim_end(), &denied_notice.unwrap_or(form), error)
 }
 
-/// Renders the fields of the job with this ID. The ID of a new job is empty.
-fn render_fields(widgets: &Widgets<'_>, job: &str) -> Markup {
+fn render_fields(widgets: &Widgets<'_>, is_new_job: bool) -> Markup {
     let messages = widgets.view.messages();
     let labels = &messages.vm_backups;
     let id_label = messages.guests.id;
     let storage_help = messages.backup_schedule.storage_help;
     html! {
         div.body.fields.two {
-            @if job.is_empty() {
+            @if is_new_job {
                 (widgets.field("name", id_label).help(labels.snapshot_name_help).input())
             }
             (widgets.field("storage", labels.storage).help(storage_help).input())

@@ -14,7 +14,7 @@ use super::job::follow_job;
 use super::widgets::Widgets;
 use crate::view::View;
 
-/// The values of the field `do`.
+/// The buttons in a backup's row post one of these actions in the field `do`.
 const ACTIONS: &[(&str, Action)] = &[("remove", Action::Remove), ("verify", Action::Verify)];
 
 #[derive(Clone, Copy)]
@@ -38,9 +38,9 @@ pub(super) async fn verify_or_remove(view: View, Form(entries): Form<Entries>) -
 async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, EntryError> {
     let node = entries.raw("node").to_owned();
     let storage = entries.raw("storage").to_owned();
-    let missing = view.messages().vms.enter_value;
-    let uuid = entries.require("vm", missing)?;
-    let backup = entries.require("backup", missing)?;
+    let if_empty = view.messages().vms.enter_value;
+    let uuid = entries.require("vm", if_empty)?;
+    let backup = entries.require("backup", if_empty)?;
     let accepted = match entries.action(ACTIONS)? {
         Action::Remove => view.call(RemoveVmBackup { node, storage, uuid, backup }).await?,
         Action::Verify => view.call(VerifyVmBackup { node, storage, uuid, backup }).await?,
@@ -48,7 +48,8 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
     Ok(follow_job(view, &accepted.task).await?)
 }
 
-/// Renders the backups that the chosen node sees. The default is this node.
+/// Fetches and renders the backups on the storages of the chosen node. If the user has chosen none,
+/// the node that serves this page is used.
 async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
     if let Some(this_node) = view.current_members().find(|member| member.is_self)

@@ -1,4 +1,7 @@
 //! The panels of Data Center > Backup for VMs: the jobs, and the state of each VM.
+//!
+//! The API calls that state *coverage*: which jobs select a VM, and when its last good backup was
+//! made.
 
 use maud::{Markup, html};
 use peerage_api::vm_backups::{
@@ -77,16 +80,17 @@ fn render_job(
     may_write: bool,
 ) -> Markup {
     let labels = &view.messages().vm_backups;
-    let row = RowAction { view, url: backup_job::PATH, fields: &[("job", &job.job)] };
-    let selects_any_vm = coverage.vms.iter().any(|vm| vm.jobs.contains(&job.job));
+    let job_id = &job.job;
+    let row = RowAction { view, url: backup_job::PATH, fields: &[("job", job_id)] };
+    let selects_any_vm = coverage.vms.iter().any(|vm| vm.jobs.contains(job_id));
     html! {
-        tr data-key=(job.job) {
-            td.lead-c.break { b { (job.job) } span.sub2 { (job.comment) } }
+        tr data-key=(job_id) {
+            td.lead-c.break { b { (job_id) } span.sub2 { (job.comment) } }
             td data-th=(labels.schedule) {
                 code { (job.schedule) }
                 span.sub2 {
                     @match &job.next {
-                        Some(next) => (view.render_time(next)),
+                        Some(next_run) => (view.render_time(next_run)),
                         None => (labels.disabled)
                     }
                 }
@@ -110,24 +114,27 @@ fn render_job(
             td.break data-th=(labels.retention) { code { (job.retention) } }
             td.do { @if may_write {
                 (row.immediate("run", labels.run))
-                a.btn.quiet.s-btn href={ (backup_job::PATH) "?job=" (job.job) } { (labels.edit) }
-                @let consequence = (labels.remove_job_means)(&job.job);
+                a.btn.quiet.s-btn href={ (backup_job::PATH) "?job=" (job_id) } { (labels.edit) }
+                @let consequence = (labels.remove_job_means)(job_id);
                 (row.confirmed("remove", view.messages().lists.remove, &consequence))
             } }
         }
     }
 }
 
-fn render_coverage(view: &View, BackupCoverage { vms, missing }: &BackupCoverage) -> Markup {
+fn render_coverage(view: &View, coverage: &BackupCoverage) -> Markup {
+    let BackupCoverage { vms, missing: unknown_nodes } = coverage;
+    // While a backup is due, `data-live` makes the browser keep refreshing the page.
+    let is_any_due = vms.iter().any(|vm| vm.state == BackupState::Due);
     let labels = &view.messages().vm_backups;
     let may_browse = view.denial_reason(Privilege::GuestBackup.on(Resource::Anywhere)).is_none();
     let columns = [labels.vm, labels.node, labels.state, labels.jobs, labels.last_good]
         .map(|label| Column::new("", label));
     html! {
-        @if !missing.is_empty() {
-            (render_warning(&html! { ((labels.unknown_nodes)(&missing.join(", "))) }))
+        @if !unknown_nodes.is_empty() {
+            (render_warning(&html! { ((labels.unknown_nodes)(&unknown_nodes.join(", "))) }))
         }
-        section.panel #vm-backups data-live[vms.iter().any(|vm| vm.state == BackupState::Due)] {
+        section.panel #vm-backups data-live[is_any_due] {
             header {
                 h2 { (labels.vm_backups) }
                 @if may_browse {

@@ -45,11 +45,14 @@ pub(super) fn render_list(view: &View, list: &ApiResult<VmBackupList>) -> Markup
 fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
     let labels = &view.messages().vm_backups;
     let VmBackup { id: BackupRef { storage, uuid, backup }, origin, .. } = details;
+    // The consistency is the state that the guest's file systems were in during the backup.
     let consistency = match origin.consistency {
         Consistency::Stopped => labels.stopped,
         Consistency::Frozen => labels.frozen,
         Consistency::Crash => labels.crash,
     };
+    let is_time_unknown = origin.time_ms == 0;
+    let is_incremental = origin.parent.is_some();
     html! {
         tr data-key=(details.id) {
             td.lead-c.break {
@@ -57,14 +60,14 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
                 span.sub2 { (storage) @if let Some(job) = &origin.job { " · " (job) } }
             }
             // If the time is unknown, the ID of the backup replaces the time, kind and size.
-            @if origin.time_ms == 0 {
+            @if is_time_unknown {
                 td colspan="3" { (backup) }
             } @else {
                 td.nowrap data-th=(labels.time) {
                     (view.render_time(&format_time_ms(origin.time_ms)))
                 }
                 td data-th=(labels.kind) {
-                    (if origin.parent.is_some() { labels.incremental } else { labels.full })
+                    (if is_incremental { labels.incremental } else { labels.full })
                     span.sub2 { (consistency) }
                 }
                 td.nowrap data-th=(labels.size) { (details.size) }
@@ -86,18 +89,17 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
 fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
     let labels = &view.messages().vm_backups;
     let BackupRef { storage, uuid, backup } = &details.id;
-    // In the order of the segments of the Restore page's path.
     let fields =
         [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
     let row = RowAction { view, url: PATH, fields: &fields };
+
+    // The path of the Restore page consists of the same four values, in the same order.
+    let segments = fields.map(|(_, value)| url_encoded(value, false));
+    let restore_url = format!("{PATH}/{}", segments.join("/"));
     html! {
         td.do {
             @if details.problem.is_none() {
-                a.btn.quiet.s-btn
-                    href={ (PATH) @for (_, part) in fields { "/" (url_encoded(part, false)) } }
-                {
-                    (labels.restore)
-                }
+                a.btn.quiet.s-btn href=(restore_url) { (labels.restore) }
             }
             (row.immediate("verify", labels.verify))
             @let consequence = (labels.remove_means)(&details.label());

@@ -26,6 +26,7 @@ pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Respo
     }
 }
 
+/// Starts a backup job on the VM's node, and redirects to the page that shows its progress.
 async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     let request = BackUpVm {
         node: page.guest.node_id.clone(),
@@ -38,6 +39,8 @@ async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     follow_job(&page.view, &accepted.task).await
 }
 
+/// Fetches the VM's backups and renders the page. After a rejected submission, the form shows the
+/// user's `entries` again, with the `error`.
 async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
     let labels = &page.view.messages().vm_backups;

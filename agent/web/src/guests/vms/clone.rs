@@ -1,4 +1,8 @@
 //! The form that clones a VM or a template.
+//!
+//! A *full* clone gets copies of the disks. A *linked* clone, which only a template can have, gets
+//! overlays on the template's disks. The first submission is a dry run, whose plan the user
+//! reviews. The second one starts the job.
 
 use axum::extract::Form;
 use axum::response::Response;
@@ -31,13 +35,26 @@ pub(super) async fn review_or_clone(page: VmView, Form(mut entries): Form<Entrie
 /// Returns the page for the requested step: the form again, the review, or the started job.
 /// Removes a pasted private key from `entries`.
 async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryError> {
-    let VmView { view, guest, vm } = page;
+    let view = &page.view;
     entries.reject_and_erase_private_key(view)?;
     if entries.step() == Step::Edit {
         return Ok(load_form(page, entries, None).await);
     }
 
-    let request = CloneVm {
+    let request = parse_request(page, entries)?;
+    let accepted = view.submit(request).await?;
+
+    // A dry run starts no task.
+    let next = match accepted.task {
+        Some(task) => follow_job(view, &task).await?,
+        None => render_page(page, Step::Review, &render_review(view, entries, &accepted)),
+    };
+    Ok(next)
+}
+
+fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError> {
+    let VmView { view, guest, vm } = page;
+    Ok(CloneVm {
         node: guest.node_id.clone(),
         uuid: vm.id.clone(),
         name: entries.require("name", view.messages().vms.enter_value)?,
@@ -48,15 +65,7 @@ async fn submit(page: &VmView, entries: &mut Entries) -> Result<Response, EntryE
             start: entries.is_on("start"),
         },
         dry_run: entries.step() == Step::Review,
-    };
-    let accepted = view.submit(request).await?;
-
-    // A dry run starts no task.
-    let next = match accepted.task {
-        Some(task) => follow_job(view, &task).await?,
-        None => render_page(page, Step::Review, &render_review(view, entries, &accepted)),
-    };
-    Ok(next)
+    })
 }
 
 async fn load_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -86,7 +95,10 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
     } else {
         Choices::default().option("false", labels.full_clone)
     };
-    let user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
+
+    let inherited_user = vm.cloud_init.as_ref().and_then(|init| init.user.as_deref());
+    let default_user = inherited_user.unwrap_or(labels.user_of_image);
+
     let about = [labels.hostname, labels.dns, labels.user_data].join(forms.separator);
     let is_open = widgets.has_entry_or_error(&cloud_init::ADVANCED);
     let advanced = Group { title: forms.advanced, about: &about, is_open };
@@ -97,7 +109,7 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
             (widgets.storage_select(host, labels.storage_of_source))
             div.wide { (widgets.field("start", labels.start).checkbox()) }
         }
-        (widgets.cloud_init_group(labels.cloud_init_inherited, user.unwrap_or(labels.user_of_image)))
+        (widgets.cloud_init_group(labels.cloud_init_inherited, default_user))
         (advanced.render(&widgets.advanced_cloud_init_fields()))
     }
 }

@@ -1,4 +1,7 @@
 //! The cloud-init fields of Create VM and Clone.
+//!
+//! cloud-init sets up the user and the network inside a new VM. The methods on [`Widgets`] render
+//! its fields, and those on [`Entries`] parse the submitted text.
 
 use std::net::IpAddr;
 
@@ -14,7 +17,8 @@ use crate::view::View;
 pub(super) const ADVANCED: [&str; 3] = ["hostname", "dns", "user_data"];
 
 impl Entries {
-    /// Rejects a private key that was pasted by mistake, and drops it, so that no page repeats it.
+    /// Fails if the user has pasted a private key instead of a public one. The key is also erased
+    /// from the entries, so that it is not sent back when the form is shown again.
     pub(super) fn reject_and_erase_private_key(&mut self, view: &View) -> Result<(), EntryError> {
         let keys = self.raw("keys");
         if keys.contains("PuTTY-User-Key") || (keys.contains("BEGIN") && keys.contains("PRIVATE")) {
@@ -67,6 +71,7 @@ impl Widgets<'_> {
             (self.field("user", labels.user).placeholder(&self.default_label(default_user)).input())
             div {
                 (self.field("password", labels.password).input())
+                // A password is never filled in again, so the user has to retype it.
                 @if !self.entries.raw("password").is_empty() {
                     p.s.warn.wrap role="status" { (labels.password_again) }
                 }

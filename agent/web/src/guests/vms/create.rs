@@ -4,8 +4,9 @@ use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::vms::fields::VM_FIELDS;
-use peerage_api::vms::{CreateVm, GetVmHost, ImageRef, VmOptions};
+use peerage_api::vms::{CreateVm, GetVmHost, ImageRef, VmHost, VmOptions};
 use peerage_model::access::{Privilege, Resource};
+use peerage_server::api::NodeOutline;
 use serde::Deserialize;
 
 use super::create_fields::{NONE, node_field, render_fields, render_node_select};
@@ -80,6 +81,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
     let name = entries.require("name", labels.enter_value)?;
     let Media { image, iso } = parse_media(view, entries)?;
 
+    // `VM_FIELDS` lists the hardware fields, such as memory and cores, each with its parser.
     let mut hardware = VmOptions::default();
     for field in VM_FIELDS {
         entries.parse_into(view, field.item.as_str(), field.create.set, &mut hardware)?;
@@ -112,20 +114,22 @@ struct Media {
 
 fn parse_media(view: &View, entries: &Entries) -> Result<Media, EntryError> {
     let labels = &view.messages().vms;
-    let mut image: Option<ImageRef> = match entries.raw("image") {
+    let image: Option<ImageRef> = match entries.raw("image") {
         NONE => None,
         _ => Some(entries.require("image", view.messages().forms.choose_one)?),
     };
-    let mut iso: Option<ImageRef> = entries.parse("iso")?;
-    // An ISO that was chosen as the image goes into the VM's only CD drive instead.
-    if let Some(installer) = image.take_if(|image| image.name().is_iso()) {
-        if iso.is_some_and(|other| other != installer) {
-            return Err(EntryError::at("iso", labels.one_cd));
-        }
-        iso = Some(installer);
+    let iso: Option<ImageRef> = entries.parse("iso")?;
+
+    let is_image_an_iso = image.as_ref().is_some_and(|image| image.name().is_iso());
+    if !is_image_an_iso {
+        return Ok(Media { image, iso });
     }
 
-    Ok(Media { image, iso })
+    // An ISO that was chosen as the image goes into the VM's only CD drive instead.
+    if iso.is_some() && iso != image {
+        return Err(EntryError::at("iso", labels.one_cd));
+    }
+    Ok(Media { image: None, iso: image })
 }
 
 async fn load_form(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
@@ -151,27 +155,47 @@ async fn load_panels(view: &View, entries: &Entries, error: Option<&EntryError>)
         view.call(GetVmHost { node: node.id.clone() }),
         ImageOffers::load(view, &node.name)
     );
-    let has_no_images = images.disks.is_empty() && images.isos.is_empty();
     Widgets::render_form(view, entries, error, |widgets| match &host {
-        Ok(host) => html! {
-            (warning_if_no_storage(view, host))
-            (images.problems)
-            @if has_no_images && images.is_complete() { (images.no_images_warning(view)) }
-            (warning_if_no_network(view, host))
-            (render_edit_step(view, &render_fields(widgets, node, host, &images), Page::Guests.path()))
-        },
-        // Let the user choose another node, and keep the other entries in hidden inputs.
-        Err(load_error) => html! {
-            @if error.is_none_or(|rejection| rejection.error != *load_error) {
-                (view.render_error(load_error))
+        Ok(host) => render_full_form(widgets, node, host, &images),
+        Err(load_error) => {
+            // If the submission has failed for the same reason, that error is already on the page.
+            let is_repeated = error.is_some_and(|rejection| rejection.error == *load_error);
+            html! {
+                @if !is_repeated { (view.render_error(load_error)) }
+                (render_node_only_form(widgets, node))
             }
-            form.panel.form method="post" action=(PATH) {
-                @let select = render_node_select(widgets, node);
-                div.body.fields.two { (node_field(widgets).wrap_control(&select)) }
-                (entries.render_hidden(|name| !matches!(name, "node" | "password")))
-            }
-        },
+        }
     })
+}
+
+/// Renders the form, below warnings about anything that the node lacks for a VM.
+fn render_full_form(
+    widgets: &Widgets<'_>,
+    node: &NodeOutline,
+    host: &VmHost,
+    images: &ImageOffers,
+) -> Markup {
+    let view = widgets.view;
+    let has_no_images = images.disks.is_empty() && images.isos.is_empty();
+    html! {
+        (warning_if_no_storage(view, host))
+        (images.render_problems())
+        @if has_no_images && images.is_complete() { (images.no_images_warning(view)) }
+        (warning_if_no_network(view, host))
+        (render_edit_step(view, &render_fields(widgets, node, host, images), Page::Guests.path()))
+    }
+}
+
+/// Lets the user choose another node after the request to `node` has failed. Hidden inputs keep
+/// the other entries, except for the password.
+fn render_node_only_form(widgets: &Widgets<'_>, node: &NodeOutline) -> Markup {
+    let select = render_node_select(widgets, node);
+    html! {
+        form.panel.form method="post" action=(PATH) {
+            div.body.fields.two { (node_field(widgets).wrap_control(&select)) }
+            (widgets.entries.render_hidden(|name| !matches!(name, "node" | "password")))
+        }
+    }
 }
 
 fn render_page(view: &View, step: Step, panels: &Markup) -> Response {

@@ -1,4 +1,8 @@
 //! The fields of the Create VM form. The module `create` reads them back by name.
+//!
+//! The hardware fields are not spelled out here. Tables such as `DISK_FIELDS` describe the
+//! *control* of each: its label, its kind of input, and whether it is always visible (common) or in
+//! the collapsed Advanced group.
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS, Placement};
@@ -7,13 +11,14 @@ use peerage_server::api::NodeOutline;
 
 use super::choices::Choices;
 use super::cloud_init;
-use super::fields::{device_controls, format_rounded, item_label, vm_controls};
+use super::fields::{NamedControl, device_controls, format_rounded, item_label, vm_controls};
 use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
 use super::review::STEP;
 use super::widgets::{Field, Group, Widgets};
 
-/// The value of the options for no image and no network card. It is not a valid name of either.
+/// The value that the options "no image" and "no network card" submit. No image or network can have
+/// this name.
 pub(super) const NONE: &str = ":none";
 
 /// Renders the choice of the node. When the choice changes, the script clicks the button beside it,
@@ -61,10 +66,11 @@ pub(super) fn render_fields(
     let no_card = if host.networks.is_empty() { "" } else { NONE };
     let networks = Choices::from_names(&host.networks).option(no_card, labels.no_card);
 
+    let node_select = render_node_select(widgets, node);
     let node_help = (labels.node_help)(&format_rounded(host.free_memory));
     html! {
         div.body.fields.two {
-            (node_field(widgets).help(&node_help).wrap_control(&render_node_select(widgets, node)))
+            (node_field(widgets).help(&node_help).wrap_control(&node_select))
             (widgets.field("name", labels.name).help(labels.name_help).input())
             div {
                 (widgets.field("image", view.messages().guests.image)
@@ -85,15 +91,19 @@ pub(super) fn render_fields(
     }
 }
 
+fn only_advanced(mut controls: Vec<NamedControl>) -> Vec<NamedControl> {
+    controls.retain(|(_, control)| control.placement == Placement::Advanced);
+    controls
+}
+
 /// Renders the Advanced group. It starts open if one of its fields has an entry or the error.
 fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -> Markup {
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let mut vm_advanced = vm_controls();
-    let mut device_advanced = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
-    vm_advanced.retain(|(_, control)| control.placement == Placement::Advanced);
-    device_advanced.retain(|(_, control)| control.placement == Placement::Advanced);
+    let vm_advanced = only_advanced(vm_controls());
+    let disk_and_card = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
+    let device_advanced = only_advanced(disk_and_card);
     let isos = Choices::blank(labels.no_cd).names(&images.isos);
     let fields = html! {
         (widgets.controls_with_defaults(host, &vm_advanced))
@@ -105,14 +115,15 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
 
     let mut names = vec!["iso", "linked"];
     names.extend(vm_advanced.iter().chain(&device_advanced).map(|(name, _)| *name));
-    let is_open =
-        widgets.has_entry_or_error(&names) || widgets.has_entry_or_error(&cloud_init::ADVANCED);
-    let about = [
+    names.extend(cloud_init::ADVANCED);
+    let is_open = widgets.has_entry_or_error(&names);
+
+    let examples = [
         item_label(view, &HardwareItem::Cpu),
         item_label(view, &HardwareItem::Firmware),
         labels.dns,
         labels.user_data,
     ]
     .join(forms.separator);
-    Group { title: forms.advanced, about: &(about + "…"), is_open }.render(&fields)
+    Group { title: forms.advanced, about: &(examples + "…"), is_open }.render(&fields)
 }

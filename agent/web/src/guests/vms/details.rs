@@ -1,4 +1,8 @@
 //! Describes the parts of a VM, for its Hardware page and for the review of a new one.
+//!
+//! The tables `VM_FIELDS`, `DISK_FIELDS` and `NIC_FIELDS` give each hardware field a label, and a
+//! function `get` that returns its value as text. Related fields, such as the cores and the CPU
+//! model, share a row, which is named after its *main* field.
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{
@@ -38,13 +42,15 @@ fn field_row(view: &View, vm: &VmDetails, item: &HardwareItem) -> Row {
     let mut parts = Vec::new();
     for field in fields_in_row(item) {
         let Some(value) = (field.get)(vm) else { continue };
-        parts.push(match &field.item {
+        let is_main_field = field.item == *item;
+        let text = match &field.item {
             HardwareItem::Cores => (view.messages().vms.core_count)(vm.cores),
             HardwareItem::Cpu => value,
-            // The row is labelled after its main field, so only the other fields need a label.
-            main if main == item => value_label(view, &field.control, &value).to_owned(),
+            // The row already has the label of its main field.
+            _ if is_main_field => value_label(view, &field.control, &value).to_owned(),
             _ => labelled_value(view, &field.control, &value),
-        });
+        };
+        parts.push(text);
     }
     if *item == HardwareItem::Firmware && vm.tpm {
         parts.push("TPM".to_owned());
@@ -60,10 +66,10 @@ fn labelled_value(view: &View, control: &Control, value: &str) -> String {
 }
 
 /// Renders the fields of a device, except those that the caller has `shown` in its own way.
-fn render_other_fields<O, D>(
+fn render_other_fields<Options, Details>(
     view: &View,
-    fields: &[DeviceField<O, D>],
-    device: &D,
+    fields: &[DeviceField<Options, Details>],
+    device: &Details,
     shown: &[&str],
 ) -> Markup {
     html! {
@@ -75,14 +81,16 @@ fn render_other_fields<O, D>(
     }
 }
 
-/// Returns the hardware. A plan leaves out paths and MAC addresses, which are only examples.
+/// Returns the rows of the hardware table. For a planned VM, they leave out the paths and MAC
+/// addresses, because those of a dry run are only examples.
 pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<Row> {
     let labels = &view.messages().vms;
     let comma = view.messages().forms.separator;
     let mut rows = Vec::new();
     for field in VM_FIELDS {
-        // The operating system is among the options.
-        if field.row == field.item && field.item != HardwareItem::Os {
+        let is_main_field = field.row == field.item;
+        // The operating system is shown by `option_rows` instead.
+        if is_main_field && field.item != HardwareItem::Os {
             rows.push(field_row(view, vm, &field.item));
         }
     }
@@ -128,6 +136,7 @@ pub(super) fn cloud_init_rows(view: &View, init: &CloudInitDetails) -> Vec<Row> 
         named_row("hostname", labels.hostname, html! { (init.hostname) }),
         named_row("ip", labels.ip, addresses),
     ];
+    // A user-data file takes the place of the user, the password and the keys.
     if init.has_user_data {
         rows.push(named_row("user-data", labels.user_data, html! { (labels.is_set) }));
         return rows;

@@ -5,7 +5,7 @@
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
+use maud::{Markup, html};
 use peerage_api::vms::{ChangeVm, VmChanges};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_model::access::Privilege;
@@ -59,6 +59,7 @@ async fn submit(
     let node = guest.node_id.clone();
     let uuid = vm.id.clone();
     let task = view.submit(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
+    // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
@@ -80,32 +81,42 @@ async fn load_form(
 
     let labels = &view.messages().vms;
     let FormLabels { title, button } = kind.labels(view, vm);
-    let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
-    // These options are not hardware, so their forms omit the note on pending changes.
-    let is_option = matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
-    // The checkbox appears once the node has asked for force, and stays while it is ticked.
-    let offers_force = entries.is_on("force")
-        || error.is_some_and(|rejection| rejection.error.code == ErrorCode::NeedsForce);
-
     let form = Widgets::render_form(view, entries, error, |widgets| {
-        html! {
-            form.panel.form #edit method="post" action=(view.current_url) {
-                div.body.fields {
-                    (render_fields(page, kind, widgets, &host, &images))
-                    @if offers_force { (widgets.field("force", labels.force).checkbox()) }
-                }
-                div.foot {
-                    button.btn.primary.danger[is_removal] { (button) }
-                    a.btn href=(page.hardware_url()) autofocus[is_removal] {
-                        (view.messages().shell.cancel)
-                    }
-                    @if vm.running && !is_option { span.why { (labels.may_be_pending) } }
-                }
-            }
-        }
+        let body = html! {
+            (render_fields(page, kind, widgets, &host, &images))
+            @if offers_force(entries, error) { (widgets.field("force", labels.force).checkbox()) }
+        };
+        render_form_element(page, kind, &body, button)
     });
     let content =
         html! { div.stack.page-narrow { (page.if_permitted(Privilege::GuestModify, form)) } };
     let response = page.render_page(&title, &content);
     with_error_status(error.map(|rejection| &rejection.error), response)
+}
+
+/// Returns whether the form has the checkbox `force`, which discards changes made with virsh. It
+/// appears once the node has refused a submission without it, and stays while it is ticked.
+fn offers_force(entries: &Entries, error: Option<&EntryError>) -> bool {
+    entries.is_on("force")
+        || error.is_some_and(|rejection| rejection.error.code == ErrorCode::NeedsForce)
+}
+
+fn render_form_element(page: &VmView, kind: EditKind<'_>, body: &Markup, button: &str) -> Markup {
+    let VmView { view, vm, .. } = page;
+    let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
+    // A change to the hardware of a running VM may have to wait for the VM's next start.
+    let is_hardware = !matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
+    let may_be_pending = vm.running && is_hardware;
+    html! {
+        form.panel.form #edit method="post" action=(view.current_url) {
+            div.body.fields { (body) }
+            div.foot {
+                button.btn.primary.danger[is_removal] { (button) }
+                a.btn href=(page.hardware_url()) autofocus[is_removal] {
+                    (view.messages().shell.cancel)
+                }
+                @if may_be_pending { span.why { (view.messages().vms.may_be_pending) } }
+            }
+        }
+    }
 }

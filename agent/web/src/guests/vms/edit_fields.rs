@@ -1,4 +1,7 @@
 //! The fields of each form that changes a VM. `EditKind::to_changes` reads them back by name.
+//!
+//! Most hardware fields come from tables such as `DISK_FIELDS`. There, `control` describes the
+//! input of a field, and `get` returns its current value as text.
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row};
@@ -27,7 +30,8 @@ pub(super) fn render_fields(
     match kind {
         EditKind::Fields(row) => html! {
             @for field in fields_in_row(row) {
-                @if field.change.is_some() { (render_vm_field(widgets, host, vm, field)) }
+                @let is_changeable = field.change.is_some();
+                @if is_changeable { (render_vm_field(widgets, host, vm, field)) }
             }
         },
         EditKind::Cdrom => render_cdrom_field(widgets, vm, images),
@@ -57,6 +61,7 @@ pub(super) fn render_fields(
         EditKind::RemoveDisk(disk) => html! {
             p { b { (labels.delete_disk_means) } @if vm.running { " " (labels.detach_disk_means) } }
             div.break { (render_removed_disk(view, disk)) }
+            // The submission is rejected if the VM's state or the disk has changed meanwhile.
             input type="hidden" name=(FINGERPRINT_FIELD) value=(removal_fingerprint(vm, disk));
         },
         EditKind::AddCard => {
@@ -80,7 +85,7 @@ fn render_cdrom_field(widgets: &Widgets<'_>, vm: &VmDetails, images: &ImageOffer
     let isos = with_current(&images.isos, vm.iso.as_ref());
     let choices = Choices::blank(labels.no_cd).names(&isos);
     html! {
-        (images.problems)
+        (images.render_problems())
         @if images.isos.is_empty() && images.is_complete() {
             (images.no_images_warning(widgets.view))
         }
@@ -124,11 +129,11 @@ fn render_vm_field(
     let control = &field.control;
     let current = (field.get)(vm);
     let blank_label = match &current {
-        None => widgets.view.messages().forms.not_set,
+        None => Some(widgets.view.messages().forms.not_set),
         // The input starts with the current value, so it needs no placeholder.
-        Some(_) if is_prefilled(control) => "",
+        Some(_) if is_prefilled(control) => None,
         // A list's blank option keeps the current value, so it is labelled with that value.
-        Some(value) => value_label(widgets.view, control, value),
+        Some(value) => Some(value_label(widgets.view, control, value)),
     };
     widgets.control(host, name, control, blank_label)
 }

@@ -1,5 +1,9 @@
 //! The changes that the Hardware page offers. Each has its own form, so that saving one cannot
 //! undo what somebody else has changed meanwhile.
+//!
+//! [`EditKind`] identifies a form, and provides its labels, its initial values and its parser.
+//! Simple fields, such as memory and cores, need no code here. The tables `VM_FIELDS` and
+//! `NIC_FIELDS` describe them, with functions that `get` and `set` their values as text.
 
 use peerage_api::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
 use peerage_api::vms::{
@@ -50,8 +54,9 @@ pub(super) fn boot_field(place: usize) -> String {
     format!("boot-{place}")
 }
 
-/// Returns a fingerprint of the state that decides the effect of removing a disk. The form sends it
-/// back, so that a stale or repeated submission cannot delete a disk that it was meant to detach.
+/// Returns a fingerprint of the state that decides what removing a disk does: a disk that the
+/// running VM uses is only detached, and any other is deleted. The form sends the fingerprint back,
+/// so that a stale or repeated submission cannot delete a disk that it was meant to detach.
 pub(super) fn removal_fingerprint(vm: &VmDetails, disk: &DiskDetails) -> String {
     format!("{}:{}:{}:{}", vm.running, disk.detached, disk.size.0, disk.path)
 }
@@ -112,7 +117,8 @@ impl<'e> EditKind<'e> {
         }
     }
 
-    /// Returns what the form starts with.
+    /// Returns the VM's current values, with which the form is prefilled. They include the values
+    /// for the other forms, which this form ignores.
     pub(super) fn current_entries(self, vm: &VmDetails) -> Entries {
         let mut entries = Entries::default();
         for field in VM_FIELDS.iter().filter(|field| is_prefilled(&field.control)) {
@@ -147,11 +153,12 @@ impl<'e> EditKind<'e> {
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
             Self::Fields(row) => parse_row_into(view, row, entries, &mut changes)?,
-            // The chosen ISO is the current one, so there is nothing to change.
-            Self::Cdrom if entries.text("iso") == vm.iso => {}
             Self::Cdrom => {
-                changes.iso = entries.parse("iso")?;
-                changes.eject = changes.iso.is_none();
+                let is_changed = entries.text("iso") != vm.iso;
+                if is_changed {
+                    changes.iso = entries.parse("iso")?;
+                    changes.eject = changes.iso.is_none();
+                }
             }
             Self::Boot => {
                 let places = 1..=boot_devices(vm).len();
@@ -167,12 +174,13 @@ impl<'e> EditKind<'e> {
                 changes.grow_disks.push(parse_growth(disk, &text)?);
             }
             Self::AttachDisk(disk) => changes.attach_disks.push(disk.name.clone()),
-            Self::RemoveDisk(disk)
-                if entries.raw(FINGERPRINT_FIELD) != removal_fingerprint(vm, disk) =>
-            {
-                return Err(EntryError::at(FINGERPRINT_FIELD, labels.changed_meanwhile));
+            Self::RemoveDisk(disk) => {
+                let is_stale = entries.raw(FINGERPRINT_FIELD) != removal_fingerprint(vm, disk);
+                if is_stale {
+                    return Err(EntryError::at(FINGERPRINT_FIELD, labels.changed_meanwhile));
+                }
+                changes.remove_disks.push(disk.name.clone());
             }
-            Self::RemoveDisk(disk) => changes.remove_disks.push(disk.name.clone()),
             Self::AddCard => changes.add_nets.push(entries.parse_card(view)?),
             Self::SetCard(card) => {
                 let change = NicChange { net: card.name.clone(), to: entries.parse_card(view)? };
@@ -184,7 +192,8 @@ impl<'e> EditKind<'e> {
     }
 }
 
-/// Parses the fields of a row. If its main field is a size, that must be filled in.
+/// Parses the changeable fields of a row into `changes`. Blank fields are skipped, except that a
+/// main field which is a size, such as the memory, is required.
 fn parse_row_into(
     view: &View,
     row: &HardwareItem,
@@ -194,7 +203,8 @@ fn parse_row_into(
     for field in fields_in_row(row) {
         let Some(setter) = &field.change else { continue };
         let name = field.item.as_str();
-        let is_required = field.item == *row && matches!(field.control.input, Input::Size(_));
+        let is_main_field = field.item == *row;
+        let is_required = is_main_field && matches!(field.control.input, Input::Size(_));
         if is_required && entries.text(name).is_none() {
             return Err(EntryError::at(name, view.messages().vms.enter_value));
         }

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use peerage_api::{ApiError, ErrorCode, RequestError};
 use serde::Deserialize;
 
-/// The fields of requests that have another name in the forms.
+/// Pairs of a field's name in API requests and its name in the forms, where the two differ. An
+/// error from the API has the first name, and must be shown at the input with the second.
 const FORM_NAMES: [(&str, &str); 4] =
     [("ssh_keys", "keys"), ("addresses", "ip"), ("gateways", "gateway"), ("job", "name")];
 

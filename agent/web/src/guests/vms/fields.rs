@@ -56,8 +56,9 @@ pub(super) fn value_label<'v>(view: &View, control: &Control, value: &'v str) ->
     value
 }
 
-/// Returns whether the form that changes a field of a VM starts with its value. A list starts
-/// with an option that keeps the value instead, since the host may no longer offer that value.
+/// Returns whether an edit form fills this control with the VM's current value. A drop-down list is
+/// not prefilled, because the host may no longer offer that value. It starts on a blank option,
+/// which leaves the value unchanged.
 pub(super) fn is_prefilled(control: &Control) -> bool {
     !matches!(control.input, Input::Choice(_) | Input::HostChoice(_))
 }
@@ -68,7 +69,8 @@ pub(super) fn format_rounded(size: ByteSize) -> String {
 }
 
 impl Entries {
-    /// Parses the entry `name` into a request, unless it is blank.
+    /// Passes the text of the field `name` to `set`, which parses it and stores it in `request`.
+    /// Does nothing if the field is blank.
     pub(super) fn parse_into<R>(
         &self,
         view: &View,
@@ -117,48 +119,61 @@ impl Widgets<'_> {
     ) -> Markup {
         let language = self.view.language;
         let blank_label = match (control.blank, known_default) {
-            (Blank::Unset(meaning), _) => language.pick(meaning).to_owned(),
-            (_, Some(value)) => self.default_label(value_label(self.view, control, value)),
-            (Blank::Default(description), None) => self.default_label(language.pick(description)),
-            (Blank::FirstChoice, None) => String::new(),
+            (Blank::Unset(meaning), _) => Some(language.pick(meaning).to_owned()),
+            (_, Some(value)) => Some(self.default_label(value_label(self.view, control, value))),
+            (Blank::Default(description), None) => {
+                Some(self.default_label(language.pick(description)))
+            }
+            (Blank::FirstChoice, None) => None,
         };
-        self.control(host, name, control, &blank_label)
+        self.control(host, name, control, blank_label.as_deref())
     }
 
-    /// Renders a control with `blank_label` as its placeholder, or as its first option.
+    /// Renders a text input or a drop-down list. `blank_label` becomes the placeholder of the
+    /// input, or the first option of the list.
     pub(super) fn control(
         &self,
         host: &VmHost,
         name: &str,
         control: &Control,
-        blank_label: &str,
+        blank_label: Option<&str>,
     ) -> Markup {
         let language = self.view.language;
-        let labels = &self.view.messages().vms;
         let label = language.pick(control.label);
-        let help = match (control.help, control.input) {
-            (Some(help), _) => language.pick(help).to_owned(),
-            (None, Input::Size(limit)) => (labels.size_help)(&format_rounded(limit(host))),
-            (None, Input::Number(limit)) => (labels.number_help)(limit(host)),
-            (None, _) => String::new(),
-        };
-
+        let help = self.help_text(host, control).unwrap_or_default();
         let field = self.field(name, label).help(&help);
-        let mut choices = Choices::default();
-        match control.input {
+
+        let mut choices = match control.input {
             Input::Text | Input::Size(_) | Input::Number(_) => {
-                return field.placeholder(blank_label).input();
+                return field.placeholder(blank_label.unwrap_or_default()).input();
             }
             Input::Choice(listed) => {
+                let mut translated = Choices::default();
                 for choice in listed {
-                    choices = choices.option(choice.value, language.pick(choice.label));
+                    translated = translated.option(choice.value, language.pick(choice.label));
                 }
+                translated
             }
-            Input::HostChoice(offered) => choices = choices.names(&offered(host)),
-        }
-        if !blank_label.is_empty() {
-            choices.prepend_blank(blank_label);
+            Input::HostChoice(names_on) => Choices::from_names(&names_on(host)),
+        };
+        if let Some(label) = blank_label
+            && !label.is_empty()
+        {
+            choices.prepend_blank(label);
         }
         field.select(&choices)
+    }
+
+    /// Returns the control's own help. A size or number without one states the host's limit.
+    fn help_text(&self, host: &VmHost, control: &Control) -> Option<String> {
+        if let Some(help) = control.help {
+            return Some(self.view.language.pick(help).to_owned());
+        }
+        let labels = &self.view.messages().vms;
+        match control.input {
+            Input::Size(limit_of) => Some((labels.size_help)(&format_rounded(limit_of(host)))),
+            Input::Number(limit_of) => Some((labels.number_help)(limit_of(host))),
+            _ => None,
+        }
     }
 }

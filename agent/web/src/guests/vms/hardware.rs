@@ -1,4 +1,7 @@
 //! The Hardware page of a VM.
+//!
+//! Each row shows a part of the VM, with links to the forms that change it. A change is *pending*
+//! if it takes effect only once the VM has been stopped and started.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -17,29 +20,19 @@ use crate::state::guest_url;
 use crate::view::View;
 
 pub(super) async fn show_hardware(mut page: VmView) -> Response {
-    // After a change, show the warnings of its job too, without repeating those of the VM.
-    let mut recent = fetch_job_warnings(&page.view).await.unwrap_or_default();
-    recent.retain(|warning| !page.vm.warnings.contains(warning));
-    page.vm.warnings.extend(recent);
+    // After a change, the browser is redirected here with the job's ID in the URL. The warnings of
+    // that job are added to the VM's own, without duplicates.
+    let mut job_warnings = fetch_job_warnings(&page.view).await.unwrap_or_default();
+    job_warnings.retain(|warning| !page.vm.warnings.contains(warning));
+    page.vm.warnings.extend(job_warnings);
 
     let VmView { view, guest, vm } = &page;
-    let url = page.hardware_url();
     let labels = &view.messages().vms;
     let denied = view.render_denied_notice(Privilege::GuestModify.on(guest.resource()));
-    let buttons = html! {
-        div.acts {
-            @if vm.template { span.tag #is-template { (labels.template) } }
-            @if denied.is_none() {
-                @if !vm.template {
-                    a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
-                }
-                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
-            }
-            (render_vm_menu(view, guest, vm.template))
-        }
-    };
+    let may_modify = denied.is_none();
+    let buttons = render_header_buttons(&page, may_modify);
 
-    let table = |rows: Vec<Row>| render_table(&page, &rows, denied.is_none());
+    let table = |rows: Vec<Row>| render_table(&page, &rows, may_modify);
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
@@ -61,6 +54,24 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
         }
     };
     page.render_page_with_header(labels.hardware, &buttons, &content)
+}
+
+fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
+    let VmView { view, guest, vm } = page;
+    let labels = &view.messages().vms;
+    let url = page.hardware_url();
+    html! {
+        div.acts {
+            @if vm.template { span.tag #is-template { (labels.template) } }
+            @if may_modify {
+                @if !vm.template {
+                    a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
+                }
+                a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
+            }
+            (render_vm_menu(view, guest, vm.template))
+        }
+    }
 }
 
 /// Renders the More menu of a libvirt VM, with the actions that the user may take.
@@ -137,37 +148,51 @@ struct RowButton {
 }
 
 fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
-    let VmView { view, vm, .. } = page;
-    let labels = &view.messages().vms;
-    let lists = &view.messages().lists;
-    let has_form = match item {
+    let name = item.as_str();
+    if has_edit_form(item) {
+        let action = page.view.messages().lists.edit;
+        return vec![RowButton { form_path: name.to_owned(), action }];
+    }
+    device_buttons(page, name)
+}
+
+fn has_edit_form(item: &HardwareItem) -> bool {
+    match item {
         HardwareItem::Cdrom
         | HardwareItem::Boot
         | HardwareItem::Onboot
         | HardwareItem::Protection => true,
+        // A row can show several fields. Those without `change` are fixed when the VM is created.
         row => fields_in_row(row).iter().any(|field| field.change.is_some()),
-    };
-    let name = item.as_str();
-    if has_form {
-        return vec![RowButton { form_path: name.to_owned(), action: lists.edit }];
     }
+}
 
-    // Of the other rows, only disks and network cards have forms.
+/// Returns the buttons of the disk or network card with this name. Any other row has none.
+fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
+    let VmView { view, vm, .. } = page;
+    let labels = &view.messages().vms;
+    let lists = &view.messages().lists;
     let device = url_encoded(name, false);
     let button = |edit: &str, action: &'static str| RowButton {
         form_path: format!("{edit}?device={device}"),
         action,
     };
-    let is_card = vm.nets.iter().any(|card| card.name == name);
-    match vm.disks.iter().find(|disk| disk.name == name) {
-        Some(_) if vm.template => Vec::new(),
-        Some(disk) if disk.detached => {
-            vec![button("attach-disk", labels.attach), button("remove-disk", lists.remove)]
+
+    if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
+        if vm.template {
+            return Vec::new();
         }
-        Some(_) => vec![button("grow-disk", labels.grow), button("remove-disk", lists.remove)],
-        None if is_card => vec![button("set-net", lists.edit), button("remove-net", lists.remove)],
-        None => Vec::new(),
+        let attach_or_grow = if disk.detached {
+            button("attach-disk", labels.attach)
+        } else {
+            button("grow-disk", labels.grow)
+        };
+        return vec![attach_or_grow, button("remove-disk", lists.remove)];
     }
+    if vm.nets.iter().any(|card| card.name == name) {
+        return vec![button("set-net", lists.edit), button("remove-net", lists.remove)];
+    }
+    Vec::new()
 }
 
 fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {

@@ -27,7 +27,8 @@ use crate::view::View;
 
 pub(super) const PATH: &str = "/guests/jobs/{id}";
 
-/// How long a form waits for its job, so that it keeps its input if the job fails early.
+/// How long a submission waits for its job. If the job fails within this time, the form is shown
+/// again with the user's input.
 const FORM_WAIT: Duration = Duration::from_secs(2);
 
 /// Minimum time between requests for the state of a job.
@@ -53,6 +54,7 @@ pub(crate) async fn follow_job(view: &View, id: &str) -> ApiResult<Response> {
 async fn wait_for_failure(view: &View, id: &str) -> Option<ApiError> {
     loop {
         let details = view.call(FollowTask::until_end(id)).await.ok()?;
+        // There is an outcome once the job has ended. `IgnoredAny` skips the value of a success.
         if let Some(outcome) = details.outcome::<IgnoredAny>() {
             return outcome.err();
         }
@@ -60,42 +62,54 @@ async fn wait_for_failure(view: &View, id: &str) -> Option<ApiError> {
     }
 }
 
+/// Fetches a task with its output from the first line on.
+async fn fetch_task(view: &View, id: &str) -> ApiResult<TaskDetails> {
+    let skipped_lines = 0;
+    view.call(FollowTask::after(id, skipped_lines)).await
+}
+
 /// Returns the warnings of the job that the URL's parameter `task` names. [`show_job`] sets that
 /// parameter when it redirects to the Hardware page after a change.
 pub(super) async fn fetch_job_warnings(view: &View) -> Option<Vec<String>> {
     let id = view.query_value("task")?;
-    let details = view.call(FollowTask::after(&id, 0)).await.ok()?;
+    let details = fetch_task(view, &id).await.ok()?;
     Some(warnings_in(&details.task.record.output))
 }
 
 pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
-    let details = match view.call(FollowTask::after(&id, 0)).await {
+    let details = match fetch_task(&view, &id).await {
         Ok(details) => details,
         Err(error) => return view.render_error_page(&error),
     };
-    let labels = &view.messages().vms;
-    let Task { node, record, .. } = &details.task;
-    let title = action_label(&view, &record.action);
-    let outcome = details.outcome::<IgnoredAny>();
 
     // A successful change of the hardware leads straight back to the Hardware page.
-    let vm = link_to_vm(&details);
-    if let Some(Link { url, .. }) = &vm
-        && record.action == "guest.set"
+    let vm_link = link_to_vm(&details);
+    if let Some(Link { url, .. }) = &vm_link
+        && details.task.record.action == "guest.set"
     {
         let hardware_url = format!("{url}/hardware?task={}", url_encoded(&id, false));
         return Redirect::to(&hardware_url).into_response();
     }
 
-    let list = link_to_list(&view, &details.task);
+    render_job_page(&view, &details, vm_link.as_ref())
+}
+
+fn render_job_page(view: &View, details: &TaskDetails, vm_link: Option<&Link>) -> Response {
+    let labels = &view.messages().vms;
+    let Task { node, record, .. } = &details.task;
+    let title = action_label(view, &record.action);
+    let outcome = details.outcome::<IgnoredAny>();
+    let is_unfinished = outcome.is_none();
+    let list_link = link_to_list(view, &details.task);
+
     let content = html! {
         header.head { div { h1 { (title) } ul.facts { li { (node) } li { (record.user) } } } }
         div.stack.page-form {
             @if let Some(Err(error)) = &outcome { (view.render_error(error)) }
-            section.panel #job data-live[outcome.is_none()] {
+            section.panel #job data-live[is_unfinished] {
                 header.ruled {
                     h2.break { (record.target) }
-                    div role="status" { (render_status(&view, &details)) }
+                    div role="status" { (render_status(view, details)) }
                 }
                 @if !record.output.is_empty() {
                     div.task-output #output {
@@ -103,14 +117,14 @@ pub(super) async fn show_job(view: View, Path(id): Path<String>) -> Response {
                     }
                 }
                 div.foot {
-                    @if let Some(vm) = &vm {
+                    @if let Some(vm) = vm_link {
                         a.btn.primary #open-vm href=(vm.url) { ((labels.open)(&vm.label)) }
                     }
-                    @if let Some(list) = &list {
+                    @if let Some(list) = &list_link {
                         a.btn.primary #open-list href=(list.url) { (list.label) }
                     }
                     a.btn href=(Page::Guests.path()) { (Page::Guests.label(view.language)) }
-                    @if outcome.is_none() {
+                    @if is_unfinished {
                         a.btn.no-js href=(view.current_url) { (view.messages().shell.reload) }
                         span.why { (labels.continues) }
                     }
@@ -145,6 +159,7 @@ fn link_to_vm(details: &TaskDetails) -> Option<Link> {
 fn link_to_list(view: &View, task: &Task) -> Option<Link> {
     let Task { node, node_id, record, .. } = task;
     let labels = &view.messages().vm_backups;
+    // The subject of a task on a guest is `guest/ENGINE/KEY`, and its action is `NOUN.VERB`.
     let (engine, key) = record.subject.strip_prefix("guest/")?.split_once('/')?;
     let guest_page_url = |page| {
         format!(

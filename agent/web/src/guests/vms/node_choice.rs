@@ -30,11 +30,8 @@ pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
         return fallback;
     }
 
-    // Ask only the nodes that have libvirt and are not in maintenance.
-    let mut tree = view.visible_items(GetTree { target: String::new(), bare: true }).await;
-    tree.retain(|branch| branch.maintenance.is_none());
-    tree.retain(|branch| branch.engines.iter().any(|status| status.engine == Engine::Libvirt));
-    nodes.retain(|node| tree.iter().any(|branch| branch.id == node.id));
+    let usable_ids = libvirt_nodes_in_service(view).await;
+    nodes.retain(|node| usable_ids.contains(&node.id));
     nodes.truncate(CANDIDATES_MAX);
     let candidates = query_hosts(view, nodes).await;
 
@@ -46,6 +43,15 @@ pub(super) async fn preselect_node(view: &View) -> Option<&NodeOutline> {
         Some((node, _)) => Some(node),
         None => fallback,
     }
+}
+
+/// Returns the IDs of the nodes that have libvirt and are not in maintenance.
+async fn libvirt_nodes_in_service(view: &View) -> Vec<String> {
+    // An empty `target` selects everything, and `bare` leaves out the guests of each node.
+    let mut nodes = view.visible_items(GetTree { target: String::new(), bare: true }).await;
+    nodes.retain(|node| node.maintenance.is_none());
+    nodes.retain(|node| node.engines.iter().any(|status| status.engine == Engine::Libvirt));
+    nodes.into_iter().map(|node| node.id).collect()
 }
 
 /// Asks the nodes concurrently what they offer to VMs. Leaves out a node that fails or times out,

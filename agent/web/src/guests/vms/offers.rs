@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use peerage_api::images::{ListImageStorages, ListImages};
+use peerage_api::images::{ImageList, ListImageStorages, ListImages};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::VmHost;
 use peerage_model::access::{Privilege, Resource};
@@ -26,63 +26,64 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ImageOffers {
     pub(super) disks: Vec<String>,
     pub(super) isos: Vec<String>,
-    /// A warning for each storage that could not be listed.
-    pub(super) problems: Markup,
-    /// Where to add an image.
+    /// A message for each storage that could not be listed.
+    problems: Vec<Markup>,
+    /// Links to the pages on which the user can add an image.
     pub(super) storage_links: Markup,
 }
 
 impl ImageOffers {
-    /// Lists the storages that are active on the node with this name.
+    /// Fetches the images from all usable storages of the node with this name.
     pub(super) async fn load(view: &View, node: &str) -> Self {
-        let labels = &view.messages().vms;
-        let ids = usable_storages(view, node).await;
+        let storages = usable_storages(view, node).await;
 
-        let mut answers = Vec::new();
-        for batch in ids.chunks(LISTINGS_MAX) {
-            let lists = batch.iter().map(|id| {
-                let request = ListImages { node: Some(node.to_owned()), storage: id.clone() };
-                timeout(ANSWER_TIMEOUT, view.call(request))
-            });
-            answers.extend(join_all(lists).await);
+        let mut listings = Vec::new();
+        for batch in storages.chunks(LISTINGS_MAX) {
+            let requests = batch.iter().map(|storage| list_images(view, node, storage));
+            listings.extend(join_all(requests).await);
         }
 
         let mut offers = Self::default();
-        for (id, answer) in ids.iter().zip(answers) {
-            let list = match answer {
-                Ok(Ok(list)) => list,
-                Ok(Err(error)) => {
-                    let why = view.render_message(&error.message);
-                    offers.add_problem(&html! { ((labels.not_listed)(id)) " " (why) });
-                    continue;
-                }
-                Err(_timed_out) => {
-                    offers.add_problem(&html! { ((labels.not_listed)(id)) });
-                    continue;
-                }
-            };
-            for image in list.images.iter().filter(|image| image.problem.is_none()) {
-                let names = if image.name.is_iso() { &mut offers.isos } else { &mut offers.disks };
-                names.push(format!("{id}/{}", image.name));
+        for (storage, listing) in storages.iter().zip(listings) {
+            match listing {
+                Ok(list) => offers.add_usable_images(storage, &list),
+                Err(message) => offers.problems.push(message),
             }
         }
-
-        offers.storage_links = render_storage_links(view, node, &ids);
+        offers.storage_links = render_storage_links(view, node, &storages);
         offers
     }
 
-    fn add_problem(&mut self, text: &Markup) {
-        self.problems = html! { (self.problems) (render_warning(text)) };
+    fn add_usable_images(&mut self, storage: &str, list: &ImageList) {
+        for image in list.images.iter().filter(|image| image.problem.is_none()) {
+            let names = if image.name.is_iso() { &mut self.isos } else { &mut self.disks };
+            names.push(format!("{storage}/{}", image.name));
+        }
+    }
+
+    pub(super) fn render_problems(&self) -> Markup {
+        html! { @for message in &self.problems { (render_warning(message)) } }
     }
 
     /// Returns whether every storage could be listed.
     pub(super) fn is_complete(&self) -> bool {
-        self.problems.0.is_empty()
+        self.problems.is_empty()
     }
 
     /// Renders the warning that there are no images, with links to where one can be added.
     pub(super) fn no_images_warning(&self, view: &View) -> Markup {
         render_warning(&html! { (view.messages().vms.no_images) (self.storage_links) })
+    }
+}
+
+/// Lists the images on one storage. The error is a message for the user.
+async fn list_images(view: &View, node: &str, storage: &str) -> Result<ImageList, Markup> {
+    let request = ListImages { node: Some(node.to_owned()), storage: storage.to_owned() };
+    let not_listed = (view.messages().vms.not_listed)(storage);
+    match timeout(ANSWER_TIMEOUT, view.call(request)).await {
+        Ok(Ok(list)) => Ok(list),
+        Ok(Err(error)) => Err(html! { (not_listed) " " (view.render_message(&error.message)) }),
+        Err(_timed_out) => Err(html! { (not_listed) }),
     }
 }
 

@@ -39,6 +39,7 @@ async fn submit(page: &VmView, entries: &Entries) -> Result<Response, EntryError
         dry_run: false,
     };
     let task = view.call(request).await?.task;
+    // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
 
@@ -46,14 +47,14 @@ fn render_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> 
     let VmView { view, guest, vm } = page;
     let labels = &view.messages().vms;
     let remove = view.messages().lists.remove;
-    let protected = html! {
+    let unprotect_advice = html! {
         (labels.unprotect_first) " "
         a href={ (page.hardware_url()) "/protection" } { (labels.protection) }
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             (page.warning_if_running())
-            @if vm.protection { (render_warning(&protected)) }
+            @if vm.protection { (render_warning(&unprotect_advice)) }
             form.panel.form #remove-vm method="post" action=(view.current_path()) {
                 div.body.fields {
                     p.break { ((labels.remove_means)(&vm.name, &guest.node)) }

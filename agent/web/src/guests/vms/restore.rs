@@ -1,4 +1,8 @@
 //! The form that restores a backup.
+//!
+//! A backup becomes a new VM, or is restored *in place*, where it replaces the disks and hardware
+//! of the original. The URL names the backup and is parsed straight into a [`RestoreVm`] request.
+//! The form supplies the `options` of that request.
 
 use axum::extract::{Form, Path};
 use axum::response::Response;
@@ -36,27 +40,41 @@ async fn submit(
     mut request: RestoreVm,
     entries: &Entries,
 ) -> Result<Response, EntryError> {
+    request.options = parse_options(view, entries)?;
+    if request.options.in_place {
+        check_typed_name(view, &request, entries).await?;
+    }
+
+    let task = view.submit(request).await?.task;
+    // Only a dry run has no task ID, so the empty default is never used.
+    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+}
+
+fn parse_options(view: &View, entries: &Entries) -> Result<RestoreOptions, EntryError> {
     let in_place = entries.is_on("in_place");
     let labels = &view.messages().vms;
     let name = if in_place { None } else { Some(entries.require("name", labels.enter_value)?) };
-    request.options = RestoreOptions {
+    Ok(RestoreOptions {
         in_place,
         name,
         storage: entries.text("storage"),
         network: entries.text("network"),
         start: entries.is_on("start"),
-    };
+    })
+}
 
-    // To confirm a restore in place, the user types the VM's name. A dry run returns that name.
-    if in_place {
-        let preview = view.submit(RestoreVm { dry_run: true, ..request.clone() }).await?;
-        if preview.plan.name.trim() != entries.raw("name").trim() {
-            return Err(EntryError::at("name", labels.wrong_name));
-        }
+/// Checks that the user has confirmed a restore in place by typing the VM's name. The request has
+/// only the VM's UUID, so a dry run is made to learn the name.
+async fn check_typed_name(
+    view: &View,
+    request: &RestoreVm,
+    entries: &Entries,
+) -> Result<(), EntryError> {
+    let preview = view.submit(RestoreVm { dry_run: true, ..request.clone() }).await?;
+    if preview.plan.name.trim() != entries.raw("name").trim() {
+        return Err(EntryError::at("name", view.messages().vms.wrong_name));
     }
-
-    let task = view.submit(request).await?.task;
-    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+    Ok(())
 }
 
 async fn load_form(

@@ -1,4 +1,7 @@
 //! The two steps of Create VM and Clone: the form, and the review of its plan.
+//!
+//! The *plan* is the VM that a dry run says would be created. Both steps post to the same URL, and
+//! the button that was pressed says which step comes next.
 
 use maud::{Markup, html};
 use peerage_api::vms::VmTask;
@@ -55,19 +58,20 @@ pub(super) fn render_edit_step(view: &View, fields: &Markup, cancel_url: &str) -
 }
 
 /// Renders the plan from a dry run. Hidden inputs carry the entries on to the next step.
-pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) -> Markup {
+pub(super) fn render_review(view: &View, entries: &Entries, dry_run: &VmTask) -> Markup {
     let labels = &view.messages().vms;
-    let VmTask { node, plan, notes, .. } = checked;
+    let VmTask { node, plan, notes, .. } = dry_run;
     let mut rows = hardware_rows(view, plan, VmStage::Planned);
     rows.extend(option_rows(view, plan));
     if let Some(init) = &plan.cloud_init {
         rows.extend(cloud_init_rows(view, init));
     }
 
-    // The rows lack the following values, so they come from the form. An image is STORAGE/NAME,
-    // unlike the value that stands for no image.
+    // The rows do not show the image or these fields, so their values are taken from the form.
     let image = entries.raw("image").trim();
-    let entered = [("gateway", labels.gateway), ("dns", labels.dns), ("mac", labels.mac)];
+    // An image is written STORAGE/NAME. The value of the option "no image" has no slash.
+    let has_image = image.contains('/');
+    let form_only_fields = [("gateway", labels.gateway), ("dns", labels.dns), ("mac", labels.mac)];
     html! {
         (render_warnings(view, plan))
         form.panel #plan method="post" action=(view.current_path()) {
@@ -76,9 +80,9 @@ pub(super) fn render_review(view: &View, entries: &Entries, checked: &VmTask) ->
                 dl.kv {
                     dt { (labels.name) } dd { b { (plan.name) } }
                     dt { (view.messages().guests.node) } dd { (node) }
-                    @if image.contains('/') { dt { (view.messages().guests.image) } dd { (image) } }
+                    @if has_image { dt { (view.messages().guests.image) } dd { (image) } }
                     @for row in &rows { dt { (row.label) } dd { (row.value) } }
-                    @for (name, label) in entered {
+                    @for (name, label) in form_only_fields {
                         @if let Some(text) = entries.text(name) { dt { (label) } dd { (text) } }
                     }
                     dt { (labels.start) } dd { (render_flag(view, entries.is_on("start"))) }

@@ -22,9 +22,13 @@ use crate::view::View;
 /// Deeper snapshots are not indented further, so that the table keeps its width.
 const INDENT_MAX: usize = 8;
 
+const EM_SPACE: &str = "\u{2003}";
+
+/// The guest in the URL: its node, its engine (such as libvirt), and its key within that engine.
 type GuestPath = Path<(String, Engine, String)>;
 
-/// The values of the field `do`.
+/// The buttons in a snapshot's row post their action in the field `do`. The form that takes a
+/// snapshot has no such field.
 const ACTIONS: &[(&str, Action)] =
     &[("rollback", Action::RollBack), ("remove", Action::Remove), ("", Action::Take)];
 
@@ -36,7 +40,7 @@ enum Action {
 }
 
 pub(super) async fn show_snapshots(view: View, Path((node, engine, key)): GuestPath) -> Response {
-    render_page(&view, GetGuest { node, engine, key }, &Entries::default(), None).await
+    load_page(&view, GetGuest { node, engine, key }, &Entries::default(), None).await
 }
 
 pub(super) async fn change_snapshots(
@@ -44,16 +48,16 @@ pub(super) async fn change_snapshots(
     Path((node, engine, key)): GuestPath,
     Form(entries): Form<Entries>,
 ) -> Response {
-    let guest = GetGuest { node, engine, key };
-    match submit(&view, guest.clone(), &entries).await {
+    let lookup = GetGuest { node, engine, key };
+    match submit(&view, lookup.clone(), &entries).await {
         Ok(next) => next,
-        Err(error) => render_page(&view, guest, &entries, Some(&error)).await,
+        Err(error) => load_page(&view, lookup, &entries, Some(&error)).await,
     }
 }
 
 /// Rolls back to, removes or takes a snapshot, as the field `do` says.
-async fn submit(view: &View, guest: GetGuest, entries: &Entries) -> Result<Response, EntryError> {
-    let Guest { node_id: node, engine, key, .. } = view.call(guest).await?.guest;
+async fn submit(view: &View, lookup: GetGuest, entries: &Entries) -> Result<Response, EntryError> {
+    let Guest { node_id: node, engine, key, .. } = view.call(lookup).await?.guest;
     let snapshot = entries.raw("snapshot").to_owned();
     let accepted = match entries.action(ACTIONS)? {
         Action::RollBack => view.call(RollBackSnapshot { node, engine, key, snapshot }).await,
@@ -68,14 +72,14 @@ async fn submit(view: &View, guest: GetGuest, entries: &Entries) -> Result<Respo
     Ok(follow_job(view, &accepted?.task).await?)
 }
 
-async fn render_page(
+async fn load_page(
     view: &View,
-    guest: GetGuest,
+    lookup: GetGuest,
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
     let labels = &view.messages().vm_backups;
-    let guest = match view.call(guest).await {
+    let guest = match view.call(lookup).await {
         Ok(detail) => detail.guest,
         Err(error) => return view.render_error_page(&error),
     };
@@ -94,27 +98,38 @@ async fn render_page(
         }
     };
 
+    render_page(view, &guest, &list, entries, error)
+}
+
+fn render_page(
+    view: &View,
+    guest: &Guest,
+    list: &SnapshotList,
+    entries: &Entries,
+    error: Option<&EntryError>,
+) -> Response {
+    let labels = &view.messages().vm_backups;
     let denied = view.render_denied_notice(Privilege::GuestSnapshot.on(guest.resource()));
     let may_change = denied.is_none();
     let panels = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (render_tree(view, &guest, &list, may_change))
+            (render_tree(view, guest, list, may_change))
             @if let Some(why) = &denied {
                 (why)
             } @else if let Some(why) = &list.unavailable {
                 (render_warning(&view.render_message(why)))
             } @else {
-                (render_snapshot_form(widgets, &guest, &list))
+                (render_snapshot_form(widgets, guest, list))
             }
         }
     });
     let content = html! {
-        header.head { (render_title(view, &guest, labels.snapshots)) }
+        header.head { (render_title(view, guest, labels.snapshots)) }
         div.stack { (panels) }
     };
     with_error_status(
         error.map(|rejection| &rejection.error),
-        view.render_guest_layout(&guest, &content),
+        view.render_guest_layout(guest, &content),
     )
 }
 
@@ -190,7 +205,7 @@ fn render_snapshot_cells(
     html! {
         td.lead-c.break title=[snapshot.parent.as_deref().map(labels.child_of)] {
             @if depth > 0 {
-                span.soft aria-hidden="true" { ("\u{2003}".repeat(depth.min(INDENT_MAX) - 1)) "└ " }
+                span.soft aria-hidden="true" { (EM_SPACE.repeat(depth.min(INDENT_MAX) - 1)) "└ " }
             }
             b { (snapshot.name) }
             @if list.current.as_ref() == Some(&snapshot.name) { " " span.s.ok { (labels.current) } }

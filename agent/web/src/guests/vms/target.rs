@@ -19,8 +19,11 @@ use crate::view::View;
 /// A request for a page of a managed VM. If the VM cannot be loaded, the extractor responds with a
 /// page that says why. A guest of another engine is redirected to its own page.
 pub(super) struct VmView {
+    /// The signed-in user's context, which calls the API and renders pages.
     pub(super) view: View,
+    /// What is known of any VM or container, such as its name and node.
     pub(super) guest: Guest,
+    /// The hardware and options of the VM.
     pub(super) vm: VmDetails,
 }
 
@@ -40,6 +43,7 @@ impl FromRequestParts<Agent> for VmView {
         let detail = view.call(GetGuest { node, engine, key }).await;
         let guest = detail.map_err(|error| view.render_error_page(&error))?.guest;
 
+        // Only libvirt VMs have these pages. The key of such a guest is its UUID.
         let uuid = match guest.key.parse() {
             Ok(uuid) if engine == Engine::Libvirt => uuid,
             _ => return Err(Redirect::to(&guest_url(&guest)).into_response()),
@@ -47,14 +51,18 @@ impl FromRequestParts<Agent> for VmView {
         match view.submit(GetVm { node: guest.node_id.clone(), uuid }).await {
             Ok(vm) => Ok(Self { view, guest, vm }),
             Err(error) => {
-                let title = if view.current_path().ends_with("/backups") {
-                    view.messages().vm_backups.backups
-                } else {
-                    view.messages().vms.hardware
-                };
+                let title = requested_page_title(&view);
                 Err(render_unavailable(&view, &guest, title, &error, error.cause))
             }
         }
+    }
+}
+
+fn requested_page_title(view: &View) -> &'static str {
+    if view.current_path().ends_with("/backups") {
+        view.messages().vm_backups.backups
+    } else {
+        view.messages().vms.hardware
     }
 }
 
@@ -84,9 +92,10 @@ pub(super) fn render_unavailable(
     };
     let page = view.render_guest_layout(guest, &content);
 
-    // A host without managed VMs is an ordinary state of this page, unless a form was submitted.
-    let is_ordinary = is_unmanaged || error.code == ErrorCode::Refused;
-    if is_ordinary && !view.is_form_response {
+    // It is normal that a VM is unmanaged, or that its host refuses to manage VMs. Merely viewing
+    // such a page therefore gets no HTTP error status, but submitting a form does.
+    let is_expected = is_unmanaged || error.code == ErrorCode::Refused;
+    if is_expected && !view.is_form_response {
         return page;
     }
     with_error_status(Some(error), page)
@@ -116,11 +125,13 @@ impl VmView {
         format!("{}/hardware", guest_url(&self.guest))
     }
 
+    /// Asks the VM's node what it offers to VMs, such as storages and networks.
     pub(super) async fn fetch_host(&self) -> ApiResult<VmHost> {
         self.view.call(GetVmHost { node: self.guest.node_id.clone() }).await
     }
 
-    /// Returns `form`, or in its place why the user may not use it.
+    /// Returns `form` if the user has the privilege on this VM, and otherwise a notice that
+    /// explains the denial.
     pub(super) fn if_permitted(&self, privilege: Privilege, form: Markup) -> Markup {
         self.view.render_denied_notice(privilege.on(self.guest.resource())).unwrap_or(form)
     }

@@ -1,4 +1,7 @@
-//! The controls of the forms for VMs, which show what was entered, and an error at its field.
+//! The inputs of the forms for VMs.
+//!
+//! When a submission is rejected, its form is rendered again. Each input then shows what the user
+//! had entered, and the error appears at the field that it is about, or else above the form.
 
 use std::cell::Cell;
 
@@ -9,6 +12,9 @@ use super::entries::{Entries, EntryError};
 use crate::input::FieldError;
 use crate::page::{render_checkbox, with_inline_code};
 use crate::view::View;
+
+/// The fields whose label says "required", in every form that has them.
+const REQUIRED_FIELDS: [&str; 2] = ["name", "image"];
 
 /// Renders the controls of one form.
 pub(super) struct Widgets<'w> {
@@ -134,19 +140,17 @@ impl<'f> Field<'f> {
         render_checkbox(name, label, help, widgets.entries.is_on(name))
     }
 
-    /// Renders a control with its label, its help, and the error if that is about this field.
-    /// In that case, [`Widgets::render_form`] does not repeat the error above the form.
+    /// Surrounds a control with its label and help. If the form's error is about this field, it is
+    /// rendered here and marked as shown, so that [`Widgets::render_form`] does not repeat it.
     pub(super) fn wrap_control(self, control: &Markup) -> Markup {
         let Self { widgets, name, label, help, .. } = self;
         let labels = &widgets.view.messages().forms;
-        let is_required = matches!(name, "name" | "image");
-        let error = match widgets.error {
-            Some(rejection) if widgets.is_invalid(name) => {
-                Some(FieldError::at(name, &rejection.error))
-            }
-            _ => None,
-        };
-        if error.is_some() {
+        let is_required = REQUIRED_FIELDS.contains(&name);
+        let mut error = None;
+        if let Some(rejection) = widgets.error
+            && widgets.is_invalid(name)
+        {
+            error = Some(FieldError::at(name, &rejection.error));
             widgets.is_error_shown.set(true);
         }
         html! {
@@ -168,6 +172,7 @@ impl<'f> Field<'f> {
 /// A part of a form that can be collapsed.
 pub(super) struct Group<'g> {
     pub(super) title: &'g str,
+    /// A summary of the contents, which is shown beside the title.
     pub(super) about: &'g str,
     pub(super) is_open: bool,
 }
