@@ -1,6 +1,6 @@
 //! Chooses the base of an incremental backup, and removes the obsolete dirty bitmaps.
 //!
-//! In a dirty bitmap, QEMU marks the clusters of a disk that change after a backup. That backup is
+//! In a dirty bitmap, QEMU marks the blocks of a disk that change after a backup. That backup is
 //! *tracked* while its bitmap is valid. It can then be the *base* of a backup of only the changes.
 
 use peerage_guest::vm::BackupName;
@@ -10,81 +10,124 @@ use peerage_vm::{Result, fail};
 
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor, DiskMetadata};
 
-/// Returns the start of the names of a storage's bitmaps. Each storage has its own chain.
-pub(super) fn bitmap_prefix(storage: &str) -> String {
-    let hash = blake3::hash(storage.as_bytes()).to_hex();
-    format!("{BITMAP_PREFIX}{:.8}-", hash.as_str())
+/// The dirty bitmaps that a VM's disks had when a backup began.
+pub(super) struct DiskBitmaps<'a> {
+    editor: &'a DiskEditor<'a>,
+    spec: &'a VmSpec,
+    /// The metadata of each disk, in the order of `spec.disks`.
+    metadata: Vec<DiskMetadata>,
+    /// Each storage has its own chain of backups. The names of its bitmaps start with this prefix.
+    storage_prefix: String,
 }
 
-/// Removes the bitmaps whose names start with `prefix` from the disks, except for `kept_bitmap`.
-pub(super) fn keep_only_bitmap(
-    editor: &DiskEditor<'_>,
-    spec: &VmSpec,
-    metadata: &[DiskMetadata],
-    prefix: &str,
-    kept_bitmap: Option<&str>,
-) -> Result<()> {
-    // A template gets no bitmaps, because its linked clones keep its disks locked.
-    if spec.template {
-        return Ok(());
-    }
-    let is_obsolete = |bitmap: &str| bitmap.starts_with(prefix) && Some(bitmap) != kept_bitmap;
-    for (disk, disk_metadata) in spec.disks.iter().zip(metadata) {
-        if disk_metadata.bitmaps.keys().any(|bitmap| is_obsolete(bitmap)) {
-            editor.remove_bitmaps(disk, is_obsolete)?;
-        }
-    }
-    Ok(())
+/// An earlier backup on which an incremental backup can be based.
+pub(super) struct BaseBackup<'c> {
+    pub(super) name: &'c BackupName,
+    /// The bitmap that has recorded every write since that backup.
+    pub(super) bitmap: &'c str,
 }
 
-/// Returns the backup that `next` can be based on, or why there is none.
-pub(super) fn find_base<'c>(
-    catalog: &'c Catalog,
-    next: &Manifest,
-    metadata: &[DiskMetadata],
-) -> Result<(&'c BackupName, &'c Manifest)> {
-    if next.spec.template {
-        fail!(Refused, "the disks of a template have no dirty bitmaps");
-    }
-    for (disk, disk_metadata) in next.spec.disks.iter().zip(metadata) {
-        if !disk_metadata.supports_bitmaps {
-            fail!(Refused, "{} is not a qcow2 image that can hold a dirty bitmap", disk.name());
+impl<'a> DiskBitmaps<'a> {
+    /// Reads the bitmaps of all disks in `spec`, for a backup to `storage`.
+    pub(super) fn inspect(
+        editor: &'a DiskEditor<'a>,
+        spec: &'a VmSpec,
+        storage: &str,
+    ) -> Result<Self> {
+        let mut metadata = Vec::new();
+        for disk in &spec.disks {
+            metadata.push(editor.inspect(disk)?);
         }
+        let hash = blake3::hash(storage.as_bytes()).to_hex();
+        let storage_prefix = format!("{BITMAP_PREFIX}{:.8}-", hash.as_str());
+        Ok(Self { editor, spec, metadata, storage_prefix })
     }
 
-    // Only a tracked backup can be the base. Without one, the newest backup gives the reason.
-    let cluster = &next.origin.cluster;
-    let tracked = catalog.of_cluster(cluster).find(|(_, backup)| is_tracked(backup, metadata));
-    let newest = catalog.of_cluster(cluster).next();
-    let Some((name, base)) = tracked.or(newest) else {
-        fail!(Refused, "the storage has no earlier one");
-    };
+    /// Returns a random name for a new bitmap, or `None` if the disks cannot have one.
+    pub(super) fn generate_name(&self) -> Option<String> {
+        // A template's disks cannot be changed, because its linked clones keep them locked.
+        if self.spec.template || self.metadata.iter().any(|disk| !disk.supports_bitmaps) {
+            return None;
+        }
+        let prefix = &self.storage_prefix;
+        Some(format!("{prefix}{:016x}", rand::random::<u64>()))
+    }
 
+    /// Removes this storage's bitmaps from the disks, except for `kept_bitmap`.
+    pub(super) fn remove_all_except(&self, kept_bitmap: Option<&str>) -> Result<()> {
+        if self.spec.template {
+            return Ok(());
+        }
+        let prefix = self.storage_prefix.as_str();
+        let is_obsolete = |bitmap: &str| bitmap.starts_with(prefix) && Some(bitmap) != kept_bitmap;
+        for (disk, disk_metadata) in self.spec.disks.iter().zip(&self.metadata) {
+            if disk_metadata.bitmaps.keys().any(|bitmap| is_obsolete(bitmap)) {
+                self.editor.remove_bitmaps(disk, is_obsolete)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds a base among the backups that this cluster of nodes has made. The message of an error
+    /// completes the sentence "this is a full backup, because".
+    pub(super) fn find_base<'c>(
+        &self,
+        catalog: &'c Catalog,
+        cluster: &str,
+    ) -> Result<BaseBackup<'c>> {
+        if self.spec.template {
+            fail!(Refused, "the disks of a template have no dirty bitmaps");
+        }
+        for (disk, disk_metadata) in self.spec.disks.iter().zip(&self.metadata) {
+            if !disk_metadata.supports_bitmaps {
+                fail!(Refused, "{} is not a qcow2 image that can hold a dirty bitmap", disk.name());
+            }
+        }
+
+        // Only a tracked backup can be the base. If there is none, the newest backup goes through
+        // the checks instead, so that the user learns why it is unsuitable.
+        let tracked =
+            catalog.of_cluster(cluster).find(|(_, backup)| self.valid_bitmap(backup).is_some());
+        let newest = catalog.of_cluster(cluster).next();
+        let Some((name, candidate)) = tracked.or(newest) else {
+            fail!(Refused, "the storage has no earlier one");
+        };
+
+        if !has_same_disks(&candidate.spec, self.spec) {
+            fail!(Refused, "a disk was added, removed, grown, moved or restored");
+        }
+        if catalog.check(name).is_err() {
+            fail!(Refused, "the last one is damaged");
+        }
+        if catalog.lineage(name).count() >= CHAIN_LENGTH_MAX {
+            fail!(Refused, "the chain has reached {CHAIN_LENGTH_MAX} backups");
+        }
+        // This check comes last, because it could hide the real reason. In the cases above, an
+        // earlier attempt at this backup may have removed the bitmap before it failed.
+        let Some(bitmap) = self.valid_bitmap(candidate) else {
+            fail!(
+                Refused,
+                "the dirty bitmap of the last one is gone, as after a crash, a migration or a \
+                 rollback"
+            );
+        };
+        Ok(BaseBackup { name, bitmap })
+    }
+
+    /// Returns the name of the bitmap that a backup has started, if it is valid on every disk.
+    fn valid_bitmap<'m>(&self, backup: &'m Manifest) -> Option<&'m str> {
+        let bitmap = backup.bitmap.as_deref()?;
+        for disk in &self.metadata {
+            let has_recorded_every_write = *disk.bitmaps.get(bitmap)?;
+            if !has_recorded_every_write {
+                return None;
+            }
+        }
+        Some(bitmap)
+    }
+}
+
+fn has_same_disks(old: &VmSpec, new: &VmSpec) -> bool {
     let layout = |disk: &Disk| (disk.index, disk.volume_id(), disk.chain.size);
-    let base_layout = base.spec.disks.iter().map(layout);
-    let next_layout = next.spec.disks.iter().map(layout);
-    if !base_layout.eq(next_layout) {
-        fail!(Refused, "a disk was added, removed, grown, moved or restored");
-    }
-    if catalog.check(name).is_err() {
-        fail!(Refused, "the last one is damaged");
-    }
-    if catalog.lineage(name).count() >= CHAIN_LENGTH_MAX {
-        fail!(Refused, "the chain has reached {CHAIN_LENGTH_MAX} backups");
-    }
-    // This check is last. In the cases above, a failed attempt has also removed the bitmap, which
-    // would hide the real reason.
-    if !is_tracked(base, metadata) {
-        fail!(
-            Refused,
-            "the dirty bitmap of the last one is gone, as after a crash, a migration or a rollback"
-        );
-    }
-    Ok((name, base))
-}
-
-/// Returns whether the dirty bitmap that a backup has started is still valid on every disk.
-fn is_tracked(backup: &Manifest, metadata: &[DiskMetadata]) -> bool {
-    let Some(bitmap) = &backup.bitmap else { return false };
-    metadata.iter().all(|disk| disk.bitmaps.get(bitmap) == Some(&true))
+    old.disks.iter().map(layout).eq(new.disks.iter().map(layout))
 }

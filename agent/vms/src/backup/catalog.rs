@@ -1,6 +1,9 @@
 //! Reads the catalog of a repository: its committed backups, each with its manifest and any damage.
 //!
 //! This reads no disk's contents. `verify` does, and leaves its verdict in a file for the catalog.
+//!
+//! A *repository* is the directory with the backups of one VM. A backup is *committed* once it has
+//! a manifest, which lists its files.
 
 use peerage_guest::vm::BackupName;
 use peerage_vm::backup::{BackupFile, Catalog, CatalogEntry, Manifest, disk_file};
@@ -19,7 +22,7 @@ impl Repository {
     pub(super) fn catalog(&self) -> Result<Catalog> {
         let mut catalog = Catalog::default();
         for name in self.names()? {
-            self.note_progress()?;
+            self.note_progress_and_check_cancelled()?;
             let entry = match self.read_manifest(&name) {
                 // The backup is incomplete: it is being written or deleted.
                 Ok(None) => continue,
@@ -33,26 +36,29 @@ impl Repository {
 
     /// Combines a backup's last verdict with a check that its files are still there.
     fn catalog_entry(&self, name: &BackupName, manifest: Manifest) -> CatalogEntry {
-        let mut verified_ms = None;
-        let mut damage = None;
+        let mut entry = CatalogEntry::default();
         if let Ok(verdict) = files::read_json::<Verdict>(&self.file(name, VERDICT)) {
-            verified_ms = Some(verdict.time_ms);
-            damage = verdict.damage.map(|message| format!("{:.400}", message));
+            entry.verified_ms = Some(verdict.time_ms);
+            // The message comes from the storage, which is not trusted, so its length is limited.
+            entry.damage = verdict.damage.map(|message| format!("{:.400}", message));
         }
 
         if let Err(why) = self.check_presence(name, &manifest) {
-            // A verdict that found no damage is out of date.
-            if damage.is_none() {
-                verified_ms = None;
+            // If the last verification did not see any damage, it no longer counts.
+            let is_new_damage = entry.damage.is_none();
+            if is_new_damage {
+                entry.verified_ms = None;
             }
-            damage = Some(why.message);
+            entry.damage = Some(why.message);
         }
-        CatalogEntry { manifest: Some(manifest), verified_ms, damage }
+        CatalogEntry { manifest: Some(manifest), ..entry }
     }
 
     /// Reads and validates a manifest. Returns `None` if the backup is not committed.
     pub(super) fn read_manifest(&self, name: &BackupName) -> Result<Option<Manifest>> {
         let Some(bytes) = optional(self.read(name, MANIFEST))? else { return Ok(None) };
+        // Check the format first, so that a manifest of a newer release does not count as corrupt.
+        // Invalid JSON becomes `null`, which fails to deserialize below.
         let value = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
         let path = self.file(name, MANIFEST).path();
         if value["format"].as_u64().is_some_and(|format| format > u64::from(NEWEST_FORMAT)) {
@@ -78,10 +84,10 @@ impl Repository {
 
     /// Checks that a backup's base exists, and that its own files have the right lengths.
     pub(super) fn check_presence(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
-        if let Some(link) = &manifest.origin.parent
-            && files::exists(&self.file(link, MANIFEST)) == Ok(false)
+        if let Some(base) = &manifest.origin.parent
+            && files::exists(&self.file(base, MANIFEST)) == Ok(false)
         {
-            fail!(Failed, "the backup is based on {link}, which is missing");
+            fail!(Failed, "the backup is based on {link}, which is missing", link = base);
         }
 
         for (file_name, BackupFile { bytes, .. }) in &manifest.files {

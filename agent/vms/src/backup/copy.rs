@@ -1,5 +1,8 @@
 //! Copies an NBD export to a qcow2 file. One thread reads while another hashes and writes, with a
 //! fixed number of buffers between them.
+//!
+//! The disk is handled in *clusters*, the fixed-size blocks of qcow2. The NBD server tells which
+//! clusters are zero, and which are unchanged since the previous backup. Only the others are read.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -16,17 +19,20 @@ use super::output::Output;
 
 const BUFFERS: usize = 3;
 
-/// The clusters in a buffer, in one read, and in one query of their states.
+/// How many clusters a buffer holds.
 const BUFFER_CLUSTERS: usize = 64;
+/// How many clusters one NBD request reads at most.
 const READ_CLUSTERS: usize = 8;
+/// How many clusters one NBD status request asks about.
 const STATUS_CLUSTERS: usize = 8192;
 
 static ZERO_CLUSTER: [u8; CLUSTER_BYTES] = [0; CLUSTER_BYTES];
 
-/// A part of the disk: the states of its clusters, and the contents of those with data.
+/// Consecutive clusters of the disk, starting at the byte `offset`.
 struct Batch {
     offset: u64,
     states: Vec<ClusterState>,
+    /// The contents of only those clusters whose state is `Data`, back to back.
     buffer: Vec<u8>,
 }
 
@@ -43,7 +49,8 @@ enum ClusterContent {
     Data,
 }
 
-/// Writes `target`, and calls `on_progress` with the offset that is reached.
+/// Copies the export to `target`, and calls `on_progress` with each offset on the disk that it
+/// reaches. For an incremental backup, `backing` names the image with the unchanged clusters.
 pub(super) fn copy_disk(
     client: NbdClient,
     target: &FileRef,
@@ -162,8 +169,8 @@ fn read_batches(
     Ok(())
 }
 
-/// Splits the clusters after each data cluster that fills a buffer. Other clusters are not read, so
-/// they take no room.
+/// Splits the clusters into batches whose data fits into one buffer. Only the clusters in the state
+/// `Data` count, because the others are not read.
 fn split_into_batches(states: &[ClusterState]) -> Vec<&[ClusterState]> {
     let mut data_clusters: usize = 0;
     let fills_buffer = |state: &ClusterState| {

@@ -1,9 +1,12 @@
-//! Makes a backup, and then verifies and prunes for its job.
+//! Makes a backup of a VM. If a scheduled *job* has ordered the backup, this then also verifies and
+//! prunes that job's backups.
 //!
-//! Each backup starts a dirty bitmap with a random name, which its manifest records. The next
-//! backup is incremental only if the disks still have that very bitmap. The base's bitmap is
-//! removed only after the commit, so a failed backup does not end the chain, and no state on the
-//! host has to agree with the storage.
+//! Each backup starts a *dirty bitmap*, in which QEMU records the later writes to the disks. The
+//! bitmap has a random name, which is stored in the backup's manifest. While the disks still have
+//! that bitmap, the backup can be the *base* of an incremental backup. No other state on the host
+//! has to agree with the storage.
+//!
+//! The closures for `storage.run` run on a separate thread, because the storage can hang.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -16,13 +19,13 @@ use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::spec::VmSpec;
 use tracing::{info, warn};
 
-use super::bitmaps::{bitmap_prefix, find_base, keep_only_bitmap};
+use super::bitmaps::{BaseBackup, DiskBitmaps};
 use super::maintenance::{is_of_job, verify_and_prune};
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use super::transfer::NewBackup;
 use crate::backup_export::Export;
-use crate::disk_metadata::{DiskEditor, DiskMetadata};
+use crate::disk_metadata::DiskEditor;
 use crate::state::LockMode;
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
@@ -37,7 +40,7 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
         return Ok(BackupReport::default());
     }
 
-    // The storage comes first, so that a storage that already hangs does not get to lock the VM.
+    // Lock the storage before the VM. Otherwise a hung storage would keep the VM locked.
     storage.run(|repository| repository.lock_for_writing())?;
     let (vm, vm_lock) = lock_vm(worker, &order.vm, LockMode::Exclusive)?;
     let cluster = worker.context.cluster.clone();
@@ -50,7 +53,8 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
     let name = match find_backup_of_run(&catalog, &worker.context.cluster, order) {
         Some(name) => {
             worker.channel.report("the storage already has the backup of this run");
-            // The earlier attempt may have failed to sync its commit, and pruning relies on that.
+            // The earlier attempt may have failed to sync this backup. It must be durable before
+            // older backups are pruned.
             let existing = name.clone();
             storage.run(move |repository| repository.sync(&existing))?;
             name
@@ -90,7 +94,9 @@ fn discard_incomplete(repository: &Repository, catalog: &Catalog, cluster: &str)
     // A backup's name is its time in UTC, followed by the start of its cluster's ID.
     let suffix = format!("Z-{:.8}", cluster);
     for name in repository.names()? {
-        if name.as_str().ends_with(&suffix) && !catalog.0.contains_key(&name) {
+        let is_of_this_cluster = name.as_str().ends_with(&suffix);
+        let is_committed = catalog.0.contains_key(&name);
+        if is_of_this_cluster && !is_committed {
             repository.discard(&name)?;
         }
     }
@@ -117,94 +123,74 @@ fn back_up(
     storage: &StorageThread,
     catalog: &Catalog,
 ) -> Result<BackupName> {
-    let (name, mut manifest) = draft_manifest(worker, vm, order, storage)?;
+    let spec = vm.used_spec(worker)?;
+    warn_of_omissions(worker, vm, &spec)?;
+    let time_ms = wait_for_unused_time(worker, storage)?;
+    let name = backup_name(&worker.context.cluster, time_ms)?;
     info!(vm = %order.vm, backup = %name, "backup begun");
-    let spec = manifest.spec.clone();
+
     let editor = DiskEditor::new(worker, &order.vm)?;
-    let mut metadata = Vec::new();
-    for disk in &spec.disks {
-        metadata.push(editor.inspect(disk)?);
-    }
+    let bitmaps = DiskBitmaps::inspect(&editor, &spec, &order.storage)?;
 
-    let base_bitmap = choose_base(worker, order, catalog, &metadata, &mut manifest);
+    let possible_base = bitmaps.find_base(catalog, &worker.context.cluster);
+    // Even a full backup keeps this bitmap until the commit, so that a failure does not prevent
+    // the next backup from being incremental.
+    let old_bitmap = possible_base.as_ref().ok().map(|base| base.bitmap);
+    let base = if order.is_full { None } else { base_or_report_why_not(worker, possible_base) };
+    bitmaps.remove_all_except(old_bitmap)?;
 
-    // A template gets no bitmap, because its linked clones keep its disks locked.
-    let prefix = bitmap_prefix(&order.storage);
-    if !spec.template && metadata.iter().all(|disk| disk.supports_bitmaps) {
-        manifest.bitmap = Some(format!("{prefix}{:016x}", rand::random::<u64>()));
-    }
-    let new_bitmap = manifest.bitmap.clone();
-    // Even a full backup keeps the base's bitmap until the commit, in case it fails.
-    keep_only_bitmap(&editor, &spec, &metadata, &prefix, base_bitmap)?;
+    let new_bitmap = bitmaps.generate_name();
+    let manifest = Manifest {
+        // The format and the files are filled in once the contents are known.
+        format: FIRST_FORMAT,
+        files: BTreeMap::new(),
+        origin: describe_origin(worker, order, time_ms, base.as_ref()),
+        run_ms: order.job.as_ref().map(|job| job.run_ms),
+        bitmap: new_bitmap.clone(),
+        spec: spec.clone(),
+    };
 
-    let changes_since = if order.is_full { None } else { base_bitmap };
-    let export = Export::new(worker, &editor, &spec, changes_since)?;
+    // The export is QEMU's view of the disks at one point in time.
+    let export = Export::new(worker, &editor, &spec, base.map(|base| base.bitmap))?;
     let backup = NewBackup { worker, vm, order, storage, name: &name };
-    backup.write(export, manifest)?;
+    backup.copy_and_commit(export, manifest)?;
 
-    // The backup is committed, and the next one removes a bitmap that is left here.
-    if let Err(why) = keep_only_bitmap(&editor, &spec, &metadata, &prefix, new_bitmap.as_deref()) {
+    // A failure here is only a warning, because the next backup also removes the old bitmap.
+    if let Err(why) = bitmaps.remove_all_except(new_bitmap.as_deref()) {
         worker.channel.warn_of_error(&order.vm, &why);
     }
     Ok(name)
 }
 
-/// Looks for a base, and returns its bitmap. Unless a full backup was ordered, this also makes the
-/// base the parent in `manifest`, or tells the user why there is none.
-fn choose_base<'c>(
+fn base_or_report_why_not<'c>(
     worker: &Worker,
-    order: &BackupOrder,
-    catalog: &'c Catalog,
-    metadata: &[DiskMetadata],
-    manifest: &mut Manifest,
-) -> Option<&'c str> {
-    match find_base(catalog, manifest, metadata) {
-        Ok((base_name, base)) => {
-            if !order.is_full {
-                manifest.origin.parent = Some(base_name.clone());
-            }
-            base.bitmap.as_deref()
-        }
+    possible_base: Result<BaseBackup<'c>>,
+) -> Option<BaseBackup<'c>> {
+    match possible_base {
+        Ok(base) => Some(base),
         Err(why) => {
-            if !order.is_full {
-                worker.channel.report(format_args!("this is a full backup, because {why}"));
-            }
+            worker.channel.report(format_args!("this is a full backup, because {why}"));
             None
         }
     }
 }
 
-/// Returns an unused name, and the manifest of a full backup without its files.
-fn draft_manifest(
+fn describe_origin(
     worker: &Worker,
-    vm: &Vm,
     order: &BackupOrder,
-    storage: &StorageThread,
-) -> Result<(BackupName, Manifest)> {
-    let spec = vm.used_spec(worker)?;
+    time_ms: u64,
+    base: Option<&BaseBackup<'_>>,
+) -> BackupOrigin {
     let context = worker.context.clone();
-    warn_of_omissions(worker, vm, &spec)?;
-    let time_ms = wait_for_unused_time(worker, storage)?;
-    let name = backup_name(&context.cluster, time_ms)?;
-
-    let job = order.job.as_ref();
-    let manifest = Manifest {
-        // The commit sets the format, once the contents are known.
-        format: FIRST_FORMAT,
-        origin: BackupOrigin {
-            time_ms,
-            cluster: context.cluster,
-            node: context.node,
-            node_id: context.node_id,
-            job: job.map(|job| job.id.clone()),
-            ..BackupOrigin::default()
-        },
-        run_ms: job.map(|job| job.run_ms),
-        bitmap: None,
-        spec,
-        files: BTreeMap::new(),
-    };
-    Ok((name, manifest))
+    BackupOrigin {
+        time_ms,
+        cluster: context.cluster,
+        node: context.node,
+        node_id: context.node_id,
+        job: order.job.as_ref().map(|job| job.id.clone()),
+        parent: base.map(|base| base.name.clone()),
+        ..BackupOrigin::default()
+    }
 }
 
 /// Warns of the parts of a VM that are not in `spec`, and so not in the backup.
@@ -222,9 +208,9 @@ fn warn_of_omissions(worker: &Worker, vm: &Vm, spec: &VmSpec) -> Result<()> {
     Ok(())
 }
 
-/// Returns the current time in milliseconds, as soon as no backup is named after it.
+/// Returns the time for a new backup, in milliseconds. A backup is named after the second in which
+/// it begins, so this waits for the next second if the current name is already taken.
 fn wait_for_unused_time(worker: &Worker, storage: &StorageThread) -> Result<u64> {
-    // Names have a resolution of one second, so wait for the next second if this name is taken.
     let taken_names = storage.run(|repository| repository.names())?;
     let mut time_ms = now_ms();
     while taken_names.contains(&backup_name(&worker.context.cluster, time_ms)?) {

@@ -18,32 +18,39 @@ const DAY_MS: u64 = 86_400_000;
 pub(super) fn verify_and_prune(
     repository: &mut Repository,
     job: &JobOrder,
-    new: &BackupName,
+    new_backup: &BackupName,
 ) -> Result<()> {
     let mut catalog = repository.catalog()?;
-    let cluster = &catalog.check(new)?.origin.cluster;
+    let cluster = &catalog.check(new_backup)?.origin.cluster;
     let due = due_for_verification(&catalog, cluster, job);
-    let old_entries = catalog.0.clone();
+    let catalog_before = catalog.clone();
     repository.verify(&mut catalog, &due)?;
+    check_no_new_damage(&catalog_before, &catalog, &due)?;
 
-    // Damage is reported only by the first verification that finds it.
-    for name in &due {
-        let old_entry = &old_entries[name];
-        let was_reported = old_entry.verified_ms.is_some() && old_entry.damage.is_some();
-        if !was_reported && let Some(why) = &catalog.0[name].damage {
-            fail!(Failed, "{why}");
-        }
-    }
-
-    prune(repository, job, new)?;
+    prune(repository, job, new_backup)?;
+    // An unreadable manifest keeps all older backups from being pruned, so tell the user about it.
     match catalog.newest_unreadable() {
         Some(name) => Err(unreadable_manifest(name)),
         None => Ok(()),
     }
 }
 
+/// Fails if one of the `verified` backups is damaged, unless an earlier verification has already
+/// reported that. Otherwise the same damage would fail the job again and again.
+fn check_no_new_damage(before: &Catalog, after: &Catalog, verified: &[BackupName]) -> Result<()> {
+    for name in verified {
+        let old_entry = &before.0[name];
+        let new_entry = &after.0[name];
+        let was_reported = old_entry.verified_ms.is_some() && old_entry.damage.is_some();
+        if !was_reported && let Some(why) = &new_entry.damage {
+            fail!(Failed, "{why}");
+        }
+    }
+    Ok(())
+}
+
 /// Deletes a job's expired backups, unless another task is using the repository.
-fn prune(repository: &mut Repository, job: &JobOrder, new: &BackupName) -> Result<()> {
+fn prune(repository: &mut Repository, job: &JobOrder, new_backup: &BackupName) -> Result<()> {
     match repository.lock_for_deletion() {
         Ok(()) => {}
         // The job's next run prunes instead.
@@ -54,7 +61,7 @@ fn prune(repository: &mut Repository, job: &JobOrder, new: &BackupName) -> Resul
         Err(why) => return Err(why),
     }
 
-    for name in repository.catalog()?.expired(job, new) {
+    for name in repository.catalog()?.expired(job, new_backup) {
         repository.channel.report(format_args!("pruning the backup {name}"));
         repository.delete(&name)?;
     }
@@ -77,12 +84,15 @@ fn is_due(entry: &CatalogEntry, job: &JobOrder) -> bool {
     if entry.manifest.is_none() {
         return false;
     }
-    let job_verifies = job.verify_days > 0;
+    let is_verification_enabled = job.verify_days > 0;
     let interval_ms = u64::from(job.verify_days) * DAY_MS;
     match entry.verified_ms {
-        Some(verified_ms) => job_verifies && verified_ms.abs_diff(now_ms()) >= interval_ms,
-        // Damage without a verdict is verified by any job, so that it gets reported.
-        None => job_verifies || entry.damage.is_some(),
+        Some(verified_ms) => {
+            is_verification_enabled && verified_ms.abs_diff(now_ms()) >= interval_ms
+        }
+        // The catalog notices some damage by itself, such as a missing file. Only a verification
+        // reports it to the user, so that backup is due even if verification is disabled.
+        None => is_verification_enabled || entry.damage.is_some(),
     }
 }
 

@@ -30,13 +30,15 @@ const FIRST_OPTION_ERROR: u64 = 1 << 31;
 /// The type of the reply to `OPT_GO` that has the size of the export (`NBD_INFO_EXPORT`).
 const INFO_EXPORT: [u8; 2] = [0, 0];
 
-/// Commands, with their flags in the upper half. A read asks for one chunk (`DF`), which saves QEMU
-/// a search for holes.
-const CMD_READ: u32 = 4 << 16;
+/// The flag that asks for the data of a read in one chunk, which saves QEMU a search for holes.
+const FLAG_DONT_FRAGMENT: u32 = 4;
+
+/// Commands, with their flags in the upper 16 bits. The number of the read command itself is 0.
+const CMD_READ: u32 = FLAG_DONT_FRAGMENT << 16;
 const CMD_DISCONNECT: u32 = 2;
 const CMD_BLOCK_STATUS: u32 = 7;
 
-/// The cookie of every status request. No other request is in flight beside one.
+/// The cookie of every status request. It need not be unique, since each is sent alone.
 const STATUS_COOKIE: u64 = 0;
 
 /// The types of chunks, and the flag of a request's last one.
@@ -51,10 +53,6 @@ const FLAG_DONE: u64 = 1;
 const STATE_ZERO: u64 = 2;
 const STATE_DIRTY: u64 = 1;
 
-/// The positions of these two metadata contexts in `NbdClient::contexts`.
-const ALLOCATION_CONTEXT: usize = 0;
-const BITMAP_CONTEXT: usize = 1;
-
 /// The lengths of the fixed parts of the server's messages.
 const GREETING_BYTES: u64 = 18;
 const OPTION_HEADER_BYTES: u64 = 20;
@@ -64,18 +62,53 @@ const OFFSET_BYTES: u64 = 8;
 const HOLE_SIZE_BYTES: u64 = 4;
 const ERROR_NUMBER_BYTES: u64 = 4;
 
-/// The most that QEMU sends in one status chunk, and more than in any other message but data.
+/// The limit for every payload except disk data. It fits the largest status chunk that QEMU sends.
 const PAYLOAD_BYTES_MAX: u64 = 2 << 20;
 const REPLIES_MAX: usize = 16;
 
 pub(super) struct NbdClient {
     stream: UnixStream,
     pub(super) size: u64,
-    /// The IDs of the allocation's context and, if there is one, of the bitmap's.
-    contexts: Vec<u64>,
+    contexts: ContextIds,
 }
 
-/// What a backup does with a cluster.
+/// The IDs that the server has assigned to the metadata contexts.
+#[derive(Default)]
+struct ContextIds {
+    allocation: u64,
+    bitmap: Option<u64>,
+}
+
+/// The reply to a status request, with one entry for each cluster that the server has described.
+struct BlockStatus {
+    has_data: Vec<bool>,
+    /// This is `None` if the export was opened without a dirty bitmap.
+    is_dirty: Option<Vec<bool>>,
+}
+
+impl BlockStatus {
+    /// Returns how many clusters both lists cover. The server may describe fewer clusters than were
+    /// requested, and a different number in each list.
+    fn known_clusters(&self) -> usize {
+        match &self.is_dirty {
+            Some(is_dirty) => self.has_data.len().min(is_dirty.len()),
+            None => self.has_data.len(),
+        }
+    }
+
+    fn state(&self, cluster: usize) -> ClusterState {
+        let has_changed = self.is_dirty.as_ref().is_none_or(|is_dirty| is_dirty[cluster]);
+        if !has_changed {
+            ClusterState::Unchanged
+        } else if self.has_data[cluster] {
+            ClusterState::Data
+        } else {
+            ClusterState::Zero
+        }
+    }
+}
+
+/// What a backup does with a cluster, which is one fixed-size block of a qcow2 image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClusterState {
     Unchanged,
@@ -96,7 +129,7 @@ struct Chunk {
 impl NbdClient {
     /// Opens an export. Without a bitmap, every cluster counts as changed.
     pub(super) fn open(stream: UnixStream, export: &str, bitmap: Option<&str>) -> io::Result<Self> {
-        let mut client = Self { stream, size: 0, contexts: Vec::new() };
+        let mut client = Self { stream, size: 0, contexts: ContextIds::default() };
         let greeting = client.receive(GREETING_BYTES)?;
         require(greeting[8..16] == *OPTION_MAGIC)?;
         client.stream.write_all(&FIXED_NEWSTYLE.to_be_bytes())?;
@@ -109,10 +142,10 @@ impl NbdClient {
 
     /// Asks for the metadata contexts of the allocation and of the bitmap, and records their IDs.
     fn select_contexts(&mut self, export: &str, bitmap: Option<&str>) -> io::Result<()> {
-        let mut names = vec!["base:allocation".to_owned()];
-        if let Some(bitmap) = bitmap {
-            names.push(format!("qemu:dirty-bitmap:{bitmap}"));
-        }
+        let allocation_name = "base:allocation";
+        let bitmap_name = bitmap.map(|bitmap| format!("qemu:dirty-bitmap:{bitmap}"));
+        let mut names = vec![allocation_name];
+        names.extend(bitmap_name.as_deref());
 
         let mut query = length_prefixed(export.as_bytes());
         query.extend((names.len() as u32).to_be_bytes());
@@ -120,14 +153,10 @@ impl NbdClient {
             query.extend(length_prefixed(name.as_bytes()));
         }
 
-        // Each reply is the ID of a context, followed by its name.
         let replies = self.negotiate(OPT_SET_META_CONTEXT, &query)?;
-        for name in names {
-            let reply = replies
-                .iter()
-                .find(|reply| reply.get(CONTEXT_ID_BYTES..) == Some(name.as_bytes()))
-                .ok_or_else(invalid)?;
-            self.contexts.push(decode_number(&reply[..CONTEXT_ID_BYTES]));
+        self.contexts.allocation = find_context_id(&replies, allocation_name)?;
+        if let Some(name) = &bitmap_name {
+            self.contexts.bitmap = Some(find_context_id(&replies, name)?);
         }
         Ok(())
     }
@@ -153,21 +182,20 @@ impl NbdClient {
         let length = ((count * CLUSTER_BYTES) as u64).min(self.size - offset);
         let request = encode_request(CMD_BLOCK_STATUS, STATUS_COOKIE, offset..offset + length);
         self.stream.write_all(&request)?;
-        let maps = self.receive_status_maps(length as usize)?;
+        let status = self.receive_status(length as usize)?;
 
-        // The server may describe less than was asked for, and not the same for each context.
-        let known_clusters = maps.iter().map(Vec::len).min().unwrap_or_default();
+        let known_clusters = status.known_clusters();
         if known_clusters == 0 {
-            // Copying a cluster is right in any state.
+            // The caller must advance, and it is always safe to copy a cluster.
             return Ok(vec![ClusterState::Data]);
         }
-        Ok((0..known_clusters).map(|cluster| cluster_state(&maps, cluster)).collect())
+        Ok((0..known_clusters).map(|cluster| status.state(cluster)).collect())
     }
 
-    /// Reads the reply to a status request for `length` bytes, and returns a map for each context.
-    /// The allocation's map says which clusters have data, and the bitmap's which are dirty.
-    fn receive_status_maps(&mut self, length: usize) -> io::Result<Vec<Vec<bool>>> {
-        let mut maps = vec![Vec::new(); self.contexts.len()];
+    /// Reads the reply to a status request for `length` bytes. Each context may send one chunk.
+    fn receive_status(&mut self, length: usize) -> io::Result<BlockStatus> {
+        let mut has_data: Vec<bool> = Vec::new();
+        let mut is_dirty: Vec<bool> = Vec::new();
         for replies in 0.. {
             let chunk = self.next_chunk()?;
             let payload = self.receive(chunk.length)?;
@@ -178,21 +206,20 @@ impl NbdClient {
 
             if let Some((id_bytes, extents)) = payload.split_at_checked(CONTEXT_ID_BYTES) {
                 let context_id = decode_number(id_bytes);
-                let context =
-                    self.contexts.iter().position(|id| *id == context_id).ok_or_else(invalid)?;
-                // A second chunk for a context must not overrule the first.
-                require(maps[context].is_empty())?;
-                maps[context] = if context == ALLOCATION_CONTEXT {
-                    mark_clusters(extents, length, |flags| flags & STATE_ZERO == 0)
+                if context_id == self.contexts.allocation {
+                    require(has_data.is_empty())?;
+                    has_data = mark_clusters(extents, length, |flags| flags & STATE_ZERO == 0);
                 } else {
-                    mark_clusters(extents, length, |flags| flags & STATE_DIRTY != 0)
-                };
+                    require(Some(context_id) == self.contexts.bitmap && is_dirty.is_empty())?;
+                    is_dirty = mark_clusters(extents, length, |flags| flags & STATE_DIRTY != 0);
+                }
             }
             if chunk.is_last {
                 break;
             }
         }
-        Ok(maps)
+        let has_bitmap = self.contexts.bitmap.is_some();
+        Ok(BlockStatus { has_data, is_dirty: if has_bitmap { Some(is_dirty) } else { None } })
     }
 
     /// Requests all ranges at once, and stores their contents back to back in `buffer`.
@@ -300,20 +327,19 @@ impl NbdClient {
     }
 }
 
-/// Combines what the status maps say about one cluster.
-fn cluster_state(maps: &[Vec<bool>], cluster: usize) -> ClusterState {
-    let has_changed = maps.get(BITMAP_CONTEXT).is_none_or(|dirty| dirty[cluster]);
-    let has_data = maps[ALLOCATION_CONTEXT][cluster];
-    if !has_changed {
-        ClusterState::Unchanged
-    } else if has_data {
-        ClusterState::Data
-    } else {
-        ClusterState::Zero
+/// Finds a context among the replies, each of which is the ID of a context followed by its name.
+fn find_context_id(replies: &[Vec<u8>], name: &str) -> io::Result<u64> {
+    for reply in replies {
+        if reply.get(CONTEXT_ID_BYTES..) == Some(name.as_bytes()) {
+            return Ok(decode_number(&reply[..CONTEXT_ID_BYTES]));
+        }
     }
+    Err(invalid())
 }
 
-/// Returns, for each cluster that the extents cover whole, whether `is_marked` holds for any part.
+/// Converts extents, which are consecutive ranges of bytes with status flags, to one boolean for
+/// each cluster. A cluster is `true` if `is_marked` accepts the flags of any extent that overlaps
+/// it. If the extents end before `length`, only the clusters that they cover fully are returned.
 fn mark_clusters(extents: &[u8], length: usize, is_marked: impl Fn(u64) -> bool) -> Vec<bool> {
     let mut marks = vec![false; length.div_ceil(CLUSTER_BYTES)];
     let mut start = 0_usize;

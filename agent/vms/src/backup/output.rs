@@ -14,12 +14,12 @@ use crate::error::AtPath as _;
 use crate::storage::{files, space};
 
 /// How much is written between two checks of the free space.
-const SPACE_BYTES: u64 = 32 << 20;
+const SPACE_CHECK_BYTES: u64 = 32 << 20;
 
 /// How much is written between two syncs. This bounds how long a slow storage shows no progress.
 const SYNC_BYTES: u64 = 128 << 20;
 
-/// The file being written. It leaves the storage's reserve free, since VMs may have disks there.
+/// The file being written.
 pub(super) struct Output<'a> {
     target: &'a FileRef,
     path: String,
@@ -27,9 +27,9 @@ pub(super) struct Output<'a> {
     hasher: TailHasher,
     length: u64,
     /// The length up to which the file may grow before the free space is checked again.
-    reserved: u64,
+    allowed_length: u64,
     /// The length at the last sync.
-    synced: u64,
+    synced_length: u64,
 }
 
 impl<'a> Output<'a> {
@@ -42,31 +42,42 @@ impl<'a> Output<'a> {
             hasher: TailHasher::new(),
             // The first cluster is left for the header, which `finish` writes.
             length: CLUSTER_BYTES as u64,
-            reserved: 0,
-            synced: 0,
+            allowed_length: 0,
+            synced_length: 0,
         })
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<()> {
         let end = self.length + bytes.len() as u64;
-        if end > self.reserved {
-            self.reserved = self.length + space::free_bytes(&self.target.dir)?.min(SPACE_BYTES);
-            // This starts the writeback, and keeps the backup from filling the page cache.
-            // It is only a hint: the syncs make the data durable.
-            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
-        }
-        if end > self.reserved {
-            return Err(ErrorKind::StorageFull).at(&self.path);
+        if end > self.allowed_length {
+            self.refresh_allowed_length()?;
+            self.start_writeback();
+            if end > self.allowed_length {
+                return Err(ErrorKind::StorageFull).at(&self.path);
+            }
         }
 
         self.hasher.update(bytes);
         self.file.write_all_at(bytes, self.length).at(&self.path)?;
         self.length = end;
-        if end - self.synced >= SYNC_BYTES {
+        if end - self.synced_length >= SYNC_BYTES {
             self.file.sync_data().at(&self.path)?;
-            self.synced = end;
+            self.synced_length = end;
         }
         Ok(())
+    }
+
+    fn refresh_allowed_length(&mut self) -> Result<()> {
+        // `free_bytes` leaves out a reserve for the VMs that have disks on the same storage.
+        let free_bytes = space::free_bytes(&self.target.dir)?;
+        self.allowed_length = self.length + free_bytes.min(SPACE_CHECK_BYTES);
+        Ok(())
+    }
+
+    /// Keeps the backup from filling the page cache.
+    fn start_writeback(&self) {
+        // This is only a hint: the syncs make the data durable.
+        let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
     }
 
     pub(super) fn finish(self, header: &[u8]) -> Result<BackupFile> {

@@ -1,8 +1,9 @@
 //! The directory with the backups of one VM on one storage: `dump/peerage-vms/UUID/NAME/`.
 //!
-//! A backup is committed once its manifest exists. Before that, and again while it is deleted, the
-//! backup has a mark instead. Only a marked directory is ever emptied, and only of the files that a
-//! backup can have.
+//! A backup is *committed* once its `manifest.json` exists. While a backup is being written or
+//! deleted, it has a file named `incomplete` instead, its *mark*. One atomic rename turns the mark
+//! into the manifest, or back. Files are deleted only from a directory that has the mark, and only
+//! if their names are those of a backup's files.
 
 use std::fs::{File, TryLockError};
 use std::io::{Read as _, Write as _};
@@ -72,8 +73,8 @@ impl Repository {
         })
     }
 
-    /// Notes that the storage has answered, and fails if the work is to stop.
-    pub(super) fn note_progress(&self) -> Result<()> {
+    /// Tells the main thread that the storage is not hung. Fails if the task has been cancelled.
+    pub(super) fn note_progress_and_check_cancelled(&self) -> Result<()> {
         self.has_progressed.store(true, Ordering::Relaxed);
         self.channel.check_cancelled()
     }
@@ -82,9 +83,10 @@ impl Repository {
         self.vm_dir.dir.file(format!("{}/{backup}/{name}", self.vm_dir.file))
     }
 
-    /// Returns a file relative to the VM's directory, as the headers of images name it. That
-    /// directory can therefore be copied anywhere.
-    pub(super) fn layer(&self, backup: &BackupName, name: &str) -> FileRef {
+    /// Returns the same file as `file`, but with the VM's directory as its root instead of the
+    /// storage's. The backing file names in qcow2 headers are derived from this, so they stay valid
+    /// when the VM's directory is copied elsewhere.
+    pub(super) fn image_file(&self, backup: &BackupName, name: &str) -> FileRef {
         let vm_dir = StorageDir { root: self.vm_dir.path(), ..self.vm_dir.dir.clone() };
         vm_dir.file(format!("{backup}/{name}"))
     }
@@ -97,10 +99,11 @@ impl Repository {
         disk: &Disk,
     ) -> String {
         let file_name = disk_file(disk);
-        self.layer(backup, &file_name).backing_name(&self.layer(base, &file_name))
+        self.image_file(backup, &file_name).backing_name(&self.image_file(base, &file_name))
     }
 
-    /// Takes the shared lock, which keeps all nodes from deleting backups.
+    /// Keeps all nodes from deleting backups while a new one is written. The shared lock is enough
+    /// for that, because a deletion needs the exclusive lock.
     pub(super) fn lock_for_writing(&mut self) -> Result<()> {
         self.lock = Some(self.lock_shared(OFlags::RDWR | OFlags::CREATE)?);
         Ok(())
@@ -191,18 +194,19 @@ impl Repository {
         self.write(name, CHECKSUMS, checksums.as_bytes())?;
 
         files::sync_parents(&self.file(name, INCOMPLETE_MARK))?;
-        self.note_progress()?;
-        self.rename(name, INCOMPLETE_MARK, MANIFEST)
+        self.note_progress_and_check_cancelled()?;
+        self.rename_and_sync(name, INCOMPLETE_MARK, MANIFEST)
     }
 
     /// Deletes a committed backup. Its manifest first becomes the mark again, so that a crash
     /// leaves an incomplete backup and not a damaged one.
     pub(super) fn delete(&self, name: &BackupName) -> Result<()> {
-        self.rename(name, MANIFEST, INCOMPLETE_MARK)?;
+        self.rename_and_sync(name, MANIFEST, INCOMPLETE_MARK)?;
         self.discard(name)
     }
 
-    /// Deletes a backup if it is marked as incomplete.
+    /// Deletes a backup's files if it is marked as incomplete, and then its directory if that is
+    /// empty.
     pub(super) fn discard(&self, name: &BackupName) -> Result<()> {
         if files::exists(&self.file(name, INCOMPLETE_MARK))?
             && !files::exists(&self.file(name, MANIFEST))?
@@ -213,7 +217,8 @@ impl Repository {
                 files::unlink(&self.file(name, &file))?;
                 self.has_progressed.store(true, Ordering::Relaxed);
             }
-            // The mark goes last, after a sync, so that an interrupted deletion can be repeated.
+            // Unlike `unlink`, `remove` syncs the directory. The mark therefore outlasts the other
+            // files, and an interrupted deletion can be repeated.
             files::remove(&self.file(name, CHECKSUMS))?;
             files::remove(&self.file(name, INCOMPLETE_MARK))?;
         }
@@ -226,7 +231,7 @@ impl Repository {
         files::sync_parent(&self.file(name, MANIFEST))
     }
 
-    fn rename(&self, name: &BackupName, from: &str, to: &str) -> Result<()> {
+    fn rename_and_sync(&self, name: &BackupName, from: &str, to: &str) -> Result<()> {
         let file = self.file(name, from);
         let (backup_dir, _) = file.split();
         let dir = files::open_dir(&file.dir, backup_dir, IfMissing::Fail)?;

@@ -1,9 +1,12 @@
 //! Dispatches the requests about backups, and serves those that need no VM.
+//!
+//! A *repository* is the directory with one VM's backups, and its *catalog* is the list of them.
 
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmId, VmOutcome};
-use peerage_vm::backup::Catalog;
+use peerage_vm::backup::{Catalog, Manifest};
+use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
@@ -14,7 +17,7 @@ use super::storage_thread::StorageThread;
 use crate::storage::files;
 use crate::worker::{RunMode, Worker};
 
-/// A list takes no further VM once it has this many backups, or has taken this long.
+/// Once a list has this many backups, or has taken this long, the remaining VMs are left out.
 const LISTED_MAX: usize = 1000;
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -45,27 +48,19 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     let root = root_dir(worker, storage)?;
     let started_at = Instant::now();
 
-    // A UUID gives the directory. A name has to be looked for in the directories of all VMs.
-    let mut name_filter = None;
-    let ids: Vec<VmId> = if let Some(vm) = vm
-        && let Ok(id) = vm.to_ascii_lowercase().parse::<VmId>()
-    {
-        vec![id]
-    } else {
-        name_filter = vm;
-        let entries = files::list(&root.dir, &root.file)?;
-        entries.iter().filter_map(|entry| entry.parse().ok()).collect()
-    };
+    let selection = select_vms(&root, vm)?;
+    let ids = &selection.ids;
 
     let mut report = BackupReport::default();
     for (position, id) in ids.iter().enumerate() {
         let is_at_limit =
             report.backups.len() >= LISTED_MAX || started_at.elapsed() > LIST_TIME_MAX;
+        // The first VM is always listed, even if the time is already up.
         if position > 0 && is_at_limit {
             return Ok(BackupReport { is_partial: true, ..report });
         }
         let repository = Repository::new(worker, storage, id)?;
-        match filtered_catalog(&repository, name_filter) {
+        match filtered_catalog(&repository, selection.name_filter) {
             Ok(catalog) => report.backups.extend(catalog.to_api(storage, id)),
             // Among several VMs, one with an unreadable directory must not hide the others.
             Err(why) if ids.len() == 1 => return Err(why),
@@ -78,17 +73,43 @@ fn list(worker: &Worker, storage: &str, vm: Option<&str>) -> Result<BackupReport
     Ok(report)
 }
 
+/// The VMs whose backups are to be listed.
+struct Selection<'a> {
+    ids: Vec<VmId>,
+    name_filter: Option<&'a str>,
+}
+
+/// Selects directories in `root`, which are named after the UUIDs of their VMs. Unless `vm` is a
+/// UUID, all of them have to be read.
+fn select_vms<'a>(root: &FileRef, vm: Option<&'a str>) -> Result<Selection<'a>> {
+    if let Some(vm) = vm
+        && let Ok(id) = vm.to_ascii_lowercase().parse::<VmId>()
+    {
+        return Ok(Selection { ids: vec![id], name_filter: None });
+    }
+    let entries = files::list(&root.dir, &root.file)?;
+    let ids: Vec<VmId> = entries.iter().filter_map(|entry| entry.parse().ok()).collect();
+    Ok(Selection { ids, name_filter: vm })
+}
+
 /// Returns a VM's catalog, or an empty catalog if the VM's name does not match `name_filter`. The
 /// name is taken from the newest manifest that can be read.
 fn filtered_catalog(repository: &Repository, name_filter: Option<&str>) -> Result<Catalog> {
-    let backups = repository.names()?;
-    let newest =
-        backups.iter().rev().find_map(|backup| repository.read_manifest(backup).ok().flatten());
+    let newest = newest_readable_manifest(repository)?;
     let is_match = match name_filter {
         Some(name) => newest.is_some_and(|manifest| manifest.spec.name.eq_ignore_ascii_case(name)),
         None => true,
     };
     if is_match { repository.catalog() } else { Ok(Catalog::default()) }
+}
+
+fn newest_readable_manifest(repository: &Repository) -> Result<Option<Manifest>> {
+    for backup in repository.names()?.iter().rev() {
+        if let Ok(Some(manifest)) = repository.read_manifest(backup) {
+            return Ok(Some(manifest));
+        }
+    }
+    Ok(None)
 }
 
 /// Verifies a backup and its bases. Damage is a problem in the report, and not an error.
@@ -116,7 +137,8 @@ fn remove(repository: &mut Repository, id: &BackupRef, mode: RunMode) -> Result<
             fail!(Refused, "the backup {child} is based on this one: remove that first");
         }
     }
-    // A newer backup whose manifest is unreadable could be based on this backup too.
+    // A newer backup whose manifest is unreadable could be based on this backup too. The names of
+    // backups sort by time.
     if let Some(name) = catalog.newest_unreadable()
         && *name > id.backup
     {

@@ -1,7 +1,7 @@
 //! Restores a backup, as a new VM or in place.
 //!
-//! Either is an ordinary transaction that copies to new volumes. A restore in place deletes the old
-//! volumes only after the commit.
+//! Both kinds copy the backup to new volumes, in a transaction that is undone if it fails. A
+//! restore in place deletes the VM's old volumes only after the commit.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,8 +41,10 @@ struct Contents {
 /// The disks that a restore in place replaces.
 struct OldDisks<'s> {
     disks_to_delete: Vec<&'s Disk>,
-    /// Their storage may only be unmounted, so these are left to the user.
+    /// The disks that cannot be opened. Their storage may only be unmounted, so they are kept.
     unavailable_disks: Vec<&'s Disk>,
+    /// A warning for the user about each unavailable disk.
+    warnings: Vec<String>,
 }
 
 /// Verifies a backup and restores it on this node. Starts the VM if the options say so.
@@ -56,30 +58,28 @@ pub(super) fn restore(
 
     let name = id.backup.clone();
     let mode = worker.run_mode();
+    // The verification can take long, and libvirt may restart meanwhile.
     worker.hypervisor.disconnect();
     let Contents { spec, chains, mut firmware } =
-        storage.run(move |repository| read_contents(repository, &name, mode))?;
+        storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
+    // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
     let source =
         RestoreSource { spec: &spec, chains: &chains, has_file: &|path| Path::new(path).is_file() };
     let plan = plan_restore(&host, &source, current, options)?;
+    // UEFI variables fit only the firmware build that wrote them, so this may drop them.
     firmware.fit_to(&plan.spec)?;
     info!(vm = %plan.spec.id, backup = %id.backup, ?mode, "restore planned");
 
     // Without a VM to replace, this is the creation of a new VM.
     let Some(current) = current else {
         let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
-        return build(
-            worker,
-            &host,
-            plan,
-            |spec| firmware.replace_firmware(worker, spec),
-            final_state,
-        );
+        let write_firmware = |spec: &VmSpec| firmware.replace_firmware(worker, spec);
+        return build(worker, &host, plan, write_firmware, final_state);
     };
-    let details = replace(worker, &host, current, plan, firmware)?;
+    let details = replace_vm(worker, &host, current, plan, firmware)?;
 
     // When the VM starts, libvirt runs peerage's hook, which takes the VM's lock. So release it.
     drop(locked_vm);
@@ -120,15 +120,17 @@ fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)>
 }
 
 /// Replaces the disks and the hardware of a VM. The caller holds the VM's lock.
-fn replace(
+fn replace_vm(
     worker: &Worker,
     host: &Host<'_>,
     current: &VmSpec,
     mut plan: Plan,
     firmware: StateFiles,
 ) -> Result<VmDetails> {
-    let OldDisks { disks_to_delete, unavailable_disks } =
-        activate_old_disks(worker, current, &mut plan);
+    let old_disks = replaced_disks(worker, current, &plan.spec);
+    let OldDisks { disks_to_delete, unavailable_disks, warnings } =
+        activate_old_disks(worker, current, old_disks);
+    plan.warnings.extend(warnings);
     check_deletable(worker, &current.id, &disks_to_delete)?;
     space::check_plan(worker, &mut plan, Some(current))?;
     if worker.context.is_dry_run {
@@ -141,36 +143,40 @@ fn replace(
     let mut transaction =
         Transaction::begin(worker, Some(current), plan, host.capabilities.qemu_user)?;
     transaction.kept_volumes = unavailable_disks.iter().map(|disk| disk.volume_id()).collect();
+    // The firmware files are only staged here. They replace the VM's files after the commit.
     let restored_spec = transaction.run(|spec| firmware.stage(worker, spec))?;
     Ok(restored_spec.to_details())
 }
 
-/// Activates the disks that `plan` replaces, and adds a warning to it for each unavailable one.
-///
-/// A lost disk or storage is a reason to restore, so neither may fail the checks for a deletion.
-/// Disks that are known to be gone are therefore left out.
-fn activate_old_disks<'s>(worker: &Worker, current: &'s VmSpec, plan: &mut Plan) -> OldDisks<'s> {
-    let mut replaced_disks = Vec::new();
+/// Returns the current disks that the restored VM no longer uses. A lost disk is a reason to
+/// restore, so it is left out here: it would fail the checks that precede a deletion.
+fn replaced_disks<'s>(worker: &Worker, current: &'s VmSpec, restored: &VmSpec) -> Vec<&'s Disk> {
+    let mut disks = Vec::new();
     for disk in &current.disks {
-        let is_replaced = plan.spec.disk_on(&disk.volume_id()).is_none();
+        let is_replaced = restored.disk_on(&disk.volume_id()).is_none();
         if is_replaced && !is_lost(worker, current, disk) {
-            replaced_disks.push(disk);
+            disks.push(disk);
         }
     }
+    disks
+}
 
+/// Makes each disk's volume ready to be read, and sorts the disks by whether that succeeds.
+fn activate_old_disks<'s>(worker: &Worker, current: &VmSpec, disks: Vec<&'s Disk>) -> OldDisks<'s> {
+    let mut warnings = Vec::new();
     let mut disks_to_delete = Vec::new();
     let mut unavailable_disks = Vec::new();
-    for disk in replaced_disks {
+    for disk in disks {
         match worker.driver(&disk.chain.volume).activate() {
             Ok(()) => disks_to_delete.push(disk),
             Err(why) => {
                 warn!(vm = %current.id, volume = disk.path(), error = %why, "old volume kept");
-                plan.warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
+                warnings.push(format!("the old volume {} is not deleted: {why}", disk.path()));
                 unavailable_disks.push(disk);
             }
         }
     }
-    OldDisks { disks_to_delete, unavailable_disks }
+    OldDisks { disks_to_delete, unavailable_disks, warnings }
 }
 
 /// Returns whether a disk's volume is known to be missing, on a storage that is available.
@@ -185,7 +191,7 @@ fn is_lost(worker: &Worker, spec: &VmSpec, disk: &Disk) -> bool {
 }
 
 /// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.
-fn read_contents(
+fn verify_and_read_contents(
     repository: &mut Repository,
     name: &BackupName,
     mode: RunMode,
@@ -207,7 +213,8 @@ fn read_contents(
     Ok(Contents { spec: manifest.spec.clone(), chains, firmware })
 }
 
-/// Returns the chain of a disk's images in the backup `name` and in its bases.
+/// Returns a disk's image in the backup `name`, with its backing files in the backups that `name`
+/// is based on. The fingerprints let the copy notice if one of those files has been replaced.
 fn disk_chain(
     repository: &Repository,
     catalog: &Catalog,
@@ -218,11 +225,11 @@ fn disk_chain(
     let file_name = disk_file(disk);
     let mut bases = Vec::new();
     for base_name in catalog.lineage(name).skip(1) {
-        let file = repository.layer(base_name, &file_name);
+        let file = repository.image_file(base_name, &file_name);
         let opened = files::open(&file, OFlags::RDONLY)?;
         let fingerprint = fingerprint(&opened, &file.path(), format)?;
         bases.push(Base { file, format, fingerprint });
     }
-    let volume = Volume::File(repository.layer(name, &file_name));
+    let volume = Volume::File(repository.image_file(name, &file_name));
     Ok(Chain { volume, format, size: disk.chain.size, bases })
 }

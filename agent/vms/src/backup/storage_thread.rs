@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,9 +24,11 @@ type Task = Box<dyn FnOnce(&mut Repository) + Send>;
 
 pub(super) struct StorageThread {
     tasks: Sender<Task>,
+    /// The worker's connection to the agent, which also carries the flag for a cancellation.
     channel: Arc<Channel>,
+    /// Tasks set this flag whenever the storage answers, and the main thread clears it.
     has_progressed: Arc<AtomicBool>,
-    storage: String,
+    storage_id: String,
     stall_timeout: Duration,
 }
 
@@ -34,7 +36,7 @@ impl StorageThread {
     /// Starts the thread for the backups of one VM.
     pub(super) fn start(worker: &Worker, storage: &str, vm: &VmId) -> Result<Self> {
         let mut repository = Repository::new(worker, storage, vm)?;
-        let (tasks, queue) = channel::<Task>();
+        let (tasks, queue) = mpsc::channel::<Task>();
         let has_progressed = repository.has_progressed.clone();
         thread::spawn(move || {
             for task in queue {
@@ -45,7 +47,7 @@ impl StorageThread {
             tasks,
             channel: worker.channel.clone(),
             has_progressed,
-            storage: storage.to_owned(),
+            storage_id: storage.to_owned(),
             stall_timeout: worker.policy.stall_timeout(),
         })
     }
@@ -68,7 +70,7 @@ impl StorageThread {
             self.channel.check_cancelled()?;
             check()
         };
-        self.wait(self.stall_timeout, &may_continue, task)
+        self.run_and_watch(self.stall_timeout, &may_continue, task)
     }
 
     /// Runs a task even after a cancellation, once the previous task has stopped.
@@ -76,18 +78,18 @@ impl StorageThread {
         &self,
         task: impl FnOnce(&mut Repository) -> Result<()> + Send + 'static,
     ) -> Result<()> {
-        self.wait(CLEANUP_TIMEOUT, &|| Ok(()), task)
+        self.run_and_watch(CLEANUP_TIMEOUT, &|| Ok(()), task)
     }
 
     /// Queues a task, and waits for its result. If `check` fails, or the task makes no progress for
     /// `limit`, this cancels the worker and returns while the task may still be running.
-    fn wait<T: Send + 'static>(
+    fn run_and_watch<T: Send + 'static>(
         &self,
         limit: Duration,
         check: &dyn Fn() -> Result<()>,
         task: impl FnOnce(&mut Repository) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (sender, receiver) = channel();
+        let (sender, receiver) = mpsc::channel();
         let mut last_progress = Instant::now();
         // If the thread has died, the task is dropped with `sender`, which the loop below notices.
         let _ = self.tasks.send(Box::new(move |repository| {
@@ -117,7 +119,7 @@ impl StorageThread {
                     "nothing could be read or written for {} s: check the storage {}, and those \
                      of the VM's disks",
                     limit.as_secs(),
-                    self.storage
+                    self.storage_id
                 );
             }
         }

@@ -2,18 +2,22 @@
 //!
 //! `create` calls this on the VM's node, under the VM's lock. The *export* is QEMU's NBD view of
 //! the disks at one point in time. The closures for `storage` run on the storage thread.
+//!
+//! While the export lasts, QEMU saves the data that the guest overwrites in *scratch space*. The
+//! copy gives up before that space runs out, because the VM would then be paused.
 
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixStream;
 
 use peerage_guest::vm::{BackupName, BackupOrder, Consistency, VmError};
 use peerage_vm::backup::{BackupFile, Manifest, disk_file};
-use peerage_vm::spec::Disk;
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::copy::{copy_disk, read_error};
 use super::nbd::NbdClient;
+use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use crate::backup_export::{Export, Freeze};
 use crate::state_files::StateFiles;
@@ -32,13 +36,15 @@ pub(super) struct NewBackup<'a> {
 impl NewBackup<'_> {
     /// Copies and commits the backup, or discards it if either step fails. If only the end of the
     /// export fails, the backup is still committed, and that error is returned.
-    pub(super) fn write(&self, export: Export<'_>, draft: Manifest) -> Result<()> {
+    pub(super) fn copy_and_commit(&self, export: Export<'_>, draft: Manifest) -> Result<()> {
         // The export must be ended even if the copy fails, so errors are handled only afterwards.
-        let copied = self.copy(&export, draft);
+        let copied = self.begin_export_and_copy(&export, draft);
         let export_ended = export.end();
 
-        let committed =
-            copied.and_then(|manifest| check_and_commit(self.storage, self.name.clone(), manifest));
+        let committed = match copied {
+            Ok(manifest) => check_and_commit(self.storage, self.name.clone(), manifest),
+            Err(why) => Err(why),
+        };
         if let Err(cause) = committed {
             self.discard(&cause);
             return Err(match export_ended {
@@ -50,18 +56,80 @@ impl NewBackup<'_> {
         export_ended
     }
 
-    /// Begins the export and copies from it. Returns the manifest with its consistency and files.
-    fn copy(&self, export: &Export<'_>, mut manifest: Manifest) -> Result<Manifest> {
+    /// Returns `manifest` with its consistency and its list of files filled in.
+    fn begin_export_and_copy(
+        &self,
+        export: &Export<'_>,
+        mut manifest: Manifest,
+    ) -> Result<Manifest> {
+        // Freezing the guest's file systems makes them consistent at the start of the export.
         let freeze = if self.order.freezes { Freeze::IfPossible } else { Freeze::Never };
         let consistency = export.begin(manifest.bitmap.as_deref(), freeze)?;
         // A VM with a saved memory state has not flushed its caches.
         manifest.origin.consistency =
             if self.vm.is_saved { Consistency::Crash } else { consistency };
+        // libvirt may restart during a long copy, so do not keep its connection open.
         self.worker.hypervisor.disconnect();
 
         info!(vm = %self.order.vm, backup = %self.name, "copying the exported disks");
-        manifest.files = copy_files(self.worker, export, self.storage, self.name, &manifest)?;
+        manifest.files = self.create_with_firmware(export, &manifest.spec)?;
+
+        let disks = &manifest.spec.disks;
+        let total_bytes: u64 = disks.iter().map(|disk| disk.chain.size.0).sum();
+        let mut finished_bytes = 0;
+        for disk in disks {
+            self.worker.channel.report(format_args!(
+                "backing up {} ({})",
+                disk.name(),
+                disk.chain.size
+            ));
+            let disk_copy = DiskCopy {
+                disk: disk.clone(),
+                backup: self.name.clone(),
+                base: manifest.origin.parent.clone(),
+                finished_bytes,
+                total_bytes,
+            };
+            let file = self.copy_on_storage_thread(export, disk_copy)?;
+            manifest.files.insert(disk_file(disk), file);
+            finished_bytes += disk.chain.size.0;
+        }
         Ok(manifest)
+    }
+
+    /// Creates the backup's directory, marked as incomplete, and writes the firmware files to it.
+    /// Returns their lengths and checksums, by file name.
+    fn create_with_firmware(
+        &self,
+        export: &Export<'_>,
+        spec: &VmSpec,
+    ) -> Result<BTreeMap<String, BackupFile>> {
+        let firmware = StateFiles::read_firmware(self.worker, spec)?.into_named();
+        let check_space = || export.check_scratch_space();
+        let backup = self.name.clone();
+        self.storage.run_while(check_space, move |repository| {
+            repository.begin(&backup)?;
+            let mut files = BTreeMap::new();
+            for (file_name, bytes) in firmware {
+                let file = repository.write(&backup, file_name, &bytes)?;
+                files.insert(file_name.to_owned(), file);
+            }
+            Ok(files)
+        })
+    }
+
+    fn copy_on_storage_thread(
+        &self,
+        export: &Export<'_>,
+        disk_copy: DiskCopy,
+    ) -> Result<BackupFile> {
+        let disk = disk_copy.disk.clone();
+        let check_space = || export.check_scratch_space();
+        export.read_disk(&disk, |stream, bitmap| {
+            self.storage.run_while(check_space, move |repository| {
+                disk_copy.run(repository, stream, bitmap.as_deref())
+            })
+        })
     }
 
     /// Logs why the backup has failed, and deletes its files.
@@ -82,49 +150,35 @@ fn check_and_commit(storage: &StorageThread, name: BackupName, manifest: Manifes
     })
 }
 
-/// Marks the backup as incomplete, and writes its firmware files and its disks. Returns the lengths
-/// and checksums, by file name.
-fn copy_files(
-    worker: &Worker,
-    export: &Export<'_>,
-    storage: &StorageThread,
-    name: &BackupName,
-    manifest: &Manifest,
-) -> Result<BTreeMap<String, BackupFile>> {
-    let firmware = StateFiles::read_firmware(worker, &manifest.spec)?.into_named();
-    let check_space = || export.check_scratch_space();
-    let backup = name.clone();
-    let mut files = storage.run_while(check_space, move |repository| {
-        repository.begin(&backup)?;
-        let mut files = BTreeMap::new();
-        for (file_name, bytes) in firmware {
-            files.insert(file_name.to_owned(), repository.write(&backup, file_name, &bytes)?);
-        }
-        Ok(files)
-    })?;
+/// What the storage thread needs to copy one disk.
+struct DiskCopy {
+    disk: Disk,
+    backup: BackupName,
+    /// The backup on which an incremental backup is based.
+    base: Option<BackupName>,
+    /// The size of the disks that were copied before this one, for the progress report.
+    finished_bytes: u64,
+    total_bytes: u64,
+}
 
-    let total: u64 = manifest.spec.disks.iter().map(|disk| disk.chain.size.0).sum();
-    let mut done = 0;
-    for disk in &manifest.spec.disks {
-        worker.channel.report(format_args!("backing up {} ({})", disk.name(), disk.chain.size));
-        let name = name.clone();
-        let parent = manifest.origin.parent.clone();
-        let source = disk.clone();
-        let copied = export.read_disk(disk, |stream, bitmap| {
-            storage.run_while(check_space, move |repository| {
-                let client = open_export(stream, &source, bitmap.as_deref())?;
-                let target = repository.layer(&name, &disk_file(&source));
-                let backing = parent.map(|base| repository.backing_name(&name, &base, &source));
-                copy_disk(client, &target, backing, |offset| {
-                    repository.channel.progress((done + offset).min(total), total);
-                    repository.note_progress()
-                })
-            })
-        });
-        files.insert(disk_file(disk), copied?);
-        done += disk.chain.size.0;
+impl DiskCopy {
+    /// Reads the disk over `stream`. With a dirty bitmap, only the changes are copied.
+    fn run(
+        &self,
+        repository: &Repository,
+        stream: UnixStream,
+        bitmap: Option<&str>,
+    ) -> Result<BackupFile> {
+        let Self { disk, backup, base, .. } = self;
+        let client = open_export(stream, disk, bitmap)?;
+        let target = repository.image_file(backup, &disk_file(disk));
+        let backing = base.as_ref().map(|base| repository.backing_name(backup, base, disk));
+        copy_disk(client, &target, backing, |offset| {
+            let copied_bytes = (self.finished_bytes + offset).min(self.total_bytes);
+            repository.channel.progress(copied_bytes, self.total_bytes);
+            repository.note_progress_and_check_cancelled()
+        })
     }
-    Ok(files)
 }
 
 /// Opens the NBD export of a disk, and checks that it has the size in the spec.

@@ -1,4 +1,7 @@
 //! Reads backups again, and compares them with their manifests.
+//!
+//! A *manifest* lists a backup's files with their checksums. The *catalog* is the list of a VM's
+//! backups in memory. An incremental backup holds only the changes since its *base*.
 
 use std::io::Read as _;
 
@@ -27,8 +30,8 @@ impl Repository {
         self.verify(catalog, &names)
     }
 
-    /// Verifies the files of these backups, without those of their bases. The verdicts go to the
-    /// catalog and to the storage.
+    /// Verifies the files of these backups, but not those of their bases. Damage is not an error:
+    /// each verdict is recorded in `catalog`, and in a file beside the backup.
     pub(super) fn verify(&self, catalog: &mut Catalog, names: &[BackupName]) -> Result<()> {
         let total = total_bytes(catalog, names);
         let mut done = 0;
@@ -43,14 +46,7 @@ impl Repository {
                 done += bytes;
                 self.channel.progress(done, total);
             });
-            let damage = match verified {
-                Ok(()) => None,
-                // A cancellation or an unavailable storage says nothing about the files.
-                Err(why) if matches!(why.kind, VmErrorKind::Cancelled | VmErrorKind::Refused) => {
-                    return Err(why);
-                }
-                Err(why) => Some(why.message),
-            };
+            let damage = to_damage(verified)?;
 
             let verdict = self.store_verdict(name, damage);
             entry.verified_ms = Some(verdict.time_ms);
@@ -89,17 +85,18 @@ impl Repository {
         self.check_images(name, manifest)
     }
 
-    /// Checks that each image names only its base, and that qemu-img accepts its tables.
+    /// Checks each disk's qcow2 image. Its header must have the disk's size, and must refer to no
+    /// file other than the image in the base. The image must also pass `qemu-img check`.
     pub(super) fn check_images(&self, name: &BackupName, manifest: &Manifest) -> Result<()> {
         for disk in &manifest.spec.disks {
-            let image = self.layer(name, &disk_file(disk));
+            let image = self.image_file(name, &disk_file(disk));
             let file = files::open(&image, OFlags::RDONLY)?;
             let path = image.path();
             let (header, _) = read_header(&file, &path)?;
 
             let parent = manifest.origin.parent.as_ref();
-            let backing = parent.map(|base| self.backing_name(name, base, disk));
-            match check_qcow2(&header, backing.as_deref()) {
+            let expected_backing = parent.map(|base| self.backing_name(name, base, disk));
+            match check_qcow2(&header, expected_backing.as_deref()) {
                 Ok(size) if size == disk.chain.size.0 => {}
                 Ok(_) => fail!(Failed, "{} is damaged", path),
                 Err(why) => fail!(Failed, "{path} cannot be used: {why}"),
@@ -108,7 +105,7 @@ impl Repository {
             let source = DiskSource::File(image);
             let layer = Layer { source, file, format: ImageFormat::Qcow2, size: disk.chain.size };
             self.images.check(&[layer], &path)?;
-            self.note_progress()?;
+            self.note_progress_and_check_cancelled()?;
         }
         Ok(())
     }
@@ -129,9 +126,19 @@ impl Repository {
             }
             hasher.update(&buffer[..length]);
             on_read(length as u64);
-            self.note_progress()?;
+            self.note_progress_and_check_cancelled()?;
         }
         Ok(hasher.finalize().to_string())
+    }
+}
+
+/// Returns the damage that a verification has found, if any. Fails if it could not finish.
+fn to_damage(verified: Result<()>) -> Result<Option<String>> {
+    match verified {
+        Ok(()) => Ok(None),
+        // A cancellation, or an unavailable storage (`Refused`), says nothing about the files.
+        Err(why) if matches!(why.kind, VmErrorKind::Cancelled | VmErrorKind::Refused) => Err(why),
+        Err(why) => Ok(Some(why.message)),
     }
 }
 
