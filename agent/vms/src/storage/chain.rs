@@ -2,6 +2,9 @@
 //!
 //! A qcow2 header can name any file as its backing file. Without this check, whoever can write to a
 //! storage could make QEMU read other files of this host.
+//!
+//! Each file of a chain is a *layer*, and each backing file is a *base*. The VM's spec has a
+//! *fingerprint* of each base, which reveals whether the file has been replaced.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -18,7 +21,7 @@ use super::files;
 use crate::error::AtPath as _;
 use crate::image_tool::Layer;
 
-/// The largest L1 table that QEMU opens.
+/// The largest L1 table that QEMU opens. That table is the top level of a qcow2 image's block map.
 const L1_BYTES_MAX: u64 = 32 << 20;
 
 /// The size of an entry of the L1 table. Its first byte holds flags, and no part of the offset.
@@ -61,7 +64,7 @@ fn open_layer(
 ) -> Result<Layer> {
     let file = files::open(image, OFlags::RDONLY)?;
     let path = image.path();
-    let (header, mut size) = read_header(&file, &path)?;
+    let (header, file_length) = read_header(&file, &path)?;
 
     if let Some(expected) = expected_fingerprint
         && expected != fingerprint(&file, &path, format)?
@@ -72,13 +75,15 @@ fn open_layer(
         );
     }
 
-    if format == ImageFormat::Qcow2 {
+    let size = if format == ImageFormat::Qcow2 {
         let backing = next_base.map(|base| image.backing_name(&base.file));
-        size = match check_qcow2(&header, backing.as_deref()) {
+        match check_qcow2(&header, backing.as_deref()) {
             Ok(virtual_size) => virtual_size,
             Err(why) => fail!(Refused, "{path} cannot be used: {why}"),
-        };
-    }
+        }
+    } else {
+        file_length
+    };
     Ok(Layer { file, source: DiskSource::File(image.clone()), format, size: ByteSize(size) })
 }
 

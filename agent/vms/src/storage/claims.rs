@@ -35,7 +35,7 @@ struct UsedFiles<'s> {
     files: BTreeSet<String>,
 }
 
-/// Takes the storage's lock, which orders new claims and removals on all hosts.
+/// Takes the storage's lock. It keeps any host from claiming a file while that is being removed.
 pub(crate) fn lock(dir: &StorageDir) -> Result<File> {
     let file = dir.file(format!("{DIR}/lock"));
     let opened = files::open(&file, OFlags::RDWR | OFlags::CREATE)?;
@@ -64,9 +64,10 @@ fn write_claim(dir: &StorageDir, vm: &VmId, claim: &Claim) -> Result<()> {
     files::write_json(&claim_file(dir, vm), claim)
 }
 
-/// Removes the claims of `former` on the storages that `spec` does not use.
-pub(crate) fn release(former: &VmSpec, spec: Option<&VmSpec>) -> Result<()> {
-    let still_used = used_files(spec.as_slice());
+/// Removes a VM's claims from the storages that it no longer uses after a change from `former` to
+/// `current`. `current` is `None` if the VM is gone.
+pub(crate) fn release(former: &VmSpec, current: Option<&VmSpec>) -> Result<()> {
+    let still_used = used_files(current.as_slice());
     for (root, UsedFiles { dir, .. }) in used_files(&[former]) {
         if still_used.contains_key(root) {
             continue;
@@ -98,12 +99,9 @@ pub(crate) fn claims(dir: &StorageDir) -> Result<Vec<(FileRef, Claim)>> {
 pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
     let mut users = claims(&file.dir)?;
     users.retain(|(_, claim)| claim.files.contains(&file.file));
-    let Some((first_claim, Claim { node, .. })) = users.first() else { return Ok(()) };
+    let Some((first_claim_file, first_claim)) = users.first() else { return Ok(()) };
 
-    let (_, claim_name) = first_claim.split();
-    let vm = claim_name.trim_end_matches(EXTENSION);
-    // These names come from the storage, so they are truncated and escaped.
-    let mut used_by = format!("{node:.64}/{vm:.64}").escape_debug().to_string();
+    let mut used_by = describe_user(first_claim_file, first_claim);
     if users.len() > 1 {
         used_by += &format!(" (+{})", users.len() - 1);
     }
@@ -113,8 +111,17 @@ pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
          good, delete {}",
         file.path(),
         used_by,
-        first_claim.path()
+        first_claim_file.path()
     )
+}
+
+/// Returns the node and the UUID of the VM that holds a claim, for a message.
+fn describe_user(file: &FileRef, claim: &Claim) -> String {
+    let node = &claim.node;
+    let (_, file_name) = file.split();
+    let vm = file_name.trim_end_matches(EXTENSION);
+    // These names come from the storage, so they are truncated and escaped.
+    format!("{node:.64}/{vm:.64}").escape_debug().to_string()
 }
 
 /// Returns the bases and CD images of the specs, by the root directory of their storage. The key is
@@ -122,7 +129,8 @@ pub(super) fn check_unclaimed(file: &FileRef) -> Result<()> {
 fn used_files<'s>(specs: &[&'s VmSpec]) -> BTreeMap<&'s str, UsedFiles<'s>> {
     let mut by_root = BTreeMap::new();
     for FileRef { dir, file } in specs.iter().flat_map(|spec| spec.bases().chain(&spec.cd)) {
-        if dir.storage.is_none() {
+        let is_on_storage = dir.storage.is_some();
+        if !is_on_storage {
             continue;
         }
         let root = dir.root.as_str();

@@ -1,8 +1,9 @@
 //! Marks on a storage for the volumes that a migration may have to delete.
 //!
-//! A node that was down during a migration deletes its copy late. By then the VM could have a new
-//! disk at the same path of a shared storage. So a copy is deleted only while its mark exists, and
-//! no disk is created at a marked path.
+//! A migration that copies a disk ends by deleting the copy that is no longer needed. If a node is
+//! down at that time, it deletes its copy when it returns. By then the VM could have a new disk at
+//! the same path of a shared storage. So a copy is deleted only while its *mark*, an empty file on
+//! that storage, exists. No disk is created at a marked path.
 
 use peerage_guest::vm::{MigrationId, VmId};
 use peerage_vm::spec::{Disk, Volume};
@@ -13,8 +14,9 @@ use crate::worker::Worker;
 
 const EXTENSION: &str = ".cleanup";
 
-/// The mark of one disk in one migration. A volume that only this host can reach needs none.
+/// The mark of one disk in one migration.
 pub(crate) struct CleanupMark {
+    /// Where the mark is kept. `None` if only this host can reach the volume, which needs no mark.
     markers: Option<Box<dyn MarkerStore>>,
     name: String,
 }

@@ -1,7 +1,10 @@
 //! Finds the VMs that depend on a file, so that it is not deleted under them.
 //!
-//! The VMs of other hosts are known by their claims on the storage (see `claims`). Those of this
-//! host are also found in the worker's records and in libvirt's domains.
+//! The VMs of other hosts are known by their *claims*, which are files on the storage that list
+//! what each VM uses.
+//!
+//! This host's VMs are also found in the worker's *records*, which hold their specs, and in
+//! libvirt's domains. A domain without a record is *foreign*: peerage does not manage it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -76,7 +79,7 @@ pub(crate) fn check_other_records(
     Ok(())
 }
 
-/// Checks libvirt's domains, including the foreign ones, which peerage does not manage.
+/// Checks libvirt's domains, including the foreign ones, both as they run and as they are defined.
 fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
     for (id, _) in worker.hypervisor.list()? {
         // The domain may have been removed since it was listed.
@@ -88,8 +91,11 @@ fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
         let is_managed = matches!(worker.state.read(&id), Ok(Some(_)));
         for xml in state.live_xml.iter().chain([&state.xml]) {
             let domain = Domain::parse(xml)?;
-            let real_sources = if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
-            if let Some(path) = first_used_path(volumes, &domain, &real_sources) {
+            // A foreign domain may also reach a volume through a symbolic link, or as a backing
+            // file that its XML does not list.
+            let indirect_paths =
+                if is_managed { BTreeSet::new() } else { resolved_sources(&domain) };
+            if let Some(path) = first_used_path(volumes, &domain, &indirect_paths) {
                 fail!(
                     Refused,
                     "{path} is also used by the VM {name}: detach it there first",
@@ -101,16 +107,17 @@ fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId
     Ok(())
 }
 
-/// Returns the path of the first volume that a domain uses, by that very path or by its real path.
+/// Returns the path of the first volume that the domain's XML names, or whose canonical path is
+/// among `indirect_paths`.
 fn first_used_path(
     volumes: &[&Volume],
     domain: &Domain,
-    real_sources: &BTreeSet<PathBuf>,
+    indirect_paths: &BTreeSet<PathBuf>,
 ) -> Option<String> {
     for volume in volumes {
         let path = volume.source().name();
         let is_used = domain.sources.contains(&path)
-            || fs::canonicalize(&path).is_ok_and(|real| real_sources.contains(&real));
+            || fs::canonicalize(&path).is_ok_and(|real| indirect_paths.contains(&real));
         if is_used {
             return Some(path);
         }

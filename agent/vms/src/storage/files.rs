@@ -1,6 +1,9 @@
 //! Opens the files on a storage without following symbolic links.
 //!
 //! The worker runs as root, and another host could plant a link to any file of this host.
+//!
+//! A `StorageDir` is the root directory of a storage, and a `FileRef` adds a path relative to it.
+//! A *record* is a small JSON file that peerage keeps on a storage.
 
 mod locks;
 mod permissions;
@@ -43,37 +46,45 @@ pub(crate) fn mount_table() -> Result<String> {
 
 /// Opens a subdirectory. A storage that is unavailable is never reported as "not found", so that
 /// nobody concludes that its files are gone.
-pub(crate) fn open_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> Result<OwnedFd> {
-    let path_fd = resolve_dir(dir, below, if_missing)?;
-    reopen_readable(path_fd).at(dir.file(below).path())
+pub(crate) fn open_dir(dir: &StorageDir, subdir: &str, if_missing: IfMissing) -> Result<OwnedFd> {
+    let path_fd = resolve_dir(dir, subdir, if_missing)?;
+    reopen_readable(path_fd).at(dir.file(subdir).path())
 }
 
 /// Returns an `O_PATH` descriptor for a subdirectory, which needs no permission to read it.
-fn resolve_dir(dir: &StorageDir, below: &str, if_missing: IfMissing) -> Result<OwnedFd> {
-    let root = open_dir_path(dir.root.as_ref());
-    // The open descriptor keeps the storage from being unmounted after this check.
-    if let Some(at) = &dir.mount_point
-        && Mount::containing(&mount_table()?, at).is_none_or(|mount| mount.path != *at)
-    {
-        fail!(Refused, "nothing is mounted at {at}: see `peerage storage list`");
-    }
-    let root = match root {
+fn resolve_dir(dir: &StorageDir, subdir: &str, if_missing: IfMissing) -> Result<OwnedFd> {
+    // Open the root first, because its descriptor keeps the storage from being unmounted after the
+    // check. A missing mount is the more helpful error, so a failure to open is reported second.
+    let opened_root = open_dir_path(dir.root.as_ref());
+    check_mounted(dir)?;
+    let root = match opened_root {
         Ok(root) => root,
         Err(error) => fail!(Refused, "{} is unavailable: {error}", dir.root),
     };
 
-    let path = dir.file(below).path();
+    let path = dir.file(subdir).path();
     let creates = if_missing == IfMissing::Create;
-    open_descendant_dir(root, below.as_ref(), creates).at(&path)
+    open_descendant_dir(root, subdir.as_ref(), creates).at(&path)
+}
+
+fn check_mounted(dir: &StorageDir) -> Result<()> {
+    let Some(mount_point) = &dir.mount_point else { return Ok(()) };
+    let table = mount_table()?;
+    let is_mounted =
+        Mount::containing(&table, mount_point).is_some_and(|mount| mount.path == *mount_point);
+    if !is_mounted {
+        fail!(Refused, "nothing is mounted at {at}: see `peerage storage list`", at = mount_point);
+    }
+    Ok(())
 }
 
 /// Opens a regular file. With `O_CREAT`, its directory is created too.
 pub(crate) fn open(file: &FileRef, flags: OFlags) -> Result<File> {
-    let (below, name) = file.split();
+    let (subdir, name) = file.split();
     let path = file.path();
     let if_missing =
         if flags.contains(OFlags::CREATE) { IfMissing::Create } else { IfMissing::Fail };
-    let dir = open_dir(&file.dir, below, if_missing)?;
+    let dir = open_dir(&file.dir, subdir, if_missing)?;
 
     // Opening a FIFO would block, so `O_NONBLOCK` is set until the file is known to be regular.
     let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -93,11 +104,11 @@ pub(crate) fn exists(file: &FileRef) -> Result<bool> {
 }
 
 /// Returns the sorted names in a subdirectory, which need not exist.
-pub(crate) fn list(dir: &StorageDir, below: &str) -> Result<Vec<String>> {
-    let Some(opened) = optional(open_dir(dir, below, IfMissing::Fail))? else {
+pub(crate) fn list(dir: &StorageDir, subdir: &str) -> Result<Vec<String>> {
+    let Some(opened) = optional(open_dir(dir, subdir, IfMissing::Fail))? else {
         return Ok(Vec::new());
     };
-    let mut names = list_names(&opened).at(dir.file(below).path())?;
+    let mut names = list_names(&opened).at(dir.file(subdir).path())?;
     names.sort();
     Ok(names)
 }
@@ -111,8 +122,8 @@ pub(crate) fn remove(file: &FileRef) -> Result<()> {
 
 /// Removes a file, if it exists, without syncing its directory.
 pub(crate) fn unlink(file: &FileRef) -> Result<()> {
-    let (below, name) = file.split();
-    if let Some(dir) = optional(open_dir(&file.dir, below, IfMissing::Fail))? {
+    let (subdir, name) = file.split();
+    if let Some(dir) = optional(open_dir(&file.dir, subdir, IfMissing::Fail))? {
         unlink_if_exists(&dir, name).at(file.path())?;
     }
     Ok(())
@@ -131,24 +142,25 @@ pub(crate) fn remove_parent(file: &FileRef) {
 
 /// Syncs the directory that contains a file.
 pub(crate) fn sync_parent(file: &FileRef) -> Result<()> {
-    let (below, _) = file.split();
-    let parent = open_dir(&file.dir, below, IfMissing::Fail)?;
-    durable::sync_dir(parent, &file.dir.file(below).path())
+    let (subdir, _) = file.split();
+    let parent = open_dir(&file.dir, subdir, IfMissing::Fail)?;
+    durable::sync_dir(parent, &file.dir.file(subdir).path())
 }
 
 /// Syncs the directories from a new file up to the root of its storage. Each may have a new entry.
 /// Skips those that this process may not read.
 pub(crate) fn sync_parents(file: &FileRef) -> Result<()> {
-    for (end, _) in file.file.rmatch_indices('/') {
-        sync_dir_if_readable(&file.dir, &file.file[..end])?;
+    let relative_path = &file.file;
+    for (end, _) in relative_path.rmatch_indices('/') {
+        sync_dir_if_readable(&file.dir, &relative_path[..end])?;
     }
     let storage_root = "";
     sync_dir_if_readable(&file.dir, storage_root)
 }
 
-fn sync_dir_if_readable(dir: &StorageDir, below: &str) -> Result<()> {
-    let path = dir.file(below).path();
-    let path_fd = resolve_dir(dir, below, IfMissing::Fail)?;
+fn sync_dir_if_readable(dir: &StorageDir, subdir: &str) -> Result<()> {
+    let path = dir.file(subdir).path();
+    let path_fd = resolve_dir(dir, subdir, IfMissing::Fail)?;
     match reopen_readable(path_fd) {
         Ok(readable) => durable::sync_dir(readable, &path),
         // fsync needs a readable descriptor. An export with root_squash may only let this host pass
@@ -170,10 +182,11 @@ pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
 
 /// Replaces a record, unless it is unchanged.
 pub(crate) fn write_json(file: &FileRef, value: &impl Serialize) -> Result<()> {
-    let (below, name) = file.split();
+    let (subdir, name) = file.split();
     let value = serde_json::json!(value);
-    if read_json(file).as_ref() != Ok(&value) {
-        let dir = open_dir(&file.dir, below, IfMissing::Create)?;
+    let is_unchanged = read_json(file).as_ref() == Ok(&value);
+    if !is_unchanged {
+        let dir = open_dir(&file.dir, subdir, IfMissing::Create)?;
         let replacement = Replacement::in_dir(dir.as_fd(), name).temp_path(format!("{name}.new"));
         durable::replace(replacement, format!("{value:#}\n").as_bytes(), &file.path())?;
     }

@@ -1,4 +1,6 @@
 //! Inspects the images on a storage, and keeps their checksums beside them.
+//!
+//! An *image* is an ISO file, or a disk image from which VMs are created.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -39,12 +41,13 @@ pub(crate) fn find(worker: &Worker, image: &ImageRef) -> Result<(FileRef, Image)
 
 /// Describes an image, if it exists.
 ///
-/// Any member can point `content-dirs` at another program's disks. So outside the default
-/// directories, a file counts as an image only if peerage has stored a checksum for it.
+/// The storage's setting `content-dirs` chooses the directory of its images, and any member of the
+/// cluster could point it at another program's disks. So outside the default directories, a file
+/// counts as an image only if peerage has stored a checksum for it.
 pub(crate) fn describe(file: &FileRef, name: &ImageName) -> Result<Option<Image>> {
     let checksum = files::read_json::<Checksum>(&checksum_file(file)).ok();
     let (dir, _) = file.split();
-    let (_, default_dir) = StorageUse::of(name).content();
+    let (_content_type, default_dir) = StorageUse::of(name).content();
     if checksum.is_none() && dir != default_dir {
         return Ok(None);
     }
@@ -60,7 +63,8 @@ pub(crate) fn describe(file: &FileRef, name: &ImageName) -> Result<Option<Image>
     Ok(Some(image))
 }
 
-/// Inspects a file as the image `name`.
+/// Describes a file from its header and metadata. An unacceptable header is not an error, and is
+/// reported in the image's `problem`.
 pub(crate) fn read(file: &FileRef, name: &ImageName) -> Result<Image> {
     let opened = files::open(file, OFlags::RDONLY)?;
     let (header, length) = read_header(&opened, &file.path())?;

@@ -1,7 +1,8 @@
 //! Finds the directories and volume groups of storages.
 //!
-//! The list of storages comes from the agent, which is not trusted. So each storage is checked
-//! against the helper's allowlist.
+//! This code runs as root, but the list of storages comes from the unprivileged agent, which is not
+//! trusted. So each storage is checked against the *policy* that root has set in `helper.toml`.
+//! Names must also be *plain*: a single path component that cannot be mistaken for an option.
 
 use std::path::Path;
 
@@ -26,6 +27,17 @@ pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Res
             "this node does not allow the storage {id}: as root, run `peerage helper allow storage`"
         );
     };
+    check_purpose_allowed(worker, id, location, purpose)?;
+    Ok(storage)
+}
+
+/// Checks the policy's list of locations for backups, or its list for all other files of VMs.
+fn check_purpose_allowed(
+    worker: &Worker,
+    id: &str,
+    location: &str,
+    purpose: StorageUse,
+) -> Result<()> {
     if purpose == StorageUse::Backups {
         if !is_listed(&worker.policy.backups.storages, location) {
             fail!(
@@ -41,7 +53,7 @@ pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Res
              `storages` of [vms] in helper.toml"
         );
     }
-    Ok(storage)
+    Ok(())
 }
 
 /// Returns the directory or the volume group of a storage, if the helper's policy allows a storage
@@ -53,9 +65,10 @@ fn allowed_location<'s>(worker: &Worker, storage: &'s VmStorage) -> Option<&'s s
         StorageBackend::Directory { path, .. } => {
             let path = path.trim_end_matches('/');
             let parent = Path::new(path).parent();
-            let is_in_folder = policy.folders.iter().any(|folder| parent == Some(folder.as_path()));
+            let has_allowed_parent =
+                policy.folders.iter().any(|folder| parent == Some(folder.as_path()));
             let is_plain = path.strip_prefix('/')?.split('/').all(is_plain_name);
-            let is_allowed = is_in_folder && is_plain && allows_type(&storage.type_name);
+            let is_allowed = has_allowed_parent && is_plain && allows_type(&storage.type_name);
             if is_allowed { Some(path) } else { None }
         }
         StorageBackend::Lvm { group, pool } => {
@@ -74,13 +87,17 @@ pub(crate) fn content_dir(worker: &Worker, id: &str, purpose: StorageUse) -> Res
         fail!(Refused, "the storage {id} cannot hold files: choose a directory or a share");
     };
 
-    let (content, default_dir) = purpose.content();
-    let below = match content_dirs.get(content) {
+    let (content_type, default_dir) = purpose.content();
+    let subdir = match content_dirs.get(content_type) {
         Some(configured_dir) => configured_dir.trim_matches('/'),
         None => default_dir,
     };
-    if !below.split('/').all(is_plain_name) {
-        fail!(Invalid, "the storage {id} has the invalid directory {below:?} in content-dirs");
+    if !subdir.split('/').all(is_plain_name) {
+        fail!(
+            Invalid,
+            "the storage {id} has the invalid directory {below:?} in content-dirs",
+            below = subdir
+        );
     }
 
     let mount_point = match mount_point {
@@ -88,7 +105,7 @@ pub(crate) fn content_dir(worker: &Worker, id: &str, purpose: StorageUse) -> Res
         None => None,
     };
     let dir = StorageDir { storage: Some(id.to_owned()), root: resolve_parent(path)?, mount_point };
-    Ok(dir.file(below))
+    Ok(dir.file(subdir))
 }
 
 /// Returns the file of an image, which need not exist.
@@ -114,7 +131,8 @@ pub(crate) fn disk_volume(worker: &Worker, id: &str, vm: &VmId, index: u8) -> Re
     }
 }
 
-/// Resolves root's symbolic links in the directories above a path.
+/// Resolves the symbolic links in all but the last component of a path. A link is followed only if
+/// no unprivileged user could have created it.
 pub(crate) fn resolve_parent(path: &str) -> Result<String> {
     let (parent, name) = path.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
     let real_parent = resolve_configured_path(parent.as_ref()).at(parent)?;

@@ -24,7 +24,7 @@ pub(crate) struct Report {
 
 /// Returns the report on a volume, if the group has it. A missing group is an error.
 pub(crate) fn find(group: &str, name: &str) -> Result<Option<Report>> {
-    let rows: Vec<[String; 4]> = report("lvs", "lv_name,lv_size,data_percent,lv_attr", group)?;
+    let rows: Vec<[String; 4]> = query_rows("lvs", "lv_name,lv_size,data_percent,lv_attr", group)?;
     let row = rows.into_iter().find(|[row_name, ..]| row_name == name);
     let Some([_, size, percent, attributes]) = row else { return Ok(None) };
 
@@ -38,7 +38,8 @@ pub(crate) fn find(group: &str, name: &str) -> Result<Option<Report>> {
 
 /// Returns the logical volume behind the path of a device, if LVM knows the device.
 pub(crate) fn identify(device: &str) -> Option<LogicalVolume> {
-    let [group, name, pool] = report("lvs", "vg_name,lv_name,pool_lv", device).ok()?.pop()?;
+    let mut rows: Vec<[String; 3]> = query_rows("lvs", "vg_name,lv_name,pool_lv", device).ok()?;
+    let [group, name, pool] = rows.pop()?;
     let pool = if pool.is_empty() { None } else { Some(pool) };
     Some(LogicalVolume { storage: None, group, name, pool })
 }
@@ -46,7 +47,7 @@ pub(crate) fn identify(device: &str) -> Option<LogicalVolume> {
 /// Returns the free bytes in a volume's thin pool, or in its group if it has no pool. Refuses a
 /// group or a pool that is not safe for VMs.
 pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> Result<u64> {
-    let [free, attributes] = report("vgs", "vg_free,vg_attr", group)?.pop().unwrap_or_default();
+    let [free, attributes] = query_rows("vgs", "vg_free,vg_attr", group)?.pop().unwrap_or_default();
     if matches!(attributes.get(VG_ATTR_SHARING), Some("c" | "s")) {
         fail!(Refused, "the volume group {group} is shared between hosts: choose another storage");
     }
@@ -65,7 +66,7 @@ pub(crate) fn free_bytes(LogicalVolume { group, pool, .. }: &LogicalVolume) -> R
 
 /// Returns the size of a group's extents, to which its volumes are rounded up.
 pub(crate) fn extent_bytes(group: &str) -> Result<u64> {
-    let [size] = report("vgs", "vg_extent_size", group)?.pop().unwrap_or_default();
+    let [size] = query_rows("vgs", "vg_extent_size", group)?.pop().unwrap_or_default();
     Ok(size.parse().unwrap_or(1))
 }
 
@@ -111,7 +112,11 @@ fn full_name(volume: &LogicalVolume) -> String {
 
 /// Runs `lvs` or `vgs` on a group or a device, and returns its rows. `fields` names the `N`
 /// columns, separated by commas. Sizes are in bytes.
-fn report<const N: usize>(program: &str, fields: &str, subject: &str) -> Result<Vec<[String; N]>> {
+fn query_rows<const N: usize>(
+    program: &str,
+    fields: &str,
+    subject: &str,
+) -> Result<Vec<[String; N]>> {
     let output = run(&[
         program,
         "--noheadings",

@@ -1,5 +1,5 @@
-//! Tests whether two hosts share a storage: the source creates a marker with a random name, and
-//! the target looks for it.
+//! Tests whether the two hosts of a migration share a storage. The source host creates a *probe*,
+//! which is an empty file (a marker) with a random name, and the target host looks for it.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Creates the probes. A storage that cannot be written counts as not shared.
+    /// Creates a probe on the storage of each disk and of the CD, and removes the stale probes
+    /// there. A storage that cannot be written gets no probe, and so counts as not shared.
     pub(crate) fn write(worker: &Worker, spec: &VmSpec, migration: &MigrationId) -> Self {
         let name = probe_name(&spec.id, migration);
         let cd = spec.cd.clone().map(Volume::File);

@@ -1,14 +1,17 @@
 //! Runs qemu-img and qemu-nbd on files that are already open.
 //!
-//! The program gets each format and backing file, so it probes nothing. Another host could still
-//! change a header after its inspection. So Landlock, where the kernel has it, denies the program
-//! all other files.
+//! The program is told each format and backing file, so it does not take them from an image's
+//! header. Another host could still change a header after peerage has inspected it. So the kernel's
+//! Landlock sandbox, where it is available, denies the program all other files.
+//!
+//! A slice of *layers*, or a *chain*, is an image followed by its backing files.
 
 mod confinement;
 mod supervision;
 mod tool;
 
 use std::fs::File;
+use std::num::NonZeroU64;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,6 +39,16 @@ const OUTPUT_BYTES_MAX: usize = 400;
 
 /// The exit code of `qemu-img check` for leaked clusters, which only waste space.
 const ONLY_LEAKS: i32 = 3;
+
+// The short options of qemu-img(1).
+const SHOW_PROGRESS: &str = "-p";
+const USE_EXISTING_TARGET: &str = "-n";
+const WRITE_OUT_OF_ORDER: &str = "-W";
+const TARGET_CACHE: &str = "-t";
+const TARGET_FORMAT: &str = "-O";
+const DO_NOT_OPEN_BACKING: &str = "-u";
+const BACKING_FILE: &str = "-b";
+const BACKING_FORMAT: &str = "-F";
 
 /// What the program may do with a file that it inherits.
 #[derive(Clone, Copy)]
@@ -67,8 +80,8 @@ pub(crate) struct QemuImg {
     files: Vec<(OwnedFd, FileAccess)>,
     /// The file that an error is about.
     subject: String,
-    /// The size of the disk that is copied, or 0 if the command is not part of a copy.
-    copy_bytes: u64,
+    /// The size of the disk that is copied, or `None` if the command is not part of a copy.
+    copy_bytes: Option<NonZeroU64>,
     /// How long the program may print nothing.
     stall_timeout: Duration,
     program: Program,
@@ -83,7 +96,7 @@ impl QemuImg {
             channel: channel.clone(),
             files: Vec::new(),
             subject: subject.to_owned(),
-            copy_bytes: 0,
+            copy_bytes: None,
             stall_timeout: TIMEOUT,
             program: Program::QemuImg,
             connection: None,
@@ -97,17 +110,23 @@ impl QemuImg {
         size: ByteSize,
         backing: Option<(&str, ImageFormat)>,
     ) -> Result<()> {
-        let path = self.pass(file, FileAccess::ReadWrite)?;
+        let path = self.pass_file(file, FileAccess::ReadWrite)?;
         let size = size.0.to_string();
         let mut arguments = vec!["create", "-q", "-f", "qcow2"];
         if let Some((name, format)) = backing {
-            arguments.extend(["-u", "-b", name, "-F", format.as_str()]);
+            arguments.extend([
+                DO_NOT_OPEN_BACKING,
+                BACKING_FILE,
+                name,
+                BACKING_FORMAT,
+                format.as_str(),
+            ]);
         }
         arguments.extend([path.as_str(), size.as_str()]);
         self.run(&arguments).map(drop)
     }
 
-    /// Copies to a volume that reads as zeros.
+    /// Copies a disk to `target`. That must contain only zeros, because zeros are not written.
     fn convert(
         mut self,
         source: &[Layer],
@@ -119,18 +138,19 @@ impl QemuImg {
         let to = self.pass_chain(target, FileAccess::ReadWrite)?;
         let format = target[0].format.as_str();
         let cache = cache.as_str();
-        self.copy_bytes = source[0].size.0;
-        let time_per_percent = Duration::from_secs(self.copy_bytes / 100 / COPY_BYTES_PER_S_MIN);
+        let ByteSize(source_bytes) = source[0].size;
+        self.copy_bytes = NonZeroU64::new(source_bytes);
+        let time_per_percent = Duration::from_secs(source_bytes / 100 / COPY_BYTES_PER_S_MIN);
         self.stall_timeout = stall_timeout + time_per_percent;
 
         self.run(&[
             "convert",
-            "-p",
-            "-n",
+            SHOW_PROGRESS,
+            USE_EXISTING_TARGET,
             "--target-is-zero",
-            "-t",
+            TARGET_CACHE,
             cache,
-            "-O",
+            TARGET_FORMAT,
             format,
             &from,
             &to,
@@ -150,18 +170,18 @@ impl QemuImg {
         let server = json!({"type": "fd", "str": inherited.as_raw_fd().to_string()});
         let to =
             json!({"driver": "raw", "file": {"driver": "nbd", "server": server, "export": export}});
-        self.copy_bytes = source[0].size.0;
+        self.copy_bytes = NonZeroU64::new(source[0].size.0);
         self.connection = Some(inherited);
 
         self.run(&[
             "convert",
-            "-p",
-            "-n",
-            "-W",
+            SHOW_PROGRESS,
+            USE_EXISTING_TARGET,
+            WRITE_OUT_OF_ORDER,
             "--target-is-zero",
-            "-t",
+            TARGET_CACHE,
             "writeback",
-            "-O",
+            TARGET_FORMAT,
             "raw",
             &from,
             &format!("json:{to}"),
@@ -179,7 +199,7 @@ impl QemuImg {
     ) -> Result<()> {
         let image = self.pass_chain(target, FileAccess::ReadWrite)?;
         let cache = cache.as_str();
-        self.copy_bytes = target[0].size.0;
+        self.copy_bytes = NonZeroU64::new(target[0].size.0);
         self.use_qemu_nbd(socket);
         self.run(&["--socket", socket, "--export-name", export, "--cache", cache, &image]).map(drop)
     }
@@ -195,7 +215,7 @@ impl QemuImg {
     ) -> Result<()> {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
         let cache = cache.as_str();
-        self.copy_bytes = layers[0].size.0;
+        self.copy_bytes = NonZeroU64::new(layers[0].size.0);
         self.use_qemu_nbd(socket);
 
         let mut arguments = vec![
@@ -254,7 +274,7 @@ impl QemuImg {
     /// Returns how many bytes a copy needs.
     fn measure(mut self, layers: &[Layer]) -> Result<u64> {
         let image = self.pass_chain(layers, FileAccess::ReadOnly)?;
-        let output = self.run(&["measure", "--output=json", "-O", "qcow2", &image])?;
+        let output = self.run(&["measure", "--output=json", TARGET_FORMAT, "qcow2", &image])?;
         let measurement: Value = serde_json::from_str(&output).unwrap_or_default();
         Ok(measurement["required"].as_u64().unwrap_or(layers[0].size.0))
     }
@@ -271,7 +291,7 @@ impl QemuImg {
     }
 
     /// Lets the program inherit a file, and returns the path under which the program finds it.
-    fn pass(&mut self, file: &File, access: FileAccess) -> Result<String> {
+    fn pass_file(&mut self, file: &File, access: FileAccess) -> Result<String> {
         // Unlike the original, the duplicate stays open across exec.
         let duplicate = rustix::io::dup(file).map_err(|error| self.failed(error))?;
         let path = format!("/proc/self/fd/{}", duplicate.as_raw_fd());
@@ -290,7 +310,7 @@ impl QemuImg {
                 DiskSource::Block(_) => "host_device",
             };
             let access = if depth == 0 { top_access } else { FileAccess::ReadOnly };
-            let filename = self.pass(&layer.file, access)?;
+            let filename = self.pass_file(&layer.file, access)?;
             let file = json!({"driver": driver, "filename": filename});
             below = match layer.format {
                 ImageFormat::Qcow2 => json!({"driver": "qcow2", "file": file, "backing": below}),

@@ -13,11 +13,11 @@ use super::files::IfMissing;
 use crate::error::AtPath as _;
 use crate::worker::Worker;
 
-/// A hundredth of a file system is left to running VMs, but at most this.
+/// One percent of a file system is reserved for the writes of running VMs, up to this limit.
 const RESERVE_MAX: ByteSize = ByteSize::mib(256);
 
-/// What an empty disk needs, with the copy of its spec.
-const OVERHEAD: ByteSize = ByteSize::mib(1);
+/// The space for an empty sparse disk, and for the copy of the VM's spec that is stored beside it.
+const EMPTY_DISK_SPACE: ByteSize = ByteSize::mib(1);
 
 /// Returns the free bytes on a storage, less the reserve for running VMs.
 pub(crate) fn free_bytes(dir: &StorageDir) -> Result<u64> {
@@ -90,9 +90,10 @@ fn initial_bytes(worker: &Worker, plan: &Plan, disk: &Disk, growth: u64) -> Resu
     if disk.chain.volume.capabilities().allocation == Allocation::Thick {
         return Ok(growth);
     }
+    // A fill says what a new volume starts with. Only a copy of another disk takes much space.
     let fill = plan.fills.iter().find(|(index, _)| *index == disk.index);
     if let Some((_, Fill::Copy(source))) = fill {
         return worker.driver(&source.volume).measure_copy(worker.driver_context(), source);
     }
-    Ok(OVERHEAD.0)
+    Ok(EMPTY_DISK_SPACE.0)
 }

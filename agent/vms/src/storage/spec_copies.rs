@@ -41,7 +41,8 @@ pub(crate) fn take_over(worker: &Worker, spec: &VmSpec) -> Result<()> {
 pub(crate) fn check_owner(worker: &Worker, id: &VmId, volume: &Volume) -> Result<()> {
     let Some(copy) = worker.driver(volume).read_shared_spec_copy(id) else { return Ok(()) };
 
-    // A node can be renamed and a host reinstalled, so either match is enough.
+    // Renaming a node changes its name, and reinstalling its host changes the host's ID. So it is
+    // enough that one of the two matches.
     let is_owner = copy["node"] == worker.context.node || copy["host"] == json!(host_id());
     if !is_owner {
         fail!(
@@ -57,9 +58,14 @@ fn host_id() -> Option<u64> {
     machine_id_hash(&std::fs::read_to_string("/etc/machine-id").ok()?)
 }
 
-/// Removes the copies of `former` where `spec` has no disk, and the VM's empty directories.
-pub(crate) fn remove_stale(worker: &Worker, former: &VmSpec, spec: Option<&VmSpec>) -> Result<()> {
-    let kept_copies = spec.map(volumes_by_location).unwrap_or_default();
+/// Cleans up after a change from `former` to `current`, which is `None` if the VM is gone. Where
+/// the VM no longer has a disk, this removes the copy, and the VM's directory if that is empty.
+pub(crate) fn remove_stale(
+    worker: &Worker,
+    former: &VmSpec,
+    current: Option<&VmSpec>,
+) -> Result<()> {
+    let kept_copies = current.map(volumes_by_location).unwrap_or_default();
     for (location, volume) in volumes_by_location(former) {
         if !kept_copies.contains_key(&location) {
             worker.driver(volume).remove_spec_copy(&former.id)?;

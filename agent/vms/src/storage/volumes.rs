@@ -1,4 +1,6 @@
 //! The steps on the volumes of disks that are the same for every storage driver.
+//!
+//! A disk's *chain* consists of *layers*: the disk's own volume on top, and then its backing files.
 
 use peerage_guest::vm::ByteSize;
 use peerage_vm::Result;
@@ -33,8 +35,9 @@ pub(crate) fn create(
         worker.images.copy(&source, &target, CacheMode::of(disk))?;
     }
 
-    disk.chain.size = target[0].size;
-    target[0].sync()
+    let top_layer = &target[0];
+    disk.chain.size = top_layer.size;
+    top_layer.sync()
 }
 
 /// Opens and checks the layers of a chain, from the top down.
@@ -56,8 +59,10 @@ pub(crate) fn give_to_qemu(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) 
     Ok(())
 }
 
-/// Returns the disks on thick volumes that are larger in `uncommitted`, the spec of an unfinished
-/// change. That change may have stopped between extending a volume and zeroing its new space.
+/// Returns the disks that may expose old data after an interrupted change to `uncommitted`.
+///
+/// The new space of a thick LVM volume holds the data of deleted volumes until it is zeroed. The
+/// change may have stopped between extending such a volume and zeroing it.
 pub(crate) fn unzeroed<'s>(spec: &'s VmSpec, uncommitted: &VmSpec) -> Vec<&'s Disk> {
     let mut disks = Vec::new();
     for disk in &spec.disks {

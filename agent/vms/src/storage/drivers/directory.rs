@@ -103,8 +103,8 @@ impl StorageDriver for DirectoryDriver<'_> {
         if !is_on_btrfs(&opened) {
             return true;
         }
-        // With checksums, a guest that changes a buffer in flight makes the block unreadable. Btrfs
-        // keeps none for a file without copy on write.
+        // With direct I/O, a guest can change a buffer while it is being written. Btrfs then stores
+        // a wrong checksum, and the block becomes unreadable. A NOCOW file has no checksums.
         ioctl_getflags(&opened).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
     }
 
@@ -122,7 +122,8 @@ impl StorageDriver for DirectoryDriver<'_> {
 
     fn markers(&self) -> Option<Box<dyn MarkerStore>> {
         let dir = &self.file.dir;
-        // A file outside of the storages is adopted only from a local file system.
+        // A disk outside of the configured storages is always on a local file system, so no other
+        // host could see its markers.
         if dir.storage.is_some() { Some(Box::new(MarkerFiles(dir.clone()))) } else { None }
     }
 
@@ -162,7 +163,8 @@ impl StorageDriver for DirectoryDriver<'_> {
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {
         files::remove_json(&self.spec_file(vm))?;
-        // The directory of an adopted disk is not the VM's own.
+        // Only remove a directory that is named after the VM. A disk that peerage did not create
+        // can be in any directory.
         let (parent, _) = self.file.split();
         if parent.ends_with(vm.as_str()) {
             self.remove_empty_parent();
@@ -171,7 +173,8 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 }
 
-/// The markers of a storage, as empty files beside its claims.
+/// The markers of a storage: empty files in a hidden directory, by which the hosts that share the
+/// storage coordinate a migration.
 struct MarkerFiles(StorageDir);
 
 impl MarkerFiles {

@@ -1,4 +1,7 @@
-//! The driver for raw logical volumes, thick or thin. A group that hosts share gets no disks.
+//! The driver for raw logical volumes, thick or thin.
+//!
+//! peerage creates no disks in a volume group that several hosts share. The methods that coordinate
+//! with other hosts therefore have nothing to do here.
 
 use std::fs::File;
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -19,13 +22,14 @@ use crate::image_tool::Layer;
 use crate::storage::{files, lvm};
 use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
 
-/// The copy of a spec is a volume of this size, padded with zeros.
+/// A copy of the VM's spec is kept beside its disks, as zero-padded JSON in a volume of this size.
 const SPEC_VOLUME_SIZE: ByteSize = ByteSize::mib(1);
 
 /// How much is zeroed between two checks for a cancellation.
 const ZERO_BYTES: u64 = 128 << 20;
 
-/// What a cancellation does to the zeroing. Only a volume that is then deleted may stay unzeroed.
+/// What a cancellation does to the zeroing. It may stop for a new volume, which is then deleted.
+/// It must continue for a grown volume, or the guest could read old data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnCancel {
     Stop,
@@ -47,7 +51,7 @@ impl LvmDriver<'_> {
     }
 
     /// Zeroes a thick volume from an offset. Its extents still hold the data of deleted volumes.
-    fn zero(
+    fn zero_if_thick(
         &self,
         channel: &Channel,
         ByteSize(start): ByteSize,
@@ -104,7 +108,7 @@ impl StorageDriver for LvmDriver<'_> {
             Fill::Snapshot(origin) => lvm::snapshot(self.volume, &origin.name),
             Fill::Empty | Fill::Copy(_) => {
                 lvm::create(self.volume, chain.size)?;
-                self.zero(context.channel, ByteSize(0), OnCancel::Stop)
+                self.zero_if_thick(context.channel, ByteSize(0), OnCancel::Stop)
             }
         }
     }
@@ -116,7 +120,7 @@ impl StorageDriver for LvmDriver<'_> {
     }
 
     fn zero_new_space(&self, context: DriverContext<'_>, old_size: ByteSize) -> Result<()> {
-        self.zero(context.channel, old_size, OnCancel::Continue)
+        self.zero_if_thick(context.channel, old_size, OnCancel::Continue)
     }
 
     fn remove(&self) -> Result<()> {

@@ -20,9 +20,11 @@ const WRITE: u32 = 0o2;
 const OWNER_SHIFT: u32 = 6;
 const GROUP_SHIFT: u32 = 3;
 
-/// Gives a disk to QEMU's user. libvirt does so for the disks outside of storages.
+/// Makes QEMU's user the owner of a disk, and checks that this user then has `access`.
 pub(crate) fn give_to_qemu(file: &FileRef, qemu_user: QemuUser, access: DiskAccess) -> Result<()> {
-    if file.dir.storage.is_none() {
+    // libvirt itself sets the owner of a disk that is outside of peerage's storages.
+    let is_on_storage = file.dir.storage.is_some();
+    if !is_on_storage {
         return Ok(());
     }
     let opened = open(file, OFlags::RDONLY)?;

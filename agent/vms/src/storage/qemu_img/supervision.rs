@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{Exit, OUTPUT_BYTES_MAX, Program, QemuImg, TIMEOUT};
-use crate::channel::cancelled;
+use crate::channel::{Channel, cancelled};
 
 const CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -34,8 +34,7 @@ impl QemuImg {
         command.args(arguments);
 
         let copy_bytes = self.copy_bytes;
-        let is_copy = copy_bytes > 0;
-        let output_limit = if is_copy { COPY_OUTPUT_BYTES_MAX } else { READ_BYTES_MAX };
+        let is_copy = copy_bytes.is_some();
         let output = Arc::new(Mutex::new(String::new()));
         // Each piece of output signals activity, which restarts the stall timeout. The callback
         // gets only a clone of the sender: on a closed channel, `changed` would return at once.
@@ -47,25 +46,21 @@ impl QemuImg {
             Runner::new(command, TIMEOUT).stream_lines(PROGRESS_BYTES, move |part| {
                 activity_sender.send_replace(());
                 let mut text = output.lock().unwrap_or_else(PoisonError::into_inner);
-                if text.len() < output_limit {
-                    *text += &String::from_utf8_lossy(part);
-                }
-                if is_copy && let Some(percent) = take_progress_line(&mut text) {
-                    channel.progress((percent / 100.0 * copy_bytes as f64) as u64, copy_bytes);
+                match copy_bytes {
+                    Some(total) => {
+                        append_below_limit(&mut text, part, COPY_OUTPUT_BYTES_MAX);
+                        take_and_report_progress(&mut text, &channel, total.get());
+                    }
+                    None => append_below_limit(&mut text, part, READ_BYTES_MAX),
                 }
             })
         };
 
-        let cancellation = async {
-            while self.channel.check_cancelled().is_ok() {
-                tokio::time::sleep(CANCEL_INTERVAL).await;
-            }
-        };
-        let stall =
-            async { while timeout(self.stall_timeout, activity.changed()).await.is_ok() {} };
+        let cancellation = wait_for_cancellation(&self.channel);
+        let stall = wait_for_silence(&mut activity, self.stall_timeout);
         let status = tokio::select! {
             status = running => status.map_err(|error| self.failed(error))?,
-            // Only a copy is interrupted: its target is deleted anyway.
+            // Only a copy is safe to interrupt, because its half-written target is then deleted.
             () = cancellation, if is_copy => return Err(cancelled()),
             () = stall => fail!(
                 Failed,
@@ -78,6 +73,30 @@ impl QemuImg {
 
         let output = output.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Ok(Exit { code: status.code(), output })
+    }
+}
+
+async fn wait_for_cancellation(channel: &Channel) {
+    while channel.check_cancelled().is_ok() {
+        tokio::time::sleep(CANCEL_INTERVAL).await;
+    }
+}
+
+/// Returns once no activity has been signalled for `duration`.
+async fn wait_for_silence(activity: &mut watch::Receiver<()>, duration: Duration) {
+    while timeout(duration, activity.changed()).await.is_ok() {}
+}
+
+fn append_below_limit(output: &mut String, part: &[u8], limit: usize) {
+    if output.len() < limit {
+        output.push_str(&String::from_utf8_lossy(part));
+    }
+}
+
+fn take_and_report_progress(output: &mut String, channel: &Channel, total_bytes: u64) {
+    if let Some(percent) = take_progress_line(output) {
+        let copied_bytes = (percent / 100.0 * total_bytes as f64) as u64;
+        channel.progress(copied_bytes, total_bytes);
     }
 }
 
