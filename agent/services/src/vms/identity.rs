@@ -1,8 +1,9 @@
 //! A VM's *identity*: the permissions, tags and history that are tied to its UUID. They apply on
 //! each node that it has migrated between, and end when it is removed.
 //!
-//! Only a worker's report of a removal ends them. A domain that merely vanishes from the list keeps
-//! them, and a domain with the same UUID on another node does not get them. Deny rules stay, since
+//! The identity ends only when a worker, the privileged process that works on libvirt, reports that
+//! it has removed the VM. A VM that merely vanishes from libvirt's list keeps its identity, and a
+//! VM with the same UUID on an unrelated node does not get it. Deny rules are never deleted, since
 //! they still hide the VM's tasks.
 
 use std::collections::BTreeSet;
@@ -39,20 +40,17 @@ impl Vms {
         let vm = vm.clone();
         let me = membership.me;
         let decide = move |_: &Replica, views: &Views| {
+            // Despite its name, `pve_hosts` also knows which nodes have hosted each libvirt VM.
             let vm_hosts = views.access.pve_hosts().vms();
-            match vm_hosts.edit(vm.as_str(), me, peer) {
-                Some(edit) => Ok(((), vec![edit])),
-                // Both nodes are recorded already, so nothing is written.
-                None => Err(()),
-            }
+            // There is no edit if both nodes are recorded already.
+            vm_hosts.edit(vm.as_str(), me, peer).into_iter().collect::<Edits>()
         };
-        match membership.replica.transact(Actor::agent(), false, decide).await {
-            Ok(_) | Err(TransactionError::Decided(())) => Ok(()),
-            Err(TransactionError::Failed(why)) => Err(ApiError::new(
+        commit_edits(membership, decide).await.map_err(|why| {
+            ApiError::new(
                 ErrorCode::Failed,
                 format!("the VM's permissions cannot be extended to the target: {why}"),
-            )),
-        }
+            )
+        })
     }
 
     /// Deletes the history, grants, tags and backup records of removed VMs. A repeated call writes
@@ -80,14 +78,9 @@ impl Vms {
 
         let stamp = AuditStamp { by: me, actor: Actor::agent(), at_ms };
         let decide = move |replica: &Replica, views: &Views| {
-            let edits = removal_edits(replica, views, me, &gone_everywhere, &stamp);
-            // An error ends the transaction without a write.
-            if edits.is_empty() { Err(()) } else { Ok(((), edits)) }
+            removal_edits(replica, views, me, &gone_everywhere, &stamp)
         };
-        match membership.replica.transact(Actor::agent(), false, decide).await {
-            Ok(_) | Err(TransactionError::Decided(())) => Ok(()),
-            Err(TransactionError::Failed(error)) => Err(IdentityError(error)),
-        }
+        commit_edits(&membership, decide).await.map_err(IdentityError)
     }
 
     /// Refreshes the inventories of `hosts`, and returns whether one of them has the guest.
@@ -106,6 +99,24 @@ impl Vms {
     }
 }
 
+/// Computes edits and writes them to the replicated state, in one transaction.
+async fn commit_edits(
+    membership: &Membership,
+    compute_edits: impl FnOnce(&Replica, &Views) -> Edits + Send + 'static,
+) -> Result<(), WriteFailure> {
+    struct NothingToWrite;
+
+    let decide = move |replica: &Replica, views: &Views| {
+        let edits = compute_edits(replica, views);
+        if edits.is_empty() { Err(NothingToWrite) } else { Ok(((), edits)) }
+    };
+    let wants_receipt = false;
+    match membership.replica.transact(Actor::agent(), wants_receipt, decide).await {
+        Ok(_) | Err(TransactionError::Decided(NothingToWrite)) => Ok(()),
+        Err(TransactionError::Failed(failure)) => Err(failure),
+    }
+}
+
 /// Returns the edits that delete the grants, tags, backup records and drain entries of removed VMs.
 fn removal_edits(
     replica: &Replica,
@@ -114,30 +125,31 @@ fn removal_edits(
     removed: &[GuestKey],
     stamp: &AuditStamp,
 ) -> Edits {
-    let Views { access, marks, .. } = views;
+    let Views { access, marks: labels, .. } = views;
 
     // A VM can have grants and tags on each node that it has migrated between.
-    let mut places = Vec::new();
-    let mut paths = BTreeSet::new();
+    let mut hosted_guests = Vec::new();
+    let mut resource_paths = BTreeSet::new();
     for guest in removed {
         for host in access.pve_hosts().hosts_of(&me, guest.engine, &guest.key) {
-            paths.insert(format!("/nodes/{host}/guests/{}/{}", guest.engine, guest.key));
-            places.push((host, guest));
+            resource_paths.insert(format!("/nodes/{host}/guests/{}/{}", guest.engine, guest.key));
+            hosted_guests.push((host, guest));
         }
     }
 
     let mut edits = Vec::new();
     for grant in access.grants() {
-        if !grant.forbid
-            && paths.contains(grant.place.as_str())
+        let is_deny_rule = grant.forbid;
+        if !is_deny_rule
+            && resource_paths.contains(grant.place.as_str())
             && let Some(id) = grant.id
         {
             edits.push((Subject::Grant(id).path(), Grant::revoke_edit(stamp)));
         }
     }
-    for (host, guest) in places {
-        let tags_to_remove = marks.tags_of_guest(&host, guest.engine, &guest.key);
-        if let Ok(Some(edit)) = marks.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
+    for (host, guest) in hosted_guests {
+        let tags_to_remove = labels.tags_of_guest(&host, guest.engine, &guest.key);
+        if let Ok(Some(edit)) = labels.tag_edit(&host, Some(guest), (&[], tags_to_remove)) {
             edits.push(edit);
         }
     }

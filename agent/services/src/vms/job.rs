@@ -1,6 +1,7 @@
 //! The jobs that create, change, clone, remove, adopt and restore VMs.
 //!
-//! A job runs a worker, and then waits for the list of guests to show the result.
+//! A job runs a worker, the privileged process that works on libvirt and the disks. It then waits
+//! until this node's list of guests shows the result.
 
 use peerage_api::ApiError;
 use peerage_guest::vm::{
@@ -78,6 +79,8 @@ impl Vms {
                 None => is_removal,
             })
             .await;
+        // A removed VM loses its permissions, tags and history. If that fails, the background
+        // recovery of unfinished work tries again.
         if is_removal && let Err(error) = self.end_identities(vec![key]).await {
             job.report(&error.to_string());
             self.request_recovery();
@@ -114,10 +117,12 @@ pub(super) fn task_subject(id: &VmId) -> String {
 /// Returns whether the listed `guest` shows the state, autostart and MAC addresses of `vm`.
 fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
     let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
-    // Apply the limits of a listed guest to the VM's addresses before comparing them.
-    let listed_macs = Guest { macs, ..guest.clone() }.bounded().macs;
+    // The list of guests limits the size of each entry, so apply those limits before comparing.
+    let expected_macs = Guest { macs, ..guest.clone() }.bounded().macs;
+    let is_running = !guest.state.is_off();
+    let starts_at_boot = guest.manager.is_some();
     guest.state != State::Starting
-        && guest.state.is_off() != vm.running
-        && guest.manager.is_some() == vm.onboot
-        && guest.macs == listed_macs
+        && is_running == vm.running
+        && starts_at_boot == vm.onboot
+        && guest.macs == expected_macs
 }

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use peerage_guest::vm::{VmError, VmErrorKind, VmOutcome, VmRequest};
-use peerage_helper::FILE;
+use peerage_helper::FILE as DEFAULT_ALLOWLIST;
 use peerage_helper::vms::state_dir;
 use peerage_model::guests::{Engine, GuestKey};
 use peerage_model::tasks::{TaskRecord, TaskStatus};
@@ -29,14 +29,15 @@ const REPORTED_AFTER: u32 = 4;
 /// An attempt that takes this long also raises the notice. No second one starts meanwhile.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(120);
 
-/// The cache file that says that this agent has started a worker. The helper's state directory
-/// shows that too, but the agent finds it only if the helper's allowlist is at its default path.
+/// The name of a cache file that exists once this agent has started a worker that changes the host.
+/// The helper's state directory is a second sign of that, but the agent can find the directory only
+/// if the helper's allowlist (its configuration file) is at the default path.
 const MARKER: &str = "vms";
 
 #[derive(Default)]
 pub(super) struct RecoveryState {
     requested: Notify,
-    marker: OnceCell<()>,
+    marker_written: OnceCell<()>,
 }
 
 /// Why a recovery runs.
@@ -55,6 +56,16 @@ struct AttemptReport {
     must_repeat: bool,
 }
 
+impl AttemptReport {
+    fn from_error(error: VmError, trigger: Trigger) -> Self {
+        // A refusal at startup is no problem to report: root may have denied VMs for good, or the
+        // helper is not listening yet.
+        let is_expected = error.kind == VmErrorKind::NotAllowed && trigger == Trigger::Startup;
+        let problems = if is_expected { Vec::new() } else { vec![error.message] };
+        Self { problems, must_repeat: true }
+    }
+}
+
 impl Vms {
     /// Starts a recovery soon.
     pub fn request_recovery(&self) {
@@ -64,7 +75,9 @@ impl Vms {
     /// Recovers now if this host has ever had VMs or images, and then on request. Never returns.
     pub async fn run_recovery(self) {
         let marker: Vec<bool> = self.0.guests.cache().read_items(MARKER).await;
-        if !marker.is_empty() || state_dir(Path::new(FILE)).exists() {
+        let has_run_workers =
+            !marker.is_empty() || state_dir(Path::new(DEFAULT_ALLOWLIST)).exists();
+        if has_run_workers {
             self.recover(Trigger::Startup).await;
         }
         loop {
@@ -76,42 +89,41 @@ impl Vms {
     /// Writes the [`MARKER`] once, so that the agent runs a recovery whenever it starts.
     pub(super) async fn enable_recovery_at_start(&self) {
         let write = || self.0.guests.cache().write_items(MARKER, vec![true]);
-        self.0.recovery.marker.get_or_init(write).await;
+        self.0.recovery.marker_written.get_or_init(write).await;
     }
 
     /// Repeats the recovery, with a backoff, until nothing is left.
     async fn recover(&self, mut trigger: Trigger) {
-        let mut attempts = 0_u32;
-        let mut failures = 0_u32;
+        let mut backoff_step = 0_u32;
+        let mut failures_in_a_row = 0_u32;
         let mut reported = Vec::new();
         loop {
-            let result = self.attempt_and_report_delay(&mut reported).await;
-            let AttemptReport { problems, must_repeat } = match result {
+            let report = match self.attempt_and_report_delay(&mut reported).await {
                 Ok(report) => report,
-                // Root may have denied VMs for good, or the helper is not listening yet.
-                Err(error)
-                    if error.kind == VmErrorKind::NotAllowed && trigger == Trigger::Startup =>
-                {
-                    AttemptReport { problems: Vec::new(), must_repeat: true }
-                }
-                Err(error) => AttemptReport { problems: vec![error.message], must_repeat: true },
+                Err(error) => AttemptReport::from_error(error, trigger),
             };
 
-            failures = if problems.is_empty() { 0 } else { failures.saturating_add(1) };
-            if failures == 0 || failures >= REPORTED_AFTER {
-                self.report_problems(&mut reported, problems).await;
-            }
-            if failures == 0 && !must_repeat {
-                return;
+            if report.problems.is_empty() {
+                failures_in_a_row = 0;
+                // An empty list clears the notice.
+                self.report_problems(&mut reported, Vec::new()).await;
+                if !report.must_repeat {
+                    return;
+                }
+            } else {
+                failures_in_a_row = failures_in_a_row.saturating_add(1);
+                if failures_in_a_row >= REPORTED_AFTER {
+                    self.report_problems(&mut reported, report.problems).await;
+                }
             }
 
             // A new request ends the wait, and resets the backoff.
-            match timeout(RETRY.wait(attempts), self.0.recovery.requested.notified()).await {
+            match timeout(RETRY.wait(backoff_step), self.0.recovery.requested.notified()).await {
                 Ok(()) => {
-                    attempts = 0;
+                    backoff_step = 0;
                     trigger = Trigger::Request;
                 }
-                Err(_) => attempts = attempts.saturating_add(1),
+                Err(_) => backoff_step = backoff_step.saturating_add(1),
             }
         }
     }
@@ -130,7 +142,7 @@ impl Vms {
         attempt.await
     }
 
-    /// Runs one recovery worker, and ends the identities of the VMs that it reports as removed.
+    /// Runs one recovery worker, and forgets the VMs that it reports as removed.
     async fn attempt_recovery(&self) -> Result<AttemptReport, VmError> {
         let settings = self.settings().await.map_err(|error| VmErrorKind::Failed.error(error))?;
         let helper = self.0.guests.helper();
@@ -141,6 +153,7 @@ impl Vms {
         else {
             return Err(VmErrorKind::Failed.error(unexpected_outcome()));
         };
+        // Interrupted migrations need the other node, so a separate task finishes or undoes them.
         if has_migrations {
             self.request_settlement();
         }
@@ -167,8 +180,8 @@ impl Vms {
         self.end_identities(removed).await
     }
 
-    /// Records a task and updates the notice, unless these problems are already `reported`.
-    /// Everyone sees a notice, so only the task names storages and VMs.
+    /// Records a task and updates the notice, unless `problems` equals `reported`, the list from
+    /// the previous call. Every user can see the notice, so only the task names storages and VMs.
     async fn report_problems(&self, reported: &mut Vec<String>, problems: Vec<String>) {
         if *reported == problems {
             return;

@@ -1,6 +1,9 @@
 //! The storages and networks of the cluster, with their state on this node.
 //!
-//! A worker gets its settings with its request, in a [`VmContext`] that is built here.
+//! A worker, the privileged process that works on a VM, gets its settings with its request, in a
+//! [`VmContext`] that is built here. Each storage and network is defined by a replicated
+//! *document*, at a path such as `storage/nas1`. [`Programs`] knows how far this node has set each
+//! one up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -109,8 +112,9 @@ impl VmSettings {
         self.context_with(|_| true)
     }
 
-    /// Returns a context that also has the storages that are not active, but `is_needed`. A VM must
-    /// be removable from a storage that has failed because it is full.
+    /// Returns a context with the active storages, and with each inactive storage for whose ID
+    /// `is_needed` returns true. For example, a VM must be removable from a storage that is
+    /// inactive because it is full.
     pub fn context_with(&self, is_needed: impl Fn(&str) -> bool) -> VmContext {
         let storages = self.storages.values().filter(|entry| match entry.status.state {
             StorageState::Active => true,

@@ -1,4 +1,7 @@
 //! The snapshots of this node's guests: by a worker for libvirt, and otherwise by the engine.
+//!
+//! A *worker* is a privileged process that carries out one request about a libvirt VM. An *engine*
+//! is the software that runs a guest, such as libvirt or Incus.
 
 use peerage_api::RequestError;
 use peerage_api::snapshots::SNAPSHOT_ENGINES;
@@ -76,24 +79,11 @@ impl Vms {
         user: &str,
     ) -> Result<String, ApiError> {
         // Refuse an impossible change before a task is recorded for it.
-        if let Some(id) = vm_id(&guest) {
-            self.plan_snapshot_change(id, change.clone()).await?;
-        } else {
-            let snapshots = self.list_snapshots(&guest).await.map_err(RequestError::into_plain)?;
-            snapshots.check(&change).map_err(vm_error)?;
-        }
+        self.check_snapshot_change(&guest, &change).await?;
 
         let Guest { engine, name, .. } = &guest;
         let snapshot = change.name();
         let (action, summary) = match &change {
-            SnapshotChange::Add { description, .. }
-                if *engine == Engine::Incus && !description.is_empty() =>
-            {
-                return Err(ApiError::new(
-                    ErrorCode::Refused,
-                    "Incus takes no description for a snapshot: leave it out",
-                ));
-            }
             SnapshotChange::Add { .. } => {
                 ("snapshot.add", format!("the snapshot {snapshot} of {name} was taken"))
             }
@@ -118,30 +108,60 @@ impl Vms {
         Ok(job.saved_id().await)
     }
 
+    async fn check_snapshot_change(
+        &self,
+        guest: &Guest,
+        change: &SnapshotChange,
+    ) -> Result<(), ApiError> {
+        if let Some(id) = vm_id(guest) {
+            self.plan_snapshot_change(id, change.clone()).await?;
+        } else {
+            let snapshots = self.list_snapshots(guest).await.map_err(RequestError::into_plain)?;
+            snapshots.check(change).map_err(vm_error)?;
+        }
+
+        if let SnapshotChange::Add { description, .. } = change
+            && guest.engine == Engine::Incus
+            && !description.is_empty()
+        {
+            return Err(ApiError::new(
+                ErrorCode::Refused,
+                "Incus takes no description for a snapshot: leave it out",
+            ));
+        }
+        Ok(())
+    }
+
     async fn run_snapshot_job(
         &self,
         guest: &Guest,
         change: SnapshotChange,
         job: &JobContext,
     ) -> Result<(), ApiError> {
-        let mut is_running = !guest.state.is_off();
+        let was_running = !guest.state.is_off();
         let is_rollback = matches!(change, SnapshotChange::Rollback(_));
-        if let Some(id) = vm_id(guest) {
+        let runs_afterwards = if let Some(id) = vm_id(guest) {
             let context = self.settings().await?.context();
             let outcome = self.run(VmRequest::ChangeSnapshots(id, change), context, job).await?;
-            is_running = into_vm(outcome)?.running;
+            into_vm(outcome)?.running
         } else {
             let operation = GuestOperation::ChangeSnapshots(EngineSnapshot {
                 guest: guest.into(),
                 change,
-                is_running,
+                is_running: was_running,
             });
             self.0.guests.perform(&operation).await.map_err(engine_error)?;
-        }
+            was_running
+        };
 
-        // The change may have paused or restarted the guest. Wait until the list of guests has
-        // caught up, so that the user's next command does not see that intermediate state.
-        let was_restarted = is_rollback && is_running;
+        let was_restarted = is_rollback && runs_afterwards;
+        self.wait_for_state_after_snapshot(guest, was_restarted).await;
+        Ok(())
+    }
+
+    /// Waits until the list of guests shows a guest's final state. A change of snapshots may pause
+    /// or restart the guest, and the user's next command should not see that intermediate state.
+    async fn wait_for_state_after_snapshot(&self, guest: &Guest, was_restarted: bool) {
         let is_current = |listed: &Guest| {
             if was_restarted {
                 listed.state == State::Running && listed.pid != guest.pid
@@ -155,7 +175,6 @@ impl Vms {
                 inventory.guest(&guest.full_key()).is_some_and(is_current)
             })
             .await;
-        Ok(())
     }
 }
 

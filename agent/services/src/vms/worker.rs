@@ -1,4 +1,5 @@
-//! Runs the helper's workers: with a timeout if they change nothing, and otherwise for a job.
+//! Runs workers. A request that changes nothing is a *query*, and has a timeout. Any other request
+//! runs as part of a job, which the user can follow and cancel.
 //!
 //! A *worker* is a process of this host's privileged helper that carries out one request. If it
 //! dies halfway, a *recovery* finishes or undoes its work.
@@ -53,6 +54,7 @@ impl QueryLimits {
             | VmRequest::Remove(id, _)
             | VmRequest::RemoveKeepingDisks(id, _)
             | VmRequest::Adopt(id) => id.to_string(),
+            // All other requests share one semaphore.
             _ => String::new(),
         };
 
@@ -75,22 +77,28 @@ impl Vms {
     ) -> RequestResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
         let limit = if context.is_dry_run { DRY_RUN_TIMEOUT } else { READ_TIMEOUT };
-        let query = async {
-            let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
-            let (events, _input) = self.start_worker(request, context).await?;
-            // This task outlives a timeout, so that a hung worker keeps its permit.
-            let task = spawn(async move {
-                let _permit = permit;
-                wait_for_result(events).await
-            });
-            let result = task.await.map_err(|_| unexpected_outcome())?;
-            self.recover_if_interrupted(&result);
-            result.map_err(request_error)
-        };
-        match timeout(limit, query).await {
+        match timeout(limit, self.run_query_worker(request, context)).await {
             Ok(result) => result,
             Err(_) => Err(self.query_timeout_error(limit).into()),
         }
+    }
+
+    async fn run_query_worker(
+        &self,
+        request: VmRequest,
+        context: VmContext,
+    ) -> RequestResult<VmOutcome> {
+        let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
+        // Dropping the worker's input would cancel the worker, so it stays open.
+        let (events, _input) = self.start_worker(request, context).await?;
+        // This task outlives a timeout, so that a hung worker keeps its permit.
+        let task = spawn(async move {
+            let _permit = permit;
+            wait_for_result(events).await
+        });
+        let result = task.await.map_err(|_| unexpected_outcome())?;
+        self.recover_if_interrupted(&result);
+        result.map_err(request_error)
     }
 
     fn query_timeout_error(&self, limit: Duration) -> ApiError {
@@ -157,7 +165,8 @@ impl Vms {
         }
     }
 
-    /// Starts a worker, whose result the caller passes to [`finish`](Self::finish).
+    /// Starts a worker, whose result the caller passes to [`finish`](Self::finish). If the worker
+    /// changes the host, this also arranges that its work is recovered after a crash.
     ///
     /// # Errors
     /// The helper refuses.

@@ -31,10 +31,10 @@ impl Serve<GetBackupCoverage> for Agent {
         let membership = require_membership(&self.node)?;
         let visibility = self.visibility_filter(caller);
         let now_ms = self.now_ms();
-        let tree = self.fetch_guest_tree(caller, &Target::default()).await;
+        let hosts = self.fetch_guest_tree(caller, &Target::default()).await;
         let unknown_nodes =
-            tree.iter().filter(|host| !host.known).map(|host| host.name.clone()).collect();
-        let guests: Vec<Guest> = tree
+            hosts.iter().filter(|host| !host.known).map(|host| host.name.clone()).collect();
+        let guests: Vec<Guest> = hosts
             .into_iter()
             .flat_map(|host| host.guests)
             .filter(|guest| guest.engine == Engine::Libvirt)
@@ -88,7 +88,8 @@ impl VisibilityFilter {
             .map(|parsed| (parsed.id, parsed.job))
             .collect();
         let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
-        let newest = record.last.into_iter().max_by_key(|(_, backup)| backup.time_ms);
+        let last_good_by_storage = record.last;
+        let newest = last_good_by_storage.into_iter().max_by_key(|(_, backup)| backup.time_ms);
         Some(VmCoverage {
             uuid: guest.key.parse().ok()?,
             node: guest.node,

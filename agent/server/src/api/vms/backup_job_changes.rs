@@ -18,15 +18,19 @@ use crate::api::{ApiResult, VisibilityFilter};
 const DEFAULT_SCHEDULE: &str = "02:00";
 const COMMENT_BYTES_MAX: usize = 1024;
 
+/// What a job stores in place of the time of something that has not happened.
+const NEVER_MS: u64 = 0;
+
 pub(super) enum JobChange {
     Add(JobOptions),
     Set(JobOptions),
+    /// Asks for a run now, outside of the schedule.
     Run,
     Remove,
 }
 
-/// Returns the job as a change leaves it, or for a removal, as it was. The caller must be allowed
-/// to use both its old and its new storage.
+/// Validates a change, and returns the job with the change applied. A removal returns the job
+/// unchanged. The caller must be allowed to use both the job's old and its new storage.
 pub(super) fn job_after_change(
     id: &str,
     change: JobChange,
@@ -35,7 +39,13 @@ pub(super) fn job_after_change(
     visibility: &VisibilityFilter,
     now_ms: u64,
 ) -> RequestResult<BackupJob> {
-    let mut job = job_before_change(BackupJob::all(replica), id, &change)?;
+    let jobs = BackupJob::all(replica);
+    let mut job = if let JobChange::Add(options) = &change {
+        check_can_add(&jobs, id)?;
+        default_job(options)?
+    } else {
+        find_job(&jobs, id)?.clone()
+    };
     visibility.authorize_use(&storage_path(&job.storage))?;
 
     match change {
@@ -44,7 +54,8 @@ pub(super) fn job_after_change(
             visibility.authorize_use(&storage_path(&job.storage))?;
             job.location = match storage_location(&job.storage, replica, roster) {
                 Ok(location) => location,
-                // A disabled job, such as an imported one, may precede its storage.
+                // A disabled job, such as an imported one, may name a storage that does not exist
+                // yet. It is stored with an empty digest.
                 Err(_) if !job.enabled => String::new(),
                 Err(error) => return Err(error.at("storage")),
             };
@@ -61,23 +72,24 @@ pub(super) fn job_after_change(
     Ok(job)
 }
 
-/// Returns the job that a change starts from: the stored job, or the defaults for a new job.
-fn job_before_change(
-    mut jobs: BTreeMap<String, BackupJob>,
-    id: &str,
-    change: &JobChange,
-) -> RequestResult<BackupJob> {
-    // The ID is not validated yet, so messages show only its start.
-    let shown = format!("{id:.80}");
-    let JobChange::Add(options) = change else {
-        return jobs.remove(id).ok_or_else(|| {
-            let message =
-                format!("there is no backup job {shown:?}: see `peerage guest backup-job list`");
-            ApiError::new(ErrorCode::NotFound, message).into()
-        });
-    };
+fn find_job<'a>(jobs: &'a BTreeMap<String, BackupJob>, id: &str) -> ApiResult<&'a BackupJob> {
+    jobs.get(id).ok_or_else(|| {
+        let shown = shorten_id(id);
+        let message =
+            format!("there is no backup job {shown:?}: see `peerage guest backup-job list`");
+        ApiError::new(ErrorCode::NotFound, message)
+    })
+}
 
+/// Shortens an ID for a message. An ID that is not validated can have any length.
+fn shorten_id(id: &str) -> String {
+    format!("{id:.80}")
+}
+
+/// Checks that `id` is valid and unused, and that there is room for another job.
+fn check_can_add(jobs: &BTreeMap<String, BackupJob>, id: &str) -> RequestResult<()> {
     if !BackupJob::is_valid_id(id) {
+        let shown = shorten_id(id);
         return Err(invalid(format!(
             "{shown:?} is not a valid ID for a job: use up to 64 letters, digits, hyphens and \
              underscores"
@@ -93,6 +105,11 @@ fn job_before_change(
         let message = format!("the cluster has reached its limit of {JOBS_MAX} backup jobs");
         return Err(ApiError::new(ErrorCode::Refused, message).into());
     }
+    Ok(())
+}
+
+/// Returns a job with the storage from `options`, and the default for everything else.
+fn default_job(options: &JobOptions) -> RequestResult<BackupJob> {
     let Some(storage) = options.storage.clone() else {
         return Err(
             invalid("a new backup job needs a storage: name one with --storage").at("storage")
@@ -110,8 +127,8 @@ fn job_before_change(
         freeze: true,
         enabled: true,
         comment: String::new(),
-        since_ms: 0,
-        requested_ms: 0,
+        since_ms: NEVER_MS,
+        requested_ms: NEVER_MS,
     })
 }
 
@@ -125,9 +142,11 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestRes
     if let Some(text) = options.retention {
         retention = text.parse().map_err(|why| invalid(why).at("retention"))?;
     }
-    // The schedule counts from now if the job is new, was disabled, or is rescheduled.
-    let is_new = old.since_ms == 0;
-    let schedule_continues = old.enabled && !is_new && schedule == old.schedule;
+
+    // No run before `since_ms` is due. That time is reset to now if the job is new, was disabled,
+    // or gets another schedule.
+    let was_scheduled = old.enabled && old.since_ms != NEVER_MS;
+    let schedule_continues = was_scheduled && schedule == old.schedule;
 
     let job = BackupJob {
         since_ms: if schedule_continues { old.since_ms } else { now_ms },
@@ -141,18 +160,22 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestRes
         enabled: options.enabled.unwrap_or(old.enabled),
         comment: trimmed_or(options.comment, old.comment),
         // Disabling a job also ends a requested run that keeps failing.
-        requested_ms: if options.enabled == Some(false) { 0 } else { old.requested_ms },
+        requested_ms: if options.enabled == Some(false) { NEVER_MS } else { old.requested_ms },
         location: old.location,
     };
+    check_job(&job)?;
+    Ok(job)
+}
 
+fn check_job(job: &BackupJob) -> RequestResult<()> {
     // The filters and the ID of the storage are parsed only to validate them.
-    JobFilter::of(&job).map_err(invalid)?;
+    JobFilter::of(job).map_err(invalid)?;
     peerage_crdt::Path::setting(&storage_path(&job.storage)).map_err(invalid)?;
     if job.comment.len() > COMMENT_BYTES_MAX {
         return Err(invalid(format!("the comment exceeds the limit of {COMMENT_BYTES_MAX} bytes"))
             .at("comment"));
     }
-    Ok(job)
+    Ok(())
 }
 
 fn trimmed_or(new: Option<String>, old: String) -> String {

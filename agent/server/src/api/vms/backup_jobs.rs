@@ -1,7 +1,8 @@
 //! Handlers for backup jobs, which back up the VMs that match a filter on a schedule.
 //!
-//! The jobs are replicated, so any node can serve these requests. A handler only writes the job,
-//! even to run it: each node sees the time of that request, and backs up its own VMs.
+//! The jobs are replicated, so any node can serve these requests. Even a request to run a job only
+//! writes the current time into the job. Each node then notices that time, and backs up its own
+//! VMs. A [`VisibilityFilter`] holds the caller's permissions.
 
 use peerage_api::vm_backups::{
     AddBackupJob, BackupJobDetails, ListBackupJobs, RemoveBackupJob, RunBackupJob, SetBackupJob,

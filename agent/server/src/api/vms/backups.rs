@@ -11,7 +11,7 @@ use peerage_api::vm_backups::{
 };
 use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ErrorCode};
-use peerage_guest::vm::{BackupOrder, BackupRequest, StorageUse};
+use peerage_guest::vm::{BackupOrder, BackupReport, BackupRequest, StorageUse};
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
 
 use super::AUDIT;
@@ -29,6 +29,7 @@ impl Serve<BackUpVm> for Agent {
     async fn serve(&self, caller: &Caller, request: BackUpVm) -> ApiResult<AcceptedJob> {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             let request = BackUpVm { node: other.id.to_string(), ..request };
+            // `ask_upgraded` forwards a request that nodes of older versions do not know.
             return self.ask_upgraded(caller, other, &request).await;
         }
 
@@ -75,32 +76,12 @@ impl Serve<ListVmBackups> for Agent {
             return Err(error.clone());
         }
 
-        let mut backups = Vec::new();
-        let mut problems = Vec::new();
-        if storages.is_empty() {
-            problems.push(no_storage(&node));
-        }
-        for (id, report) in storages.iter().zip(reports) {
-            let report = match report {
-                Ok(report) => report,
-                Err(error) => {
-                    problems.push(format!("{id}: {}", error.message));
-                    continue;
-                }
-            };
-            if report.is_partial {
-                problems.push(format!(
-                    "not all backups on {id} are listed: ask for one VM, by its name or UUID"
-                ));
-            }
-            backups.extend(report.backups);
-        }
-
+        let mut list = merge_reports(node, storages, reports);
         let visibility = self.visibility_filter(caller);
-        backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
-        backups
+        list.backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
+        list.backups
             .sort_by_cached_key(|backup| (backup.name.clone(), Reverse(backup.id.backup.clone())));
-        Ok(VmBackupList { node, storages, backups, problems })
+        Ok(list)
     }
 }
 
@@ -140,8 +121,8 @@ impl Serve<RemoveVmBackup> for Agent {
 }
 
 impl Agent {
-    /// Returns the storage that is named, or else those for backups on this node that the caller
-    /// may use.
+    /// Returns the `named` storage. If none is named, returns all of this node's storages that take
+    /// backups and that the caller may use.
     async fn backup_storages(
         &self,
         caller: &Caller,
@@ -197,9 +178,10 @@ impl Agent {
 }
 
 impl VisibilityFilter {
-    /// Returns whether the caller sees a backup's VM and has a privilege on that VM, on the node
-    /// that made the backup. If that node is not a member, no rule can name the VM, so the caller
-    /// needs the privileges on all of `/`.
+    /// Returns whether the caller may see a backup's VM, and has `privilege` on it.
+    ///
+    /// Access rules name a VM by its node, so the node that made the backup is used. If that node
+    /// is not a member, no rule can name the VM, and the caller needs the privileges everywhere.
     fn may_use_backup(&self, backup: &VmBackup, privilege: Privilege) -> bool {
         let node = &backup.origin.node_id;
         let is_member = node.parse().is_ok_and(|id| self.policy.roster.is_current(&id));
@@ -211,6 +193,36 @@ impl VisibilityFilter {
                 && is_allowed_everywhere(&self.policy, &self.caller, privilege)
         }
     }
+}
+
+/// Merges the reports of `storages`, which are in the same order. A storage that was not read
+/// completely is listed as a problem.
+fn merge_reports(
+    node: String,
+    storages: Vec<String>,
+    reports: Vec<ApiResult<BackupReport>>,
+) -> VmBackupList {
+    let mut backups = Vec::new();
+    let mut problems = Vec::new();
+    if storages.is_empty() {
+        problems.push(no_storage(&node));
+    }
+    for (id, report) in storages.iter().zip(reports) {
+        let report = match report {
+            Ok(report) => report,
+            Err(error) => {
+                problems.push(format!("{id}: {}", error.message));
+                continue;
+            }
+        };
+        if report.is_partial {
+            problems.push(format!(
+                "not all backups on {id} are listed: ask for one VM, by its name or UUID"
+            ));
+        }
+        backups.extend(report.backups);
+    }
+    VmBackupList { node, storages, backups, problems }
 }
 
 /// Returns the storage for a new backup. Fails unless there is exactly one to choose from.

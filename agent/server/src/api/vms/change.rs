@@ -25,6 +25,7 @@ impl Handle<ChangeVm> for Agent {
 
         let vm = self.read_local_vm(caller, &request.uuid).await?;
         let visibility = self.visibility_filter(caller);
+        // Whether a VM starts at boot is up to those who may start and stop it.
         if onboot_after(&vm, &request.changes) != vm.onboot {
             visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
         }
@@ -92,7 +93,8 @@ impl Agent {
         planner.check_new_networks(&plan, Some(&vm)).await
     }
 
-    /// Reads a VM of this node. A rule that hides a VM also forbids every operation on it.
+    /// Checks that the caller may see a VM of this node, and reads it. Handlers call this first, so
+    /// that an access rule that hides a VM also forbids every operation on it.
     pub(super) async fn read_local_vm(&self, caller: &Caller, uuid: &VmId) -> ApiResult<VmDetails> {
         let request = GetVm { node: self.id(), uuid: uuid.clone() };
         self.visibility_filter(caller).authorize(request.requirement())?;

@@ -19,6 +19,7 @@ impl Handle<CloneVm> for Agent {
 
         let CloneVm { node, uuid, name, options, dry_run } = request;
         let source = self.read_local_vm(caller, &uuid).await?;
+        // The planner waits briefly for these networks and storages, if they are being set up.
         let mut paths: Vec<String> =
             source.nets.iter().map(|nic| network_path(&nic.network)).collect();
         if let Some(id) = &options.storage {
@@ -33,7 +34,8 @@ impl Handle<CloneVm> for Agent {
         let (plan, ()) =
             tokio::try_join!(planner.plan(&request), self.check_vm_name(caller, &name))?;
 
-        // The worker decides what else a clone inherits, so its plan is authorized too.
+        // Only the plan shows all that the clone inherits, so its autostart, storages and ISO image
+        // are authorized now.
         visibility.authorize_new_vm(&node, plan.onboot)?;
         for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
             visibility.authorize_use(&storage_path(id))?;

@@ -1,5 +1,8 @@
 //! The handler that creates a VM. The node that gets the request chooses the VM's node, unless the
 //! request names one. The VM's node then fills in the default disk, storage and network.
+//!
+//! A [`Planner`] checks the devices, gets the *plan* (the VM as it would be) from a dry run, and
+//! starts the job. Its *notes* are remarks for the user.
 
 use peerage_api::RequestResult;
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
@@ -75,6 +78,7 @@ impl VisibilityFilter {
     /// Checks the privileges on the node of a new VM, and that no deny rule would cover the VM.
     /// `starts` is whether the VM is started now or when its host boots.
     pub(super) fn authorize_new_vm(&self, node: &str, starts: bool) -> ApiResult<()> {
+        // The VM has no UUID yet, so a wildcard stands for it.
         let vm = Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: "*" };
         self.authorize(Privilege::GuestCreate.on(Resource::Node(node)))?;
         self.check_not_denied(Privilege::GuestCreate.on(vm))?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use peerage_api::target::Target as Selector;
 use peerage_guest::vm::{NicOptions, VmId};
 use peerage_model::access::{Caller, Resource};
-use peerage_model::guests::{Guest, mac};
+use peerage_model::guests::{Guest, mac as parse_mac};
 use peerage_services::guests::NodeGuests;
 use peerage_types::id::NodeId;
 
@@ -22,12 +22,13 @@ impl Agent {
         changed_vm: Option<&VmId>,
     ) -> Vec<String> {
         let addresses: Vec<String> =
-            nics.iter().filter_map(|nic| nic.mac.as_deref()).filter_map(mac).collect();
+            nics.iter().filter_map(|nic| nic.mac.as_deref()).filter_map(parse_mac).collect();
         if addresses.is_empty() {
             return Vec::new();
         }
 
-        let nodes = self.matching_nodes(&Selector::default());
+        let all_nodes = Selector::default();
+        let nodes = self.matching_nodes(&all_nodes);
         let node_ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
         let guests_by_node = self.guests.fetch_guests(&node_ids).await;
 
@@ -43,6 +44,7 @@ impl Agent {
                 key: &key.key,
             };
             let is_visible = self.visibility_filter(caller).authorize(AUDIT.on(resource)).is_ok();
+            // The warning names the other guest only if the caller may see it.
             let warning = match nodes.iter().find(|node| node.id == node_id) {
                 Some(node) if is_visible => format!(
                     "{}/{} also has the MAC address {address}: do not run both on one network",

@@ -26,6 +26,7 @@ use peerage_model::guests::Engine;
 use self::planner::Planner;
 use super::{Agent, ApiResult, Handle, Target};
 
+/// The privilege to see a guest.
 const AUDIT: Privilege = Privilege::GuestAudit;
 
 impl Handle<GetVmHost> for Agent {

@@ -56,6 +56,7 @@ impl Agent {
         probe.options.cloud_init = CloudInitOptions::default();
 
         let search = async {
+            // This limits how many requests at once may query many nodes.
             let _permit = self.fan_out_permits.acquire().await;
             for batch in candidates.chunks(BATCH_NODES_MAX) {
                 let choice = self.choose_among(caller, batch, &probe, &mut rejections).await;
@@ -72,8 +73,9 @@ impl Agent {
         })
     }
 
-    /// Returns the nodes that the settings do not rule out, by descending free memory. Adds the
-    /// others to `rejections`, except those on which the caller may not create a VM.
+    /// Returns the nodes that are worth asking, with the most free memory first. A node on which
+    /// the caller may not create a VM is skipped silently. Any other unsuitable node is added to
+    /// `rejections`.
     async fn candidate_nodes(
         &self,
         caller: &Caller,
@@ -91,7 +93,7 @@ impl Agent {
 
         let starts = options.start || options.onboot;
         let mut candidates = Vec::new();
-        let mut denial = None;
+        let mut permission_error = None;
         for member in list_members(&self.node) {
             if member.state.is_gone() {
                 continue;
@@ -99,7 +101,7 @@ impl Agent {
             // This node has formatted the ID itself, so it always parses.
             let Ok(node_id) = member.id.parse() else { continue };
             if let Err(error) = visibility.authorize_new_vm(&member.id, starts) {
-                denial = Some(error);
+                permission_error = Some(error);
                 continue;
             }
 
@@ -118,7 +120,7 @@ impl Agent {
         candidates.sort_by_key(|member| Reverse(free_memory_bytes(member)));
 
         // A missing privilege is the error only if it rules out every node.
-        match denial {
+        match permission_error {
             Some(error) if candidates.is_empty() && rejections.not_asked.is_empty() => Err(error),
             _ => Ok(candidates),
         }
@@ -144,7 +146,8 @@ impl Agent {
             let dry_run = self.create_vm_on(caller, &member.id, probe.clone());
             dry_runs.push(with_timeout(member, dry_run));
         }
-        // `buffered` yields the results in the order of `hosts`.
+        // The dry runs overlap, but `buffered` yields their results in the order of `hosts`. So the
+        // first success belongs to the best node.
         let mut results = stream::iter(dry_runs).buffered(DRY_RUNS_MAX);
         for (member, offer) in &hosts {
             let node = &member.name;

@@ -28,6 +28,7 @@ pub(super) const ALL_NETWORKS: &str = "network/";
 /// The state of one request, until its job starts.
 pub(super) struct Planner<'a> {
     agent: &'a Agent,
+    /// The caller's permissions.
     visibility: VisibilityFilter,
     settings: VmSettings,
     /// What the worker is told about this node, including the storages that it may access.
@@ -101,14 +102,16 @@ impl<'a> Planner<'a> {
 
     fn check_storage(&self, id: &str, purpose: StorageUse) -> RequestResult<()> {
         self.visibility.authorize_use(&storage_path(id))?;
-        // An undefined storage is an error of the request, and an inactive one of this node.
+        // There are two lookups because their errors differ. An undefined storage fails on every
+        // node, while an inactive storage is unavailable only on this node.
         self.settings.defined_storage(id)?;
         let storage = self.settings.storage(id).map_err(unavailable_here)?;
         storage.check_use(purpose).map_err(vm_error)?;
         Ok(())
     }
 
-    /// Returns the bridge of a network, or `None` if no document describes it on this node.
+    /// Checks that a network is active and that the caller may use it, and returns its bridge.
+    /// Returns `None` if no document describes the network on this node.
     fn find_bridge(&self, name: &str) -> RequestResult<Option<&str>> {
         let Some(network) = self.settings.network(name) else {
             self.visibility.authorize_use(&network_path(name))?;
@@ -184,12 +187,11 @@ impl<'a> Planner<'a> {
         Ok(id)
     }
 
-    /// Checks a network, and returns the name of its bridge.
+    /// Checks a network, and returns the name of its bridge. Unless a privilege is missing, the
+    /// error lists the alternatives.
     pub(super) async fn resolve_network(&self, name: &str) -> RequestResult<String> {
         let error = match self.find_bridge(name) {
             Ok(Some(bridge)) => return Ok(bridge.to_owned()),
-            Err(error) if error.code == ErrorCode::Forbidden => return Err(error),
-            Err(error) => error,
             Ok(None) => {
                 // No document describes the network, but it may be a bridge that root allows.
                 let offer = self.offer().await?;
@@ -198,7 +200,11 @@ impl<'a> Planner<'a> {
                 }
                 self.unknown_network_error(name)
             }
+            Err(error) => error,
         };
+        if error.code == ErrorCode::Forbidden {
+            return Err(error);
+        }
 
         let hint = match join_names(&self.offer().await?.networks) {
             Some(names) => format!("these networks are active there: {names}"),
@@ -218,7 +224,8 @@ impl<'a> Planner<'a> {
         unavailable_here(ApiError::new(ErrorCode::NotFound, message))
     }
 
-    /// Checks the networks and VLANs of a plan that are not among those of the VM.
+    /// Checks the network of each card in `plan`, unless the existing `vm` already has a card with
+    /// the same network and VLAN tag.
     pub(super) async fn check_new_networks(
         &self,
         plan: &VmDetails,
@@ -278,7 +285,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Marks an error whose message names this node, so that placement does not add the name again.
+/// Marks an error as specific to this node, which its message names. The search for a new VM's node
+/// then lists the error without adding the name again.
 fn unavailable_here(error: ApiError) -> RequestError {
     error.caused_by(ErrorCause::UnavailableOnNode)
 }

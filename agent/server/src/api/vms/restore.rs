@@ -21,9 +21,10 @@ impl Handle<RestoreVm> for Agent {
 
         let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
         let is_in_place = options.in_place;
-        let id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
+        let backup_id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
-        let planner = Planner::new(self, caller, &sections).await?.with_source_storage(&id.storage);
+        let planner =
+            Planner::new(self, caller, &sections).await?.with_source_storage(&backup_id.storage);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
         }
@@ -35,13 +36,13 @@ impl Handle<RestoreVm> for Agent {
         }
 
         // A dry run yields the plan: the VM as it would be after the restore.
-        let request = VmRequest::Backup(BackupRequest::Restore(id, options));
+        let request = VmRequest::Backup(BackupRequest::Restore(backup_id, options));
         let plan = planner.plan(&request).await?;
 
-        let mut original = None;
-        if is_in_place {
-            original = Some(self.read_local_vm(caller, &plan.id).await?);
-        } else if let Ok(name) = plan.name.parse() {
+        let original =
+            if is_in_place { Some(self.read_local_vm(caller, &plan.id).await?) } else { None };
+        // Only a new VM needs an unused name.
+        if !is_in_place && let Ok(name) = plan.name.parse() {
             self.check_vm_name(caller, &name).await?;
         }
 

@@ -22,7 +22,8 @@ use crate::vms::Vms;
 const RETRY: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(2 * 3600));
 const BUSY_DELAY: Duration = Duration::from_secs(10);
 
-/// The attempts at a run. They count for as long as `job` and `done_ms` stay the same.
+/// The retry state of a run. It is discarded when the job is edited or the run gets done, which the
+/// copies of `job` and `done_ms` serve to detect.
 struct Attempts {
     job: BackupJob,
     done_ms: u64,
@@ -49,22 +50,12 @@ pub(super) struct AttemptQueue {
 
 impl AttemptQueue {
     /// Starts the due run that has waited longest, unless an attempt is in progress.
-    pub(super) fn start_next(&mut self, vms: &Vms, mut due: Vec<DueRun>) {
-        // Forget the attempts at runs that have changed or are no longer due.
-        self.attempts.retain(|key, attempts| {
-            due.iter().any(|run| {
-                run.key == *key && run.job == attempts.job && run.done_ms == attempts.done_ms
-            })
-        });
+    pub(super) fn start_next(&mut self, vms: &Vms, due: Vec<DueRun>) {
+        self.forget_outdated_attempts(&due);
         if !self.running.is_empty() {
             return;
         }
-
-        let retry_time = |run: &DueRun| self.attempts.get(&run.key).map(|attempts| attempts.next);
-        due.retain(|run| retry_time(run).is_none_or(|time| time <= Instant::now()));
-        // Runs that keep failing must not starve the others, so runs without an attempt sort first.
-        let next_run = due.into_iter().min_by_key(|run| (retry_time(run), run.run_ms));
-        let Some(run) = next_run else { return };
+        let Some(run) = self.choose_run(due) else { return };
 
         let vms = vms.clone();
         let key = run.key.clone();
@@ -75,6 +66,23 @@ impl AttemptQueue {
             next: Instant::now(),
         });
         self.running.spawn(async move { (key, vms.attempt_run(run).await) });
+    }
+
+    /// Forgets the attempts at runs that have changed or are no longer due.
+    fn forget_outdated_attempts(&mut self, due: &[DueRun]) {
+        self.attempts.retain(|key, attempts| {
+            due.iter().any(|run| {
+                run.key == *key && run.job == attempts.job && run.done_ms == attempts.done_ms
+            })
+        });
+    }
+
+    /// Returns the run to attempt next, among those that are not waiting for a retry.
+    fn choose_run(&self, mut due: Vec<DueRun>) -> Option<DueRun> {
+        let retry_time = |run: &DueRun| self.attempts.get(&run.key).map(|attempts| attempts.next);
+        due.retain(|run| retry_time(run).is_none_or(|time| time <= Instant::now()));
+        // Runs that keep failing must not starve the others, so runs without an attempt sort first.
+        due.into_iter().min_by_key(|run| (retry_time(run), run.run_ms))
     }
 
     /// Waits until the current attempt ends, and schedules its retry. Never returns if there is no
@@ -119,15 +127,10 @@ impl Vms {
             job: Some(job_order),
         };
 
-        let storage_path = format!("storage/{}", order.storage);
-        let is_mounting =
-            self.settings().await.is_ok_and(|settings| settings.is_pending(&storage_path));
-        let dry_run = self.query_backups(BackupRequest::Create(order.clone())).await;
-        // A VM that is not found has just been removed or migrated.
-        let is_unavailable =
-            dry_run.is_err_and(|error| matches!(error.code, ErrorCode::Busy | ErrorCode::NotFound));
-        // A run with an obstacle is not postponed: its task fails at once, and reports why.
-        if obstacle.is_none() && (is_mounting || is_unavailable) {
+        let is_unavailable = self.is_unavailable_for_backup(&order).await;
+        // An obstacle is a reason why the job cannot use its storage at all. Such a run is not
+        // postponed: its task fails at once, and reports the reason.
+        if is_unavailable && obstacle.is_none() {
             return AttemptEnd::Postponed;
         }
 
@@ -135,5 +138,17 @@ impl Vms {
         // The task writes its result to the VM's record, where the next poll reads it.
         let _ = self.start_backup_for(order, &vm_name, requester).wait().await;
         AttemptEnd::Tried
+    }
+
+    /// Makes a dry run of a backup, and returns whether its VM or storage is unavailable for now.
+    async fn is_unavailable_for_backup(&self, order: &BackupOrder) -> bool {
+        let storage_path = format!("storage/{}", order.storage);
+        let is_mounting =
+            self.settings().await.is_ok_and(|settings| settings.is_pending(&storage_path));
+        let dry_run = self.query_backups(BackupRequest::Create(order.clone())).await;
+        // A VM that is not found has just been removed or migrated.
+        let is_busy_or_gone =
+            dry_run.is_err_and(|error| matches!(error.code, ErrorCode::Busy | ErrorCode::NotFound));
+        is_mounting || is_busy_or_gone
     }
 }

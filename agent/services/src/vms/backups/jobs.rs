@@ -41,7 +41,8 @@ pub(super) struct DueRun {
 }
 
 impl JobEntry {
-    /// Returns this job's run for a VM, if one is due. The VM must be enrolled in the job.
+    /// Returns this job's run for a VM, if one is due. The VM's `record` must already have an entry
+    /// for this job in `runs`.
     pub(super) fn due_run(
         &self,
         vm: &VmId,
@@ -76,13 +77,14 @@ pub(super) fn read_jobs(replica: &Replica, roster: &Roster) -> Vec<JobEntry> {
     entries
 }
 
-/// A VM of this node, with the keys of a [`JobFilter`].
+/// A VM of this node, in the form that a [`JobFilter`] can be matched against.
 pub(super) struct LocalVm<'a> {
     pub(super) guest: &'a Guest,
     pub(super) membership: &'a Membership,
 }
 
 impl Subject for LocalVm<'_> {
+    /// Returns whether one of the VM's values for `key`, such as one of its tags, fits `predicate`.
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {
         let Guest { engine, id, name, tags, .. } = self.guest;
         let me = &self.membership.me;
@@ -97,6 +99,8 @@ impl Subject for LocalVm<'_> {
                 if any_matches(tags) {
                     return true;
                 }
+                // The cluster also stores tags for the VM, under each node that has hosted it.
+                // Despite its name, `pve_hosts` knows those nodes for libvirt VMs too.
                 let hosts = views.access.pve_hosts().hosts_of(me, *engine, id);
                 any_matches(&views.marks.tags_across(&hosts, *engine, id))
             }

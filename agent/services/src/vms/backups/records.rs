@@ -15,6 +15,14 @@ use crate::vms::snapshots::vm_id;
 /// Maximum length of an error in a record, in characters.
 const PROBLEM_CHARS_MAX: usize = 600;
 
+/// What a listing of a storage shows about a backup that a record calls good.
+enum Finding {
+    /// The backup is intact, or the listing cannot tell.
+    NoChange,
+    Damaged(String),
+    Gone,
+}
+
 /// Truncates an error message to the length that a record allows.
 pub(super) fn shorten(problem: &str) -> String {
     format!("{problem:.PROBLEM_CHARS_MAX$}")
@@ -39,14 +47,16 @@ impl Vms {
                 None => Err(()),
             }
         };
-        let result = membership.replica.transact(Actor::agent(), false, decide).await;
+        let wants_receipt = false;
+        let result = membership.replica.transact(Actor::agent(), wants_receipt, decide).await;
         if let Err(TransactionError::Failed(why)) = result {
             warn!("the state of a VM's backups cannot be saved: {why}");
         }
     }
 
-    /// Returns the recorded last good backups that a `List` request can confirm. If the request
-    /// names a UUID, that is the backup of one VM. Otherwise they are those of this node's VMs.
+    /// Returns the backups that a `List` request should find, according to the records: the last
+    /// good backup of each VM on that storage. If the request names a UUID, only that VM counts.
+    /// Otherwise all VMs of this node do.
     ///
     /// Call this before the storage is listed, since the list may miss a backup that ends later.
     pub(super) async fn expected_backups(
@@ -66,9 +76,9 @@ impl Vms {
         let read = membership.replica.read(move |replica: &Replica| {
             let mut expected = Vec::new();
             for id in ids {
-                let mut record = BackupRecord::of(replica, id.as_str());
-                if let Some(backup) = record.last.remove(&storage) {
-                    expected.push((id, backup));
+                let record = BackupRecord::of(replica, id.as_str());
+                if let Some(backup) = record.last.get(&storage) {
+                    expected.push((id, backup.clone()));
                 }
             }
             expected
@@ -76,7 +86,8 @@ impl Vms {
         read.await.unwrap_or_default()
     }
 
-    /// Replaces each of `expected` that a list shows to be damaged or gone.
+    /// Compares the `expected` backups with the `report` of a `List` request. If one is damaged or
+    /// gone, its VM's record gets the newest good backup of the report instead.
     pub(super) async fn correct_records(
         &self,
         request: &BackupRequest,
@@ -90,25 +101,45 @@ impl Vms {
             let was_requested = vm_filter.as_ref().is_none_or(|filter| filter == vm.as_str());
             let list_covers_vm = !backups.is_empty() || (!report.is_partial && was_requested);
 
-            let listed = backups.iter().find(|backup| backup.id.backup.as_str() == recorded.name);
-            let problem = match listed {
-                // The backup is damaged.
-                Some(backup) if backup.problem.is_some() => backup.problem.as_deref().map(shorten),
-                // The backup is gone. Only the node that recorded it can know, because another
-                // node's local storage of the same ID has other backups.
-                None if list_covers_vm && recorded.node == self.0.node.id() => None,
-                // The backup is intact, or this list cannot show that it is gone.
-                _ => continue,
+            let problem = match self.find_in_listing(&recorded, &backups, list_covers_vm) {
+                Finding::NoChange => continue,
+                Finding::Damaged(why) => Some(why),
+                Finding::Gone => None,
             };
-
             let replacement =
                 self.last_good_backup(&BackupReport { backups, ..BackupReport::default() });
             self.replace_last_backup(&vm, storage.clone(), recorded, replacement, problem).await;
         }
     }
 
+    /// Looks for the `recorded` backup among the `listed` backups of its VM. `list_covers_vm` is
+    /// false if the listing may have skipped that VM.
+    fn find_in_listing(
+        &self,
+        recorded: &GoodBackup,
+        listed: &[VmBackup],
+        list_covers_vm: bool,
+    ) -> Finding {
+        if let Some(backup) =
+            listed.iter().find(|backup| backup.id.backup.as_str() == recorded.name)
+        {
+            return match &backup.problem {
+                Some(problem) => Finding::Damaged(shorten(problem)),
+                None => Finding::NoChange,
+            };
+        }
+        // Only the node that recorded a backup can know that it is gone, because another node's
+        // local storage of the same ID has other backups.
+        if list_covers_vm && recorded.node == self.0.node.id() {
+            Finding::Gone
+        } else {
+            Finding::NoChange
+        }
+    }
+
     /// Replaces a VM's last good backup on a storage, and notes `problem` as a failure. Does
-    /// nothing if that backup is no longer `recorded`, since the record is then newer.
+    /// nothing if the record has changed in the meantime, and no longer names the `recorded`
+    /// backup.
     async fn replace_last_backup(
         &self,
         vm: &VmId,

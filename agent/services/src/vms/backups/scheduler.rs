@@ -2,6 +2,9 @@
 //!
 //! What is due follows from the replicated record of each VM, and not from a timer. So there is no
 //! leader, a missed run is made up, and a VM that has migrated is not backed up again.
+//!
+//! A *run* is one backup of one VM by one job. For each job that selects a VM, the VM's record has
+//! a `JobRun`, which says up to which time that job's runs are done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -37,9 +40,9 @@ struct Scheduler<'a> {
     vms: &'a Vms,
     membership: &'a Membership,
     started: Instant,
-    /// For each job, a run that counts as done at the last poll. A VM that the job newly selects
-    /// gets this run, and so waits for the next one. An immediate backup would keep a new VM from
-    /// starting.
+    /// The `JobRun` that a VM gets when a job first selects it, by job ID. It marks all runs up to
+    /// the previous poll as done, so that the VM waits for the next scheduled run. An immediate
+    /// backup would keep a new VM from starting.
     baselines: BTreeMap<String, JobRun>,
     attempts: AttemptQueue,
     /// The VMs that the health warning is about.
@@ -101,13 +104,15 @@ impl Scheduler<'_> {
             }
             sleep(INTERVAL_MIN).await;
 
-            let is_watching = !(self.baselines.is_empty() && self.affected.is_empty());
+            // Time alone can make a run due, or change the warning.
+            let has_jobs = !self.baselines.is_empty();
+            let needs_timer = has_jobs || !self.affected.is_empty();
             tokio::select! {
                 biased;
                 () = self.attempts.wait_for_attempt() => {}
                 changed = commits.changed() => if changed.is_err() { return },
                 changed = listings.changed() => if changed.is_err() { return },
-                () = sleep(INTERVAL_MAX), if is_watching => {}
+                () = sleep(INTERVAL_MAX), if needs_timer => {}
             }
         }
     }
@@ -115,7 +120,6 @@ impl Scheduler<'_> {
     /// Finds the runs that are due, starts the next one, and updates the health warning.
     async fn poll(&mut self) -> Result<(), WriteFailure> {
         let inventory = self.vms.0.guests.inventory();
-        let roster = self.membership.roster();
         let now_ms = self.vms.0.node.now().wall_ms;
 
         let mut local_vms = Vec::new();
@@ -125,13 +129,7 @@ impl Scheduler<'_> {
             }
         }
         let ids: Vec<VmId> = local_vms.iter().map(|(_, vm)| vm.clone()).collect();
-        let read = self.membership.replica.read(move |replica: &Replica| {
-            let jobs = read_jobs(replica, &roster);
-            let records: Vec<_> =
-                ids.iter().map(|id| BackupRecord::of(replica, id.as_str())).collect();
-            (jobs, records)
-        });
-        let (jobs, records) = read.await?;
+        let (jobs, records) = self.read_jobs_and_records(ids).await?;
 
         let mut due = Vec::new();
         let mut affected = BTreeSet::new();
@@ -142,9 +140,9 @@ impl Scheduler<'_> {
             let job_ids = vm_jobs.iter().map(|entry| entry.id.clone()).collect();
             self.enroll(&vm, &mut record, job_ids).await;
 
-            let (state, _) =
-                assess(vm_jobs.iter().map(|entry| (&entry.id, &entry.job)), &record, now_ms);
-            if state.is_warning() {
+            let jobs_by_id = vm_jobs.iter().map(|entry| (&entry.id, &entry.job));
+            let (backup_state, _problem) = assess(jobs_by_id, &record, now_ms);
+            if backup_state.is_warning() {
                 affected.insert(vm.clone());
             }
             if self.must_wait(guest) {
@@ -163,6 +161,21 @@ impl Scheduler<'_> {
         Ok(())
     }
 
+    /// Reads all jobs, and the record of each VM in the order of `ids`.
+    async fn read_jobs_and_records(
+        &self,
+        ids: Vec<VmId>,
+    ) -> Result<(Vec<JobEntry>, Vec<BackupRecord>), WriteFailure> {
+        let roster = self.membership.roster();
+        let read = move |replica: &Replica| {
+            let jobs = read_jobs(replica, &roster);
+            let records: Vec<_> =
+                ids.iter().map(|id| BackupRecord::of(replica, id.as_str())).collect();
+            (jobs, records)
+        };
+        self.membership.replica.read(read).await
+    }
+
     fn reset_baselines(&mut self, jobs: Vec<JobEntry>, now_ms: u64) {
         self.baselines.clear();
         for JobEntry { id, job, .. } in jobs {
@@ -176,14 +189,14 @@ impl Scheduler<'_> {
     /// because this node is in maintenance. A backup would keep the VM from starting or migrating.
     fn must_wait(&self, guest: &Guest) -> bool {
         let views = self.membership.replica.views().borrow().clone();
-        // A libvirt VM has a manager if it starts at boot.
+        let starts_at_boot = guest.manager.is_some();
         let is_booting =
-            guest.manager.is_some() && guest.state.is_off() && self.started.elapsed() < BOOT_DELAY;
+            starts_at_boot && guest.state.is_off() && self.started.elapsed() < BOOT_DELAY;
         is_booting || views.marks.maintenance(&self.membership.me).is_some()
     }
 
-    /// Gives a VM's record a run for exactly these jobs, both in `record` and in the replica.
-    /// A job that is new for the VM begins at its baseline.
+    /// Makes a VM's record list exactly the jobs `job_ids`, and saves the change in the replica. A
+    /// job that is new for the VM begins at its baseline.
     async fn enroll(&self, vm: &VmId, record: &mut BackupRecord, job_ids: Vec<String>) {
         if record.runs.keys().eq(&job_ids) {
             return;
@@ -205,7 +218,9 @@ impl Scheduler<'_> {
     fn update_notice(&mut self, affected: BTreeSet<VmId>) {
         const HINT: &str = "`peerage guest backup status` shows which VM, and why";
         let notices = self.vms.0.node.notices();
-        if !self.affected.is_empty() && !affected.is_subset(&self.affected) {
+        let was_raised = !self.affected.is_empty();
+        let affects_more_vms = !affected.is_subset(&self.affected);
+        if was_raised && affects_more_vms {
             notices
                 .report_newly_affected(NoticeTopic::VmBackups, format!("{BACKUP_NOTICE}; {HINT}"));
         }

@@ -1,18 +1,20 @@
 //! The tasks that make, verify and delete backups.
 //!
-//! Each task runs a worker, and then writes what the worker reported to the VM's replicated record.
+//! Each task runs a *worker*, the privileged process that accesses the storage. It then writes the
+//! worker's report to the VM's `BackupRecord`, which all nodes replicate. A *backup job* is a
+//! schedule of backups. It is unrelated to `JobContext` and `JobSpec`, which belong to any task.
 
 use peerage_api::RequestError;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{
-    BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, VmBackup, VmContext, VmId,
-    VmOutcome, VmRequest,
+    BackupOrder, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder, VmBackup,
+    VmContext, VmId, VmOutcome, VmRequest,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Privilege;
 use peerage_model::guests::Engine;
 use peerage_model::tasks::TaskRecord;
-use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup, JobRun};
+use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup};
 use peerage_types::id::NodeId;
 
 use super::records::{created_backup, set_last, shorten};
@@ -35,50 +37,52 @@ pub(super) enum Requester {
 
 /// What an attempt to make a backup means for the VM's record.
 struct AttemptOutcome {
-    /// Whether the worker has reported the backups on the storage.
-    has_report: bool,
-    /// The last good backup in that report.
-    last_good: Option<GoodBackup>,
     /// The time of the new backup, if a good one was made.
     created_ms: Option<u64>,
     ended_ms: u64,
     problem: Option<String>,
+    /// Whether another operation was using the VM or the storage.
     is_busy: bool,
     is_cancelled: bool,
 }
 
 impl AttemptOutcome {
-    fn apply_to(self, record: &mut BackupRecord, order: BackupOrder, requester: Requester) {
-        if self.has_report {
-            set_last(record, order.storage, self.last_good);
-            record.failure = None;
-        }
-        // A busy VM or storage does not count as a failure, and a run stays due.
+    fn apply_to(self, record: &mut BackupRecord, job: Option<JobOrder>, requester: Requester) {
+        // A busy VM or storage does not count as a failure, and a job's run stays due.
         if self.is_busy {
             return;
         }
-
-        let failure =
-            self.problem.clone().map(|message| BackupFailure { at_ms: self.ended_ms, message });
-        if let Some(job) = order.job
+        if let Some(job) = job
             && let Requester::Job { requested_ms, .. } = requester
         {
-            let run = record.runs.entry(job.id).or_default();
-            // Whoever cancels a run does not want it repeated a minute later.
-            if self.created_ms.is_some() || self.is_cancelled {
-                let done_ms = self.created_ms.unwrap_or(self.ended_ms).max(job.run_ms);
-                *run = JobRun { done_ms, requested_ms, problem: None };
-            }
-            run.problem = self.problem;
-
-            // A disabled job no longer shows the problem of a run that is done, so the record
-            // keeps the problem too.
-            if self.created_ms.is_some() {
-                record.failure = failure;
-            }
+            self.apply_to_job_run(record, job, requested_ms);
         } else if !self.is_cancelled {
-            record.failure = failure;
+            record.failure = self.failure();
         }
+    }
+
+    /// Marks the run of a backup job as done, or leaves it due so that the scheduler retries it.
+    fn apply_to_job_run(self, record: &mut BackupRecord, job: JobOrder, requested_ms: u64) {
+        let has_new_backup = self.created_ms.is_some();
+        // A problem can come with a good backup. It is stored outside the run too, because a
+        // disabled job no longer shows the problem of a run that is done.
+        if has_new_backup {
+            record.failure = self.failure();
+        }
+
+        let run = record.runs.entry(job.id).or_default();
+        // Whoever cancels a run does not want it repeated a minute later.
+        let is_done = has_new_backup || self.is_cancelled;
+        if is_done {
+            run.done_ms = self.created_ms.unwrap_or(self.ended_ms).max(job.run_ms);
+            run.requested_ms = requested_ms;
+        }
+        run.problem = self.problem;
+    }
+
+    fn failure(&self) -> Option<BackupFailure> {
+        let message = self.problem.clone()?;
+        Some(BackupFailure { at_ms: self.ended_ms, message })
     }
 }
 
@@ -135,11 +139,7 @@ impl Vms {
             }
             _ => self.run_backup_request(BackupRequest::Create(order.clone()), &job).await,
         };
-
-        let outcome = self.attempt_outcome(&report, &job);
-        let vm = order.vm.clone();
-        self.update_backup_record(&vm, move |record| outcome.apply_to(record, order, requester))
-            .await;
+        self.record_attempt(order, requester, &report, &job).await;
 
         let backup = checked_backup(&report?)?;
         job.report(describe_consistency(&backup));
@@ -152,24 +152,46 @@ impl Vms {
         Ok(Completion::ok(summary, backup).stored())
     }
 
+    /// Writes the result of an attempt to make a backup to the VM's record.
+    async fn record_attempt(
+        &self,
+        order: BackupOrder,
+        requester: Requester,
+        report: &Result<BackupReport, ApiError>,
+        job: &JobContext,
+    ) {
+        let BackupOrder { vm, storage, job: job_order, .. } = order;
+        let was_storage_listed = report.is_ok();
+        let last_good = match report {
+            Ok(report) => self.last_good_backup(report),
+            Err(_) => None,
+        };
+        let outcome = self.attempt_outcome(report, job);
+
+        let change = move |record: &mut BackupRecord| {
+            if was_storage_listed {
+                set_last(record, storage, last_good);
+                record.failure = None;
+            }
+            outcome.apply_to(record, job_order, requester);
+        };
+        self.update_backup_record(&vm, change).await;
+    }
+
     fn attempt_outcome(
         &self,
         report: &Result<BackupReport, ApiError>,
         job: &JobContext,
     ) -> AttemptOutcome {
-        let mut last_good = None;
-        let mut created_ms = None;
-        if let Ok(report) = report {
-            last_good = self.last_good_backup(report);
-            created_ms = created_backup(report).map(|backup| backup.origin.time_ms);
-        }
+        let created_ms = match report {
+            Ok(report) => created_backup(report).map(|backup| backup.origin.time_ms),
+            Err(_) => None,
+        };
         let error = match report {
             Ok(report) => checked_backup(report).err(),
             Err(error) => Some(error.clone()),
         };
         AttemptOutcome {
-            has_report: report.is_ok(),
-            last_good,
             created_ms,
             ended_ms: self.0.node.now().wall_ms,
             problem: error.as_ref().map(|error| shorten(&error.message)),
@@ -178,7 +200,8 @@ impl Vms {
         }
     }
 
-    /// Starts the task that verifies or else deletes a backup, and returns its ID.
+    /// Starts a task that verifies the backup if `verifies` is true, and otherwise deletes the
+    /// backup. Returns the task ID.
     pub async fn verify_or_remove_backup(
         &self,
         backup: VmBackup,
@@ -256,17 +279,18 @@ impl Vms {
         let settings = self.settled(&[format!("storage/{id}")]).await?;
         let allows_inactive = !matches!(request, BackupRequest::Create(_));
         let context = settings.context_with(|storage| storage == id && allows_inactive);
-        if !context.storages.iter().any(|storage| storage.id == id) {
-            // This returns the error that says why the storage is missing.
+        let has_storage = context.storages.iter().any(|storage| storage.id == id);
+        if !has_storage {
+            // This lookup then fails, with an error that says why the storage cannot be used.
             settings.storage(id)?;
         }
         Ok(context)
     }
 }
 
-/// Returns whether `report`, which the node `me` has made for the backup `id`, is about the storage
-/// that holds `recorded`. The storage's ID does not show that: a local storage has the same ID on
-/// each node, but other backups.
+/// Returns whether `report` is about the same physical storage as the `recorded` backup. Equal
+/// storage IDs do not prove that, because a local storage has the same ID on each node. So this
+/// node (`me`) must have recorded that backup itself, have just worked on it (`id`), or list it.
 fn is_same_storage(
     recorded: &GoodBackup,
     me: NodeId,

@@ -43,9 +43,10 @@ struct PendingCandidate<F> {
 }
 
 impl Vms {
-    /// Checks a migration to each of the `permitted` members, instead of to the order's target.
-    /// Those with the most free memory come first, less the bytes that are `assigned` to them and
-    /// that gossip does not show yet.
+    /// Checks a migration to each of the `permitted` members. The order's own target is ignored.
+    ///
+    /// The members with the most free memory are checked first. `assigned` has the bytes that each
+    /// member is about to use for other guests, and that its gossiped figures do not include yet.
     pub async fn check_candidates(
         &self,
         order: &MigrationOrder,
@@ -56,7 +57,7 @@ impl Vms {
         let Some(membership) = self.0.node.membership() else { return Vec::new() };
         let roster = membership.roster();
         let alive = membership.members.alive();
-        let marks = membership.marks();
+        let labels = membership.marks();
         let metadata = membership.vitals.all().borrow().clone();
         let free_memory = |node: &NodeId| {
             let vitals = &metadata.get(node)?.vitals;
@@ -67,7 +68,7 @@ impl Vms {
 
         let mut nodes = Vec::new();
         for node in roster.others(membership.me).filter(permitted) {
-            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &marks);
+            let obstacle = known_obstacle(&node, &roster.name_of(&node), &alive, &labels);
             nodes.push((node, obstacle));
         }
         nodes.sort_by_key(|(node, obstacle)| (obstacle.is_some(), Reverse(free_memory(node))));
@@ -92,9 +93,9 @@ fn known_obstacle(
     node: &NodeId,
     name: &str,
     alive: &BTreeSet<NodeId>,
-    marks: &Labels,
+    labels: &Labels,
 ) -> Option<MigrationCheck> {
-    if marks.maintenance(node).is_some() {
+    if labels.maintenance(node).is_some() {
         Some(CheckKind::State.failed(format!("{name} is in maintenance")))
     } else if !alive.contains(node) {
         Some(CheckKind::Connection.unknown(format!("{name} does not answer")))
@@ -118,9 +119,9 @@ impl Search {
         let candidates_min = if self == Self::First { 1 } else { CANDIDATES_MAX };
 
         while nodes.len() > 0 {
-            // The first batch is no larger than needed if all of its nodes pass.
+            // The best node usually passes, so a search for one node begins with that node alone.
             let batch_size =
-                if candidates.is_empty() { CONCURRENCY.min(candidates_min) } else { CONCURRENCY };
+                if self == Self::First && candidates.is_empty() { 1 } else { CONCURRENCY };
             let mut batch = Vec::new();
             for PendingCandidate { id, name, checks } in nodes.by_ref().take(batch_size) {
                 batch.push(async move {
@@ -144,7 +145,8 @@ impl Search {
         }
 
         candidates.sort_by_key(|MigrationCandidate { checks, .. }| {
-            (checks.failure().is_some(), !checks.fails_for_any_target(), !checks.may_pass_later())
+            let has_passed = checks.failure().is_none();
+            Reverse((has_passed, checks.fails_for_any_target(), checks.may_pass_later()))
         });
         candidates.truncate(CANDIDATES_MAX);
         candidates

@@ -12,7 +12,7 @@ use peerage_types::id::NodeId;
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) state: MigrationState,
-    /// Whether this agent is connected to the migration's worker.
+    /// Whether this agent is still running the migration. If not, the migration was interrupted.
     pub(super) has_session: bool,
     pub(super) contact: Contact,
 }
@@ -45,11 +45,19 @@ impl Entry {
     /// Returns whether an operator must decide, because the nodes cannot: both own the VM, the
     /// other node is silent or has lost its record, or a step of this node keeps failing.
     pub(super) fn is_resolvable(&self) -> bool {
-        let is_waiting =
-            matches!(self.state.phase, MigrationPhase::Ready | MigrationPhase::Released);
-        let is_stuck = self.state.problem.is_some() && self.state.phase.locks_vm() && !is_waiting;
-        let lacks_peer_phase = matches!(self.contact, Contact::Failed(_) | Contact::NoRecord);
-        !self.has_session && (self.is_conflict() || is_stuck || (is_waiting && lacks_peer_phase))
+        if self.has_session {
+            return false;
+        }
+        if self.is_conflict() {
+            return true;
+        }
+        match self.state.phase {
+            // In these phases, this node cannot go on until it knows the other node's phase.
+            MigrationPhase::Ready | MigrationPhase::Released => {
+                matches!(self.contact, Contact::Failed(_) | Contact::NoRecord)
+            }
+            phase => phase.locks_vm() && self.state.problem.is_some(),
+        }
     }
 
     /// Says where the migration stands, given the names of this node and of the other node.

@@ -1,4 +1,7 @@
 //! Migrates guests for a drain, and brings them back for a resume.
+//!
+//! A *drain* empties this node of running guests before maintenance, and a *resume* ends the
+//! maintenance. Their code calls this module through the [`Migrator`] trait.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -41,6 +44,8 @@ impl Migrator for WeakVms {
         self.upgrade().is_ok_and(|vms| vms.0.migrations.is_migrating())
     }
 
+    /// Returns the best target that has not `failed` before. `assigned` has the bytes of memory
+    /// that the drain has already assigned to each node.
     async fn choose_target(
         &self,
         guest: &Guest,
@@ -62,6 +67,7 @@ impl Migrator for WeakVms {
         }
 
         let why = explain_no_target(&candidates);
+        // After `Failed`, the drain leaves the guest running. After `Impossible`, it stops it.
         let may_pass_later = candidates.first().is_some_and(|best| best.checks.may_pass_later());
         if may_pass_later { Err(Departure::Failed(why)) } else { Err(Departure::Impossible(why)) }
     }
@@ -76,6 +82,7 @@ impl Migrator for WeakVms {
         let vms = self.upgrade()?;
         let order = self.order(guest, target).await?;
         let job = vms.start_migration(order, by);
+        // Each timeout means that the job is still running.
         while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {
             if is_stopped() {
                 vms.cancel_job(&job, by).await;
@@ -85,6 +92,7 @@ impl Migrator for WeakVms {
         job.wait().await.map(drop).map_err(|error| error.message)
     }
 
+    /// Asks `host` to migrate a guest back to this node, and waits for the result.
     async fn fetch(&self, guest: &GuestKey, host: NodeId, by: &str) -> Result<(), String> {
         let membership = self.upgrade()?.0.node.membership().ok_or("this node is standalone")?;
         let request = Request::Return { guest: guest.clone(), by: by.to_owned() };

@@ -10,16 +10,21 @@ use crate::vms::Vms;
 use crate::vms::identity::guest_key;
 
 impl Vms {
-    /// Notes an event of a session's worker. `id` gets the migration's ID.
-    pub(super) fn track(&self, event: VmEvent, id: &mut Option<VmId>) {
+    /// Applies an event of a running migration's worker. Returns the migration's ID if the event
+    /// has reported a phase.
+    pub(super) fn track(&self, event: VmEvent) -> Option<VmId> {
         match event {
             VmEvent::Phase(state) => {
-                *id = Some(state.id.clone());
+                let id = state.id.clone();
                 self.move_history(&state);
                 self.0.migrations.update(state, Reporter::Session);
+                Some(id)
             }
-            VmEvent::Settled(id) => self.0.migrations.remove(&id),
-            _ => {}
+            VmEvent::Settled(id) => {
+                self.0.migrations.remove(&id);
+                None
+            }
+            _ => None,
         }
     }
 

@@ -1,7 +1,9 @@
 //! Serves the bulk connections of other members.
 //!
-//! Each connection has one request: to receive a VM, to settle an interrupted migration, or to
-//! migrate a guest back to the member that asks.
+//! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
+//! to receive a VM, to settle (finish or undo) an interrupted migration, or to migrate a guest back
+//! to the member that asks. A privileged *worker* process receives the VM, and a *session* relays
+//! between that worker and the source's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +63,7 @@ impl Vms {
     async fn serve_peer(&self, bulk: BulkConnection) -> Option<()> {
         let membership = self.0.node.membership()?;
         let peer = bulk.peer;
-        // A removed node can still connect for as long as it may refute its removal.
+        // A removed node can still connect while it may contest its removal, but it is not served.
         if !membership.roster().is_current(&peer) {
             return None;
         }
@@ -100,17 +102,19 @@ impl Vms {
         history: VmHistory,
     ) {
         let peer = control.bulk.peer;
-        // This guard makes the node count as migrating until the tracker has an entry.
-        let mut arrival = if is_dry_run { None } else { Some(self.0.migrations.arrivals.clone()) };
+        // The node must count as migrating from now on, but the migration is tracked only once the
+        // worker reports its first phase. This guard covers the time in between.
+        let mut arrival_guard =
+            if is_dry_run { None } else { Some(self.0.migrations.begin_arrival()) };
         let worker = match self.start_receiving_worker(membership, vm, peer, is_dry_run).await {
             Ok(worker) => worker,
             Err(error) => {
-                drop(arrival);
+                drop(arrival_guard);
                 return control.finish(&Frame::Ended(Some(error))).await;
             }
         };
 
-        let mut history = Some(history);
+        let mut history_to_import = Some(history);
         let mut migration_id: Option<VmId> = None;
         let session = Session {
             membership,
@@ -122,13 +126,13 @@ impl Vms {
             // The history is imported once, when the worker confirms which VM it receives.
             if let VmEvent::Phase(state) = &event
                 && state.vm == *vm
-                && let Some(history) = history.take()
+                && let Some(history) = history_to_import.take()
             {
                 self.import_vm_history(vm, history);
             }
-            self.track(event, &mut migration_id);
-            if migration_id.is_some() {
-                drop(arrival.take());
+            if let Some(id) = self.track(event) {
+                migration_id = Some(id);
+                drop(arrival_guard.take());
             }
         };
         session.run(worker, observe).await;
@@ -145,7 +149,8 @@ impl Vms {
         self.0.resources.import_guest_history(&key, &graphs);
     }
 
-    /// Starts the worker that receives a VM from `peer`, unless this node is drained.
+    /// Extends a VM's permissions to this node, and starts the worker that receives the VM from
+    /// `peer`. Refuses if this node is drained, which means emptied of guests for maintenance.
     async fn start_receiving_worker(
         &self,
         membership: &Membership,
@@ -169,7 +174,8 @@ impl Vms {
         self.0.guests.helper().start_vm_worker(request, context).await
     }
 
-    /// Migrates a guest to the peer of `control`, which asks for it when it resumes after a drain.
+    /// Migrates a guest back to the peer of `control`. The peer asks for this when the user `by`
+    /// ends its maintenance with `peerage node resume`.
     async fn return_guest(&self, guest: &GuestKey, control: &Control, by: String) -> Returned {
         let guest = self.0.guests.local_guest(guest).await?;
         let bwlimit = self.settings().await?.migration.bwlimit;

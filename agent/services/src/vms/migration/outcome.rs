@@ -21,7 +21,11 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Where a VM is after an interrupted migration.
 enum Outcome {
     Moved,
-    Stayed { is_running: bool },
+    Stayed {
+        is_running: bool,
+    },
+    /// The nodes have not agreed in time, or this node cannot read its own state.
+    Unknown,
 }
 
 impl Vms {
@@ -36,8 +40,9 @@ impl Vms {
         job: Option<&JobContext>,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let name = &guest.name;
+        let was_running = !guest.state.is_off();
         let message = match self.await_outcome(vm).await {
-            Some(Outcome::Moved) => {
+            Outcome::Moved => {
                 if let Some(job) = job {
                     job.report(&format!(
                         "warning: the VM has moved, but the migration did not end cleanly: {why}"
@@ -45,11 +50,11 @@ impl Vms {
                 }
                 return Ok(MigrationChecks::default());
             }
-            Some(Outcome::Stayed { is_running: false }) if !guest.state.is_off() => {
+            Outcome::Stayed { is_running: false } if was_running => {
                 format!("{name} stays on {node}, but is no longer running: {why}")
             }
-            Some(Outcome::Stayed { .. }) => format!("{name} stays on {node}: {why}"),
-            None => format!(
+            Outcome::Stayed { .. } => format!("{name} stays on {node}: {why}"),
+            Outcome::Unknown => format!(
                 "the migration of {name} is in doubt, and the nodes finish or undo it when they \
                  can: {why}; see `peerage guest migration list`"
             ),
@@ -57,32 +62,38 @@ impl Vms {
         Err(CheckKind::State.failed(message))
     }
 
-    /// Settles an interrupted migration, and returns its outcome, if that becomes known.
-    async fn await_outcome(&self, vm: &VmId) -> Option<Outcome> {
+    /// Tries to settle an interrupted migration for up to [`SETTLE_TIMEOUT`], and returns where the
+    /// VM is then.
+    async fn await_outcome(&self, vm: &VmId) -> Outcome {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            self.load_migrations().await.ok()?;
+            if self.load_migrations().await.is_err() {
+                return Outcome::Unknown;
+            }
             let entries = self.0.migrations.interrupted();
             let locking =
                 entries.iter().find(|entry| entry.state.vm == *vm && entry.state.phase.locks_vm());
-            let Some(entry) = locking else { break };
+            let Some(entry) = locking else { return self.locate_unlocked_vm(vm).await };
             if Instant::now() >= deadline {
                 return match entry.state.phase {
                     // The target owns the VM, and only the cleanup on this node is left.
-                    MigrationPhase::Deleting => Some(Outcome::Moved),
-                    _ => None,
+                    MigrationPhase::Deleting => Outcome::Moved,
+                    _ => Outcome::Unknown,
                 };
             }
             self.settle(&entry.state).await;
             sleep(SETTLE_INTERVAL).await;
         }
+    }
 
-        // No migration locks the VM any more. It has moved if this node no longer has it.
-        let context = self.settings().await.ok()?.context();
+    /// Finds a VM that no migration locks any more. It has moved if this node no longer has it.
+    async fn locate_unlocked_vm(&self, vm: &VmId) -> Outcome {
+        let Ok(settings) = self.settings().await else { return Outcome::Unknown };
+        let context = settings.context();
         match self.query_vm(VmRequest::Show(vm.clone()), context).await {
-            Ok(details) => Some(Outcome::Stayed { is_running: details.running }),
-            Err(error) if error.code == ErrorCode::NotFound => Some(Outcome::Moved),
-            Err(_) => None,
+            Ok(details) => Outcome::Stayed { is_running: details.running },
+            Err(error) if error.code == ErrorCode::NotFound => Outcome::Moved,
+            Err(_) => Outcome::Unknown,
         }
     }
 }

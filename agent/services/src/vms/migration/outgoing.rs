@@ -1,7 +1,8 @@
 //! Checks and runs the migration of one of this node's guests.
 //!
-//! A libvirt VM is sent by a worker, over a bulk connection to the target. Proxmox VE and Incus
-//! migrate their guests themselves. A check takes the same path as a migration, as a dry run.
+//! A libvirt VM is sent by peerage itself, in `sender`. Proxmox VE and Incus, the other *engines*
+//! that can migrate, move their guests themselves. A check takes the same path as a migration, as a
+//! dry run. So both return a list of checks, and a failed migration is a failed check.
 
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub struct MigrationOrder {
     pub bwlimit: Option<u64>,
 }
 
-/// What an attempt has observed.
+/// The statistics that the migration of a libvirt VM fills in while it runs.
 #[derive(Default)]
 pub(super) struct Measurements {
     pub(super) downtime_ms: Option<u64>,
@@ -136,8 +137,9 @@ impl Vms {
         Ok(Completion::ok(summary, result).stored())
     }
 
-    /// Waits until both nodes list a migrated guest on the target, where the user's next command
-    /// looks for it. Returns whether the target does.
+    /// Waits until a migrated guest has left this node's list of guests and appears in the
+    /// target's, where the user's next command looks for it. Returns whether it has appeared in
+    /// time.
     async fn wait_until_listed(&self, order: &MigrationOrder) -> bool {
         let MigrationOrder { guest, target, .. } = order;
         let guests = &self.0.guests;
@@ -164,20 +166,20 @@ impl Vms {
             return CheckKind::State.failed("this node is standalone").into();
         };
         let guest = &order.guest;
-        let name = membership.roster().name_of(&order.target);
+        let target_name = membership.roster().name_of(&order.target);
         if let Err(why) = check_not_drained(&membership, &order.target) {
             return CheckKind::State.failed(why).into();
         }
 
-        let checks = if order.target == membership.me {
-            Err(same_node_check(order, &name))
+        let result = if order.target == membership.me {
+            Err(same_node_check(order, &target_name))
         } else if guest.engine == Engine::Libvirt
             && let Ok(vm) = guest.id.parse::<VmId>()
         {
             self.send_vm(&membership, order, &vm, job, measured).await
         } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
             let is_dry_run = job.is_none();
-            self.delegate(order, &name, is_dry_run).await
+            self.delegate(order, &target_name, is_dry_run).await
         } else {
             let engine = guest.engine;
             Err(CheckKind::State
@@ -185,9 +187,10 @@ impl Vms {
                 .for_any_target())
         };
 
-        let mut checks = checks.unwrap_or_else(MigrationChecks::from);
+        let mut checks = result.unwrap_or_else(MigrationChecks::from);
         if membership.marks().maintenance(&order.target).is_some() {
-            checks.checks.push(CheckKind::State.warning(format!("{name} is in maintenance")));
+            let message = format!("{name} is in maintenance", name = target_name);
+            checks.checks.push(CheckKind::State.warning(message));
         }
         checks
     }

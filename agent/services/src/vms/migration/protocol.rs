@@ -1,4 +1,5 @@
-//! What two agents send on a bulk connection.
+//! The messages that two agents exchange on a *bulk connection*: a QUIC connection of its own for a
+//! large transfer. On each node, a privileged *worker* process does the actual migration.
 //!
 //! The dialler opens a control stream of JSON frames, which starts with a [`Request`]. In a
 //! migration, the source opens a further stream for each data connection, which starts with a frame
@@ -40,7 +41,8 @@ pub(super) enum Request {
     Return { guest: GuestKey, by: String },
 }
 
-/// The receiver's phase, or `None` if it has no record.
+/// The response to [`Request::Settle`]: the receiver's phase, or `None` if the receiver has no
+/// record of the migration.
 pub(super) type Report = Result<Option<MigrationPhase>, ApiError>;
 
 /// The result of the migration that a [`Request::Return`] has asked for.
@@ -60,13 +62,13 @@ pub(super) struct VmHistory {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Frame {
-    /// A message of the sender's worker.
+    /// A message from the sender's worker to the receiver's. The agents do not interpret it.
     Peer(String),
     /// A line of the worker's output.
     Output(String),
     /// The worker's progress, such as in zeroing a volume: the bytes done, and their total.
     Progress(u64, u64),
-    /// The sender's worker has ended, with this error.
+    /// The sender's worker has ended, with an error or, if it has succeeded, with `None`.
     Ended(Option<VmError>),
 }
 

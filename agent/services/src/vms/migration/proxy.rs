@@ -64,8 +64,8 @@ impl Meter {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Ends the limit. What is in the buffers when the VM is paused would otherwise prolong its
-    /// downtime.
+    /// Stops limiting the rate. The source calls this when the VM is paused, because sending the
+    /// buffered data slowly would prolong the downtime.
     pub(super) fn lift_limit(&self) {
         self.is_lifted.store(true, Ordering::Relaxed);
     }
@@ -120,7 +120,8 @@ async fn send_all(
 ) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     loop {
-        // QUIC keeps the buffer until it is acknowledged, which saves a copy.
+        // Each chunk is split off the buffer and handed to QUIC without a copy, so the buffer
+        // shrinks. Allocate more once the rest would only allow small reads.
         if buffer.capacity() < meter.read_size() / 4 {
             buffer.reserve(READ_BYTES);
         }

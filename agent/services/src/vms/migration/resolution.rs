@@ -13,8 +13,8 @@ use crate::vms::identity::guest_key;
 use crate::vms::job::task_subject;
 
 impl Vms {
-    /// Decides a VM's migration for an operator, unless the other node can still do so. Returns
-    /// what was done, and records that as a task.
+    /// Applies the decision of the operator `by`, unless the two nodes can still settle the VM's
+    /// migration themselves. Returns the lines that say what was done, and records them as a task.
     ///
     /// # Errors
     /// The migration is not in doubt, or the worker refuses.
@@ -27,6 +27,8 @@ impl Vms {
         let state = self.migration_to_resolve(vm).await?;
         let step =
             self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
+        // Even if the decision was accepted, carrying it out may have failed. The migration then
+        // remains listed, with the reason.
         let problem = match self.0.migrations.entries.borrow().get(&state.id) {
             Some(entry) => entry.state.problem.clone(),
             None => None,

@@ -1,7 +1,9 @@
 //! The source's side of a libvirt VM's migration, which `outgoing` calls.
 //!
-//! It connects to the target's agent, starts the worker that sends the VM, and runs the session
-//! between them. Errors have the form of failed checks, since a dry run takes the same path.
+//! It connects to the target's agent, and starts the *worker*: the privileged process that sends
+//! the VM. A *session* then relays between that worker and the target's. Errors have the form of
+//! failed checks, since a dry run takes the same path. `for_any_target` marks a failure that
+//! another target would not avoid.
 
 use std::sync::Arc;
 
@@ -27,7 +29,8 @@ use crate::vms::identity::guest_key;
 use crate::vms::{VmSettings, Vms, unexpected_outcome};
 
 impl Vms {
-    /// Runs the source's side of a libvirt VM's migration. Without a job, it is a dry run.
+    /// Runs the source's side of a libvirt VM's migration, and writes the downtime and the bytes
+    /// sent to `measured`. Without a job, it is a dry run.
     pub(super) async fn send_vm(
         &self,
         membership: &Membership,
@@ -52,47 +55,67 @@ impl Vms {
         let request = Request::Migrate { vm: vm.clone(), is_dry_run, history };
         let control =
             connect(membership, order.target, settings.migration.network, &request).await?;
-        let connection = describe_connection(&control, order.bwlimit);
+        let route_description = describe_connection(&control, order.bwlimit);
 
         let worker = self
             .start_sending_worker(order, vm, &settings, is_dry_run)
             .await
             .map_err(|why| helper_error_check(&node, &why).for_any_target())?;
         if let Some(job) = job {
-            job.report(&connection);
+            job.report(&route_description);
         }
 
         let meter = Arc::new(Meter::new(order.bwlimit));
-        let mut migration_id = None;
-        let session =
-            Session { membership, control, meter: meter.clone(), role: Role::Source { job } };
-        let observe = |event| match event {
-            VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
-            VmEvent::Paused => meter.lift_limit(),
-            event => self.track(event, &mut migration_id),
-        };
-        let SessionEnd { result, peer } = session.run(worker, observe).await;
-        measured.bytes = meter.sent();
+        let session = Session { membership, control, meter, role: Role::Source { job } };
+        let (SessionEnd { result, peer }, migration_id) =
+            self.run_source_session(session, worker, measured).await;
         if !is_dry_run {
             self.end_session(migration_id.as_ref());
         }
 
         let cause = match result {
+            // A successful migration returns its checks, just as a dry run does.
             Ok(VmOutcome::Checked(mut checks)) => {
                 checks.checks.extend([
                     CheckKind::Permission.ok("both helpers allow migrations"),
-                    CheckKind::Connection.ok(connection),
+                    CheckKind::Connection.ok(route_description),
                 ]);
                 return Ok(checks);
             }
             Ok(_) => to_check(unexpected_outcome()),
             Err(error) => failure_cause(&error, peer, &node, &target),
         };
-        // The worker has reported no phase, so there is no outcome to wait for.
+        // If the migration never began, the VM is still here. Otherwise it may have moved despite
+        // the error, and the two nodes have to find that out.
         if migration_id.is_none() {
             return Err(cause);
         }
         self.conclude_interrupted(&order.guest, vm, &node, &cause.message, job).await
+    }
+
+    /// Runs the session, and measures it. Also returns the migration's ID, unless the worker has
+    /// ended before it reported the first phase of the migration.
+    async fn run_source_session(
+        &self,
+        session: Session<'_>,
+        worker: (VmEvents, VmInput),
+        measured: &mut Measurements,
+    ) -> (SessionEnd, Option<VmId>) {
+        let meter = session.meter.clone();
+        let mut migration_id = None;
+        let observe = |event| match event {
+            VmEvent::Downtime(milliseconds) => measured.downtime_ms = Some(milliseconds),
+            // The bandwidth limit would prolong the downtime of the paused VM.
+            VmEvent::Paused => meter.lift_limit(),
+            event => {
+                if let Some(id) = self.track(event) {
+                    migration_id = Some(id);
+                }
+            }
+        };
+        let end = session.run(worker, observe).await;
+        measured.bytes = meter.sent();
+        (end, migration_id)
     }
 
     async fn start_sending_worker(

@@ -3,6 +3,10 @@
 //! Three futures run side by side. One reads from the peer and queues inputs for the worker, one
 //! writes that queue to the worker, and one passes the worker's events on. The worker's last event
 //! decides the result, whatever has happened to the peer.
+//!
+//! A *worker* is the privileged process that sends or receives the VM. The workers' messages travel
+//! as frames on the connection's *control stream*. Disks and memory travel on *data streams*, each
+//! of which is copied to or from a socket that the worker hands over.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -42,6 +46,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Session<'a> {
     pub(super) membership: &'a Membership,
     pub(super) control: Control,
+    /// Counts the bytes sent, and limits their rate.
     pub(super) meter: Arc<Meter>,
     pub(super) role: Role<'a>,
 }
@@ -104,41 +109,46 @@ impl Session<'_> {
     /// Relays until this node's worker ends. `observe` gets the worker's phases and the downtime.
     pub(super) async fn run(
         self,
-        (mut events, input): (VmEvents, VmInput),
+        (mut events, worker_input): (VmEvents, VmInput),
         mut observe: impl FnMut(VmEvent),
     ) -> SessionEnd {
         let Self { membership, mut control, meter, role } = self;
         let Control { bulk, send, recv } = &mut control;
-        let peer_end = Mutex::new(PeerEnd::Regular);
-        let accepted = Mutex::new(VecDeque::new());
         let relay = Relay {
             membership,
             bulk,
             meter,
             role,
             watchdog: Watchdog::default(),
-            peer_end,
-            accepted,
+            peer_end: Mutex::new(PeerEnd::Regular),
+            accepted: Mutex::new(VecDeque::new()),
         };
-        let (inputs, queued) = mpsc::channel(INPUTS_MAX);
-        let from_peer = relay.handle_peer(recv, inputs);
-        let from_worker = relay.handle_worker(&mut events, send, &mut observe);
+        let (queue_sender, queue_receiver) = mpsc::channel(INPUTS_MAX);
+        let read_peer = relay.handle_peer(recv, queue_sender);
+        let write_worker = feed_worker(queue_receiver, worker_input);
+        let peer_to_worker = Box::pin(async {
+            tokio::join!(read_peer, write_worker);
+        });
+        let worker_to_peer = Box::pin(relay.handle_worker(&mut events, send, &mut observe));
 
-        let end = {
-            let mut from_peer =
-                Box::pin(async { tokio::join!(from_peer, feed_worker(queued, input)) });
-            let mut from_worker = Box::pin(from_worker);
-            tokio::select! {
-                end = &mut from_worker => {
-                    // The result is known. This only waits for the peer's last output.
-                    let _ = timeout(END_TIMEOUT, from_peer).await;
-                    end
-                }
-                _ = &mut from_peer => from_worker.await,
-            }
-        };
+        let end = run_until_worker_ends(worker_to_peer, peer_to_worker).await;
         control.close().await;
         end
+    }
+}
+
+/// Runs both directions of a session, and returns the result of `worker_to_peer`.
+async fn run_until_worker_ends(
+    mut worker_to_peer: impl Future<Output = SessionEnd> + Unpin,
+    mut peer_to_worker: impl Future<Output = ()> + Unpin,
+) -> SessionEnd {
+    tokio::select! {
+        end = &mut worker_to_peer => {
+            // The result is known. This only waits for the peer's last output.
+            let _ = timeout(END_TIMEOUT, peer_to_worker).await;
+            end
+        }
+        () = &mut peer_to_worker => worker_to_peer.await,
     }
 }
 
@@ -146,6 +156,7 @@ impl Relay<'_> {
     /// Queues inputs for the worker until the peer's side ends, and records how that side ended.
     async fn handle_peer(&self, recv: &mut RecvStream, inputs: mpsc::Sender<MigrationInput>) {
         let stall = self.watchdog.wait_for_stall(|| self.meter.sent());
+        // The two `never` branches do not finish. They only work for as long as the others wait.
         let end = tokio::select! {
             end = self.receive_frames(recv, &inputs) => end,
             never = self.accept_streams(&inputs), if !self.role.is_source() => never,
@@ -219,8 +230,8 @@ impl Relay<'_> {
         pending().await
     }
 
-    /// Closes the connection. That ends the data connections, on which QEMU may block, and is as
-    /// safe as a network partition.
+    /// Closes the connection, which frees a QEMU that blocks on a data stream. This is safe at any
+    /// time, because a migration must also survive a network partition.
     fn disconnect(&self, reason: &str) {
         self.bulk.connection.close(0u32.into(), reason.as_bytes());
     }
@@ -308,7 +319,8 @@ async fn enqueue(inputs: &mpsc::Sender<MigrationInput>, input: MigrationInput) {
 /// Writes the queued messages to the worker, and closes the worker's input when the queue ends.
 async fn feed_worker(mut queued: mpsc::Receiver<MigrationInput>, mut input: VmInput) {
     while let Some(message) = queued.recv().await {
-        // If the worker has ended, its last event says why.
+        // `finish` marks the end of one message. Both calls fail only if the worker has ended, and
+        // its last event then says why.
         let _ = input.send(&serde_json::to_vec(&message).unwrap_or_default()).await;
         let _ = input.finish().await;
     }

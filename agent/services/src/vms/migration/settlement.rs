@@ -1,8 +1,9 @@
 //! Finishes or undoes interrupted migrations. Each node with a record reports its phase to the
-//! other, and has a worker act on the response, until both records are gone.
+//! other, and has a worker (a privileged process) act on the response, until both records are gone.
 //!
 //! This is called *settling*, and both the source and the target do it. A *record* is where a
-//! node's workers store its phase on disk. A phase of `None` means that the node has no record.
+//! node's workers store its phase on disk, and the *tracker* is the agent's in-memory copy of the
+//! records. A phase of `None` means that the node has no record.
 
 use std::time::Duration;
 
@@ -86,7 +87,8 @@ impl Vms {
         is_listed && self.0.migrations.interrupted().is_empty()
     }
 
-    /// Reads the records, which a worker may have written just before it died.
+    /// Copies the records from disk into the tracker. The tracker can be outdated, because a worker
+    /// may have written a record just before it died.
     pub(super) async fn load_migrations(&self) -> Result<(), ApiError> {
         let context = self.settings().await?.context();
         let outcome = self
@@ -102,36 +104,23 @@ impl Vms {
         Ok(())
     }
 
-    /// Takes this side as far as it can go alone, and then as far as the other's report allows.
-    /// Errors are stored in the tracker's entry.
+    /// Makes one attempt to settle a migration. This node first does what it can do alone, then
+    /// exchanges phases with the other node, and then acts on that node's phase. Errors are stored
+    /// in the tracker's entry.
     pub(super) async fn settle(&self, state: &MigrationState) {
         let MigrationState { id, peer, .. } = state;
         let tracker = &self.0.migrations;
-        let mut phase = Some(state.phase);
-        // Only the other node's report ends these phases.
-        let is_waiting = matches!(
-            state.phase,
-            MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready
-        );
-        if !is_waiting && let Ok(step) = self.advance(id, peer, HandoverInput::Interrupted).await {
-            phase = step.phase;
-        }
+        let own_phase = self.advance_alone(state).await;
 
-        let peer_phase = match self.exchange_reports(id, peer, phase).await {
+        let peer_phase = match self.exchange_reports(id, peer, own_phase).await {
             Ok(peer_phase) => peer_phase,
             Err(why) => {
                 tracker.modify(id, |entry| entry.contact = Contact::Failed(why));
                 return;
             }
         };
-        if phase.is_some()
-            && let Ok(step) = self.advance(id, peer, HandoverInput::Peer(peer_phase)).await
-            && step.phase != phase
-        {
-            // Report the new phase, so that the other node can go on at once. Its response is not
-            // needed: if this node still has a record, the next attempt asks again.
-            let _ = self.exchange_reports(id, peer, step.phase).await;
-            self.request_settlement();
+        if let Some(own_phase) = own_phase {
+            self.act_on_peer_phase(id, peer, own_phase, peer_phase).await;
         }
 
         let contact = match peer_phase {
@@ -139,6 +128,39 @@ impl Vms {
             None => Contact::NoRecord,
         };
         tracker.modify(id, |entry| entry.contact = contact);
+    }
+
+    /// Takes the steps that need nothing from the other node. Returns this node's phase afterwards.
+    async fn advance_alone(&self, state: &MigrationState) -> Option<MigrationPhase> {
+        let waits_for_peer = matches!(
+            state.phase,
+            MigrationPhase::Aborted | MigrationPhase::Committed | MigrationPhase::Ready
+        );
+        if waits_for_peer {
+            return Some(state.phase);
+        }
+        match self.advance(&state.id, &state.peer, HandoverInput::Interrupted).await {
+            Ok(step) => step.phase,
+            Err(_) => Some(state.phase),
+        }
+    }
+
+    /// Takes the steps that the other node's phase allows. If that changes this node's phase, the
+    /// other node is told at once, so that it can go on too.
+    async fn act_on_peer_phase(
+        &self,
+        id: &MigrationId,
+        peer: &str,
+        own_phase: MigrationPhase,
+        peer_phase: Option<MigrationPhase>,
+    ) {
+        let result = self.advance(id, peer, HandoverInput::Peer(peer_phase)).await;
+        let Ok(step) = result else { return };
+        if step.phase != Some(own_phase) {
+            // The response is not needed: if a record remains here, the next attempt asks again.
+            let _ = self.exchange_reports(id, peer, step.phase).await;
+            self.request_settlement();
+        }
     }
 
     /// Sends this node's phase. The other node acts on it, and responds with its own phase.
@@ -153,12 +175,12 @@ impl Vms {
         let peer = peer.parse::<NodeId>().map_err(|_| standalone())?;
 
         let roster = membership.roster();
-        // A removed node never returns, so an owner need not keep its record for it.
-        if phase.is_some_and(MigrationPhase::is_owner)
-            && roster
-                .member(&peer)
-                .is_some_and(|member| !member.is_current() && !member.can_refute())
-        {
+        let owns_vm = phase.is_some_and(MigrationPhase::is_owner);
+        let is_peer_removed_for_good =
+            roster.member(&peer).is_some_and(|member| !member.is_current() && !member.can_refute());
+        // Such a peer will never answer. It counts as having no record, so that this node can
+        // delete its own.
+        if owns_vm && is_peer_removed_for_good {
             return Ok(None);
         }
 
@@ -180,7 +202,8 @@ impl Vms {
         }
     }
 
-    /// Acts on the other node's report, and returns this side's.
+    /// Acts on the phase that the other node has reported, and returns this node's phase
+    /// afterwards.
     pub(super) async fn answer_report(
         &self,
         id: &MigrationId,

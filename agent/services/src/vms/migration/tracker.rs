@@ -27,11 +27,16 @@ pub(in crate::vms) struct Tracker {
     departures: watch::Sender<BTreeMap<VmId, Departure>>,
     /// Wakes the task that settles interrupted migrations.
     pub(super) wake: Notify,
-    /// Its reference count counts the incoming migrations without an entry: each holds a clone.
-    pub(super) arrivals: Arc<()>,
+    /// Each [`ArrivalGuard`] holds a clone, so the reference count shows whether any exists.
+    arrivals: Arc<()>,
 }
 
-/// Where and when this node has released a VM.
+/// Makes the node count as migrating while an incoming migration has no entry yet.
+pub(super) struct ArrivalGuard {
+    _reference: Arc<()>,
+}
+
+/// Where and when this node has released a VM, which means handed its ownership to the target.
 struct Departure {
     target: NodeId,
     released_at: Instant,
@@ -53,6 +58,10 @@ pub(super) enum Reporter {
 }
 
 impl Tracker {
+    pub(super) fn begin_arrival(&self) -> ArrivalGuard {
+        ArrivalGuard { _reference: self.arrivals.clone() }
+    }
+
     /// Stores the state that a worker has reported.
     pub(super) fn update(&self, state: MigrationState, reporter: Reporter) {
         self.update_departures(&state);
@@ -60,7 +69,7 @@ impl Tracker {
         let has_session = reporter == Reporter::Session;
         self.entries.send_modify(|entries| match entries.get_mut(&state.id) {
             // The session's own events are newer than what another worker has read.
-            Some(entry) if entry.has_session && !has_session => {}
+            Some(entry) if entry.has_session && reporter == Reporter::Settlement => {}
             Some(entry) => {
                 entry.state = state;
                 entry.has_session = has_session;
@@ -122,6 +131,8 @@ impl Tracker {
         has_arrivals || !self.summary().statuses.is_empty()
     }
 
+    /// Returns the status to show for each migrating VM. A migration is *in doubt* if an attempt to
+    /// settle it has left the VM locked, or owned by both nodes.
     pub(super) fn summary(&self) -> MigrationSummary {
         let entries = self.entries.borrow();
         let mut statuses = BTreeMap::new();

@@ -1,7 +1,8 @@
 //! Detects a migration that has stalled.
 //!
-//! It runs in the source's agent, because the worker depends on libvirt and QEMU. Those can block
-//! on a data connection that the target no longer reads, and so can the guest.
+//! The watchdog runs in the source's agent, and not in the worker process that sends the VM. The
+//! worker depends on libvirt and QEMU, which can block on a data connection that the target no
+//! longer reads. The guest can block on it too.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -37,8 +38,8 @@ struct Activity {
 }
 
 impl Watchdog {
-    /// Records an event of this node's worker. Its output repeats during a stall, and does not
-    /// count.
+    /// Records an event of this node's worker. Lines of output do not count as activity, because
+    /// the worker keeps printing them during a stall.
     pub(super) fn on_event(&self, event: &VmEvent) {
         let mut activity = self.lock();
         match event {
@@ -50,7 +51,9 @@ impl Watchdog {
                     activity.timeout_extension = Duration::from_secs(one_percent / READ_RATE_MIN);
                 }
             }
+            // The worker opens a data connection. Every kind but `Copy` belongs to a running VM.
             VmEvent::Stream(kind) => activity.is_live = *kind != DataChannel::Copy,
+            // The worker sends a message to the target's worker.
             VmEvent::Peer(_) => {
                 activity.steps += 1;
                 activity.is_live = false;
@@ -64,7 +67,8 @@ impl Watchdog {
         self.lock().steps += 1;
     }
 
-    /// Returns the timeout once it has passed without any activity or change in `bytes_sent`.
+    /// Waits until neither the activity nor `bytes_sent` has changed for a whole timeout. Returns
+    /// the length of that timeout.
     pub(super) async fn wait_for_stall(&self, bytes_sent: impl Fn() -> u64) -> Duration {
         let mut last = None;
         let mut unchanged_since = Instant::now();
