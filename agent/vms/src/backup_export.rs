@@ -33,7 +33,11 @@ use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
 use crate::worker::Worker;
 
-/// How often the end of libvirt's job is looked for.
+// A backup reuses the socket names of a migration for its two NBD servers.
+const QEMU_SOCKET: DataChannel = DataChannel::Mirror;
+const QEMU_NBD_SOCKET: DataChannel = DataChannel::Copy;
+
+/// The pause between two checks of whether libvirt's job has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The scratch file system's size is divided by this to get the space that must stay free.
@@ -48,7 +52,8 @@ pub(crate) enum Freeze {
     Never,
 }
 
-/// The directories of an export. They are recorded before they are created.
+/// The directories of an export. They are recorded before they are created, so that [`recover`] can
+/// remove them after a crash.
 #[derive(Serialize, Deserialize)]
 struct Journal {
     /// For the socket of the VM's QEMU.
@@ -65,24 +70,24 @@ impl Stored for Journal {
     }
 }
 
-/// An export whose journal is on disk. It holds the export lock, which keeps a recovery away.
+/// An export in progress. It holds a lock, so that [`recover`] does not take it for abandoned.
 pub(crate) struct Export<'a> {
     worker: &'a Worker,
     editor: &'a DiskEditor<'a>,
     spec: &'a VmSpec,
     /// For an incremental backup, the dirty bitmap that the previous backup has started.
-    since: Option<&'a str>,
+    base_bitmap: Option<&'a str>,
     journal: Journal,
     _lock: File,
 }
 
 impl<'a> Export<'a> {
-    /// Records an export, which the caller must [`end`](Self::end).
+    /// Takes the export lock and writes the journal. The caller must later call [`end`](Self::end).
     pub(crate) fn new(
         worker: &'a Worker,
         editor: &'a DiskEditor<'a>,
         spec: &'a VmSpec,
-        since: Option<&'a str>,
+        base_bitmap: Option<&'a str>,
     ) -> Result<Self> {
         let _lock = worker.state.lock(
             format_args!("{}.{EXPORT}", spec.id),
@@ -97,12 +102,12 @@ impl<'a> Export<'a> {
             scratch: format!("{}/{}.scratch", scratch_root.display(), spec.id),
         };
         worker.state.write_json(&spec.id, EXPORT, &journal).map_err(interrupted)?;
-        Ok(Self { worker, editor, spec, since, journal, _lock })
+        Ok(Self { worker, editor, spec, base_bitmap, journal, _lock })
     }
 
-    /// Fixes the instant that the export shows. A new dirty bitmap with the name `bitmap` tracks
-    /// the writes from then on.
-    pub(crate) fn begin(&self, bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
+    /// Captures the disks as they are now, and returns how consistent that state is. A bitmap with
+    /// the name `new_bitmap` tracks all later writes, for the next incremental backup.
+    pub(crate) fn begin(&self, new_bitmap: Option<&str>, freeze: Freeze) -> Result<Consistency> {
         let journal = &self.journal;
         for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
             DirBuilder::new().mode(0o711).create(dir).at(dir)?;
@@ -113,7 +118,7 @@ impl<'a> Export<'a> {
         for disk in &self.spec.disks {
             if let Some(open_disk) = self.editor.find_open(disk) {
                 open_disks.push((disk, open_disk));
-            } else if let Some(name) = bitmap {
+            } else if let Some(name) = new_bitmap {
                 self.editor.add_bitmap(disk, name)?;
             }
         }
@@ -121,34 +126,44 @@ impl<'a> Export<'a> {
             return Ok(Consistency::Stopped);
         }
 
-        self.begin_job(&open_disks, bitmap, freeze)
+        self.prepare_job(&open_disks)?;
+        self.begin_job(&open_disks, new_bitmap, freeze)
+    }
+
+    /// Checks the scratch space, lets QEMU create its socket, and tells libvirt of the base bitmap.
+    fn prepare_job(&self, open_disks: &[(&Disk, &OpenDisk)]) -> Result<()> {
+        let worker = self.worker;
+        let id = &self.spec.id;
+        self.check_scratch_space()?;
+        if let Some(record) = worker.state.read(id)? {
+            self.qemu_sockets().give_to_qemu(record.qemu_user)?;
+        }
+        // libvirt exports a bitmap only if it knows a checkpoint of that name.
+        if let Some(name) = self.base_bitmap {
+            let xml = checkpoint_xml(name, open_disks);
+            worker.hypervisor.backup_jobs().record_checkpoint(id, &xml)?;
+        }
+        Ok(())
     }
 
     /// Starts libvirt's backup job, in which QEMU exports the disks that it has open.
     fn begin_job(
         &self,
         open_disks: &[(&Disk, &OpenDisk)],
-        bitmap: Option<&str>,
+        new_bitmap: Option<&str>,
         freeze: Freeze,
     ) -> Result<Consistency> {
-        let Self { worker, journal, since, .. } = self;
+        let Self { worker, journal, .. } = self;
         let id = &self.spec.id;
-        self.check_scratch_space()?;
-        let sockets = Sockets::in_dir(&journal.qemu_sockets, &self.spec.name);
-        if let Some(record) = worker.state.read(id)? {
-            sockets.give_to_qemu(record.qemu_user)?;
-        }
-        // libvirt exports a bitmap only if it knows a checkpoint of that name.
-        if let Some(name) = since {
-            let xml = checkpoint_xml(name, open_disks);
-            worker.hypervisor.backup_jobs().record_checkpoint(id, &xml)?;
-        }
-
-        let socket = &sockets.path(DataChannel::Mirror);
-        let job =
-            PullBackup { disks: open_disks, socket, scratch_dir: &journal.scratch, since: *since };
+        let socket = &self.qemu_sockets().path(QEMU_SOCKET);
+        let job = PullBackup {
+            disks: open_disks,
+            socket,
+            scratch_dir: &journal.scratch,
+            since: self.base_bitmap,
+        };
         let job_xml = job.to_xml();
-        let checkpoint = bitmap.map(|name| checkpoint_xml(name, open_disks));
+        let checkpoint = new_bitmap.map(|name| checkpoint_xml(name, open_disks));
         let begin_job =
             || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
         if freeze == Freeze::IfPossible {
@@ -159,14 +174,18 @@ impl<'a> Export<'a> {
         }
     }
 
+    fn qemu_sockets(&self) -> Sockets {
+        Sockets::in_dir(&self.journal.qemu_sockets, &self.spec.name)
+    }
+
     /// Fails before the scratch space runs out, which would pause the VM.
     pub(crate) fn check_scratch_space(&self) -> Result<()> {
         let dir = &self.journal.scratch;
         let usage = rustix::fs::statvfs(dir).at(dir)?;
-        let reserve = (usage.f_blocks / SCRATCH_RESERVE_DIVISOR)
-            .min(SCRATCH_RESERVE_MAX.0 / usage.f_frsize.max(1));
-        if usage.f_bavail < reserve && self.spec.disks.iter().any(|disk| self.editor.is_open(disk))
-        {
+        let max_reserved_blocks = SCRATCH_RESERVE_MAX.0 / usage.f_frsize.max(1);
+        let reserved_blocks = (usage.f_blocks / SCRATCH_RESERVE_DIVISOR).min(max_reserved_blocks);
+        let uses_scratch = self.spec.disks.iter().any(|disk| self.editor.is_open(disk));
+        if uses_scratch && usage.f_bavail < reserved_blocks {
             fail!(
                 Failed,
                 "{dir} has too little space for what the VM overwrites during its backup: free \
@@ -183,9 +202,9 @@ impl<'a> Export<'a> {
         read: impl FnOnce(UnixStream, Option<String>) -> Result<T>,
     ) -> Result<T> {
         if self.editor.is_open(disk) {
-            let sockets = Sockets::in_dir(&self.journal.qemu_sockets, &self.spec.name);
-            let bitmap = if self.since.is_some() { Some(PullBackup::BITMAP) } else { None };
-            return read_export(&sockets, DataChannel::Mirror, bitmap, read);
+            let sockets = self.qemu_sockets();
+            let bitmap = if self.base_bitmap.is_some() { Some(PullBackup::BITMAP) } else { None };
+            return read_export(&sockets, QEMU_SOCKET, bitmap, read);
         }
 
         self.read_closed_disk(disk, read)
@@ -200,15 +219,15 @@ impl<'a> Export<'a> {
     ) -> Result<T> {
         let sockets = Sockets::in_dir(&self.journal.own_sockets, "vm");
         let channel = &self.worker.channel;
-        let since = self.since;
+        let base_bitmap = self.base_bitmap;
         let qemu_img = QemuImg::new(channel, &disk.path())?;
         let layers = volumes::open(self.worker, &disk.chain)?;
-        let socket = sockets.path(DataChannel::Copy);
+        let socket = sockets.path(QEMU_NBD_SOCKET);
         thread::scope(|scope| {
             let server = scope.spawn(move || {
-                qemu_img.export(&layers, &socket, &disk.name(), since, CacheMode::of(disk))
+                qemu_img.export(&layers, &socket, &disk.name(), base_bitmap, CacheMode::of(disk))
             });
-            let result = read_export(&sockets, DataChannel::Copy, since, read);
+            let result = read_export(&sockets, QEMU_NBD_SOCKET, base_bitmap, read);
             if result.is_err() {
                 channel.cancel();
             }
@@ -252,7 +271,8 @@ fn read_export<T>(
     result
 }
 
-/// Ends the export of a worker that has died. It leaves the VM's lock alone, which a start needs.
+/// Ends the export of a worker process that has died. This takes only the export lock, because
+/// holding the VM's own lock would prevent the VM from starting.
 pub(crate) fn recover(worker: &Worker, id: &VmId, wait: Duration) -> Result<()> {
     if !worker.state.has(id, EXPORT)? {
         return Ok(());

@@ -8,7 +8,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::BorrowedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{process, thread};
@@ -31,7 +31,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Channel {
     socket: UnixStream,
     is_cancelled: AtomicBool,
-    /// When the next progress is due. The lock also keeps the lines of several threads apart.
+    /// The earliest time for the next progress event. Every write to the socket holds this lock, so
+    /// that the lines of several threads do not mix.
     next_progress: Mutex<Instant>,
 }
 
@@ -41,9 +42,11 @@ impl Channel {
         Self { socket, is_cancelled: false.into(), next_progress: Instant::now().into() }
     }
 
-    /// Starts reading, and returns the frames. After a cancellation the process has `grace` to end,
-    /// which it exceeds only if a storage or libvirt hangs. The reading thread then exits the
-    /// whole process.
+    /// Starts a thread that reads the agent's frames, and returns the channel and their receiver.
+    ///
+    /// When the agent closes the socket, the thread cancels the operation, waits for `grace`, and
+    /// exits the whole process. The worker ends sooner by itself, unless a storage or libvirt
+    /// hangs.
     pub(crate) fn start(
         socket: UnixStream,
         grace: Duration,
@@ -54,9 +57,12 @@ impl Channel {
         let reader = channel.clone();
         let (sender, frames) = sync_channel(FRAMES_MAX);
         thread::spawn(move || {
-            while reader.forward_frame(&sender).is_some() {}
+            while let Some(frame) = reader.read_frame() {
+                if sender.send(frame).is_err() {
+                    break;
+                }
+            }
 
-            // The agent has closed the socket, or no more frames can be forwarded.
             reader.cancel();
             drop(sender);
             thread::sleep(grace);
@@ -72,7 +78,7 @@ impl Channel {
         let _ = (&self.socket).write_all(&encode(event));
     }
 
-    /// Sends a short event with a socket.
+    /// Sends a short event, and passes the file descriptor of `socket` to the agent with it.
     pub(crate) fn send_socket(&self, event: &VmEvent, socket: BorrowedFd<'_>) {
         let _write_guard = self.next_progress.lock().unwrap_or_else(PoisonError::into_inner);
         // As in `send`, the work goes on if the agent is gone.
@@ -114,9 +120,8 @@ impl Channel {
         if self.is_cancelled.load(Ordering::Relaxed) { Err(cancelled()) } else { Ok(()) }
     }
 
-    /// Reads one frame and passes it on. Returns `None` if the socket or the receiver is closed, or
-    /// the frame is too large.
-    fn forward_frame(&self, sender: &SyncSender<Vec<u8>>) -> Option<()> {
+    /// Returns the next frame, or `None` if the socket is closed or the frame is too large.
+    fn read_frame(&self) -> Option<Vec<u8>> {
         let mut prefix = [0; 4];
         (&self.socket).read_exact(&mut prefix).ok()?;
         let length = u32::from_be_bytes(prefix) as usize;
@@ -126,7 +131,7 @@ impl Channel {
 
         let mut frame = vec![0; length];
         (&self.socket).read_exact(&mut frame).ok()?;
-        sender.send(frame).ok()
+        Some(frame)
     }
 }
 

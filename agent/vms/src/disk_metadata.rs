@@ -32,7 +32,8 @@ pub(crate) struct DiskEditor<'a> {
 #[derive(Default)]
 pub(crate) struct DiskMetadata {
     pub(crate) snapshots: Vec<String>,
-    /// peerage's bitmaps, each with whether it has recorded every write.
+    /// Maps the name of each of peerage's bitmaps to whether the bitmap is valid, which means that
+    /// it has recorded every write.
     pub(crate) bitmaps: BTreeMap<String, bool>,
     /// The bitmaps of other programs.
     pub(crate) foreign_bitmaps: Vec<String>,
@@ -55,7 +56,7 @@ impl<'a> DiskEditor<'a> {
     }
 
     pub(crate) fn is_open(&self, disk: &Disk) -> bool {
-        self.node(disk).is_some()
+        self.open_node(disk).is_some()
     }
 
     /// Reads a disk's snapshots and bitmaps. Only a qcow2 disk has any.
@@ -65,7 +66,7 @@ impl<'a> DiskEditor<'a> {
             SnapshotMethod::Qcow2 => {}
         }
 
-        match self.node(disk) {
+        match self.open_node(disk) {
             Some(node) => {
                 let reply = self.run_qmp("query-named-block-nodes", json!({"flat": true}))?;
                 let Some(info) = items(&reply).find(|info| info["node-name"] == *node) else {
@@ -82,7 +83,7 @@ impl<'a> DiskEditor<'a> {
 
     /// Adds a bitmap to a disk that is not open.
     pub(crate) fn add_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
-        self.edit(disk, ImageEdit::AddBitmap(name))
+        self.edit_closed(disk, ImageEdit::AddBitmap(name))
     }
 
     /// Removes peerage's bitmaps that are invalid, or for which `is_obsolete` holds.
@@ -105,19 +106,19 @@ impl<'a> DiskEditor<'a> {
     }
 
     fn remove_bitmap(&self, disk: &Disk, name: &str) -> Result<()> {
-        match self.node(disk) {
+        match self.open_node(disk) {
             Some(node) => {
                 self.run_qmp("block-dirty-bitmap-remove", json!({"node": node, "name": name}))?;
                 Ok(())
             }
-            None => self.edit(disk, ImageEdit::RemoveBitmap(name)),
+            None => self.edit_closed(disk, ImageEdit::RemoveBitmap(name)),
         }
     }
 
     /// Takes a snapshot of those of the disks that are open, all at one instant.
     pub(crate) fn snapshot_open(&self, disks: &[Disk], name: &str) -> Result<()> {
         let mut actions = Vec::new();
-        for node in disks.iter().filter_map(|disk| self.node(disk)) {
+        for node in disks.iter().filter_map(|disk| self.open_node(disk)) {
             actions.push(json!({
                 "type": "blockdev-snapshot-internal-sync",
                 "data": {"device": node, "name": name}
@@ -131,7 +132,7 @@ impl<'a> DiskEditor<'a> {
     pub(crate) fn snapshot_closed(&self, disks: &[Disk], name: &str) -> Result<()> {
         for disk in disks {
             if !self.is_open(disk) {
-                self.edit(disk, ImageEdit::TakeSnapshot(name))?;
+                self.edit_closed(disk, ImageEdit::TakeSnapshot(name))?;
             }
         }
         Ok(())
@@ -143,7 +144,7 @@ impl<'a> DiskEditor<'a> {
     /// to roll back a disk that has one.
     pub(crate) fn apply_snapshot(&self, disk: &Disk, name: &str) -> Result<()> {
         self.remove_own_bitmaps(disk)?;
-        self.edit(disk, ImageEdit::ApplySnapshot(name))
+        self.edit_closed(disk, ImageEdit::ApplySnapshot(name))
     }
 
     /// Deletes a snapshot, if the disk has it. A missing or damaged disk is skipped with a warning:
@@ -152,10 +153,7 @@ impl<'a> DiskEditor<'a> {
         if !self.is_open(disk)
             && let Err(why) = volumes::open(self.worker, &disk.chain)
         {
-            // This fails if the storage is only unavailable, so that the deletion is retried.
-            if disk.capabilities().snapshots != SnapshotMethod::None {
-                self.worker.driver(&disk.chain.volume).exists()?;
-            }
+            self.check_storage_available(disk)?;
             self.worker.channel.warn_of_error(self.id, &why);
             return Ok(());
         }
@@ -164,18 +162,28 @@ impl<'a> DiskEditor<'a> {
         if !snapshots.iter().any(|snapshot| snapshot == name) {
             return Ok(());
         }
-        match self.node(disk) {
+        match self.open_node(disk) {
             Some(node) => {
                 let arguments = json!({"device": node, "name": name});
                 self.run_qmp("blockdev-snapshot-delete-internal-sync", arguments)?;
                 Ok(())
             }
-            None => self.edit(disk, ImageEdit::DeleteSnapshot(name)),
+            None => self.edit_closed(disk, ImageEdit::DeleteSnapshot(name)),
         }
     }
 
+    /// Fails if the storage of a disk that can have snapshots is unavailable. Such a disk may be
+    /// intact, so the deletion of its snapshot must be retried and not skipped.
+    fn check_storage_available(&self, disk: &Disk) -> Result<()> {
+        if disk.capabilities().snapshots != SnapshotMethod::None {
+            // Either answer proves that the storage is available.
+            self.worker.driver(&disk.chain.volume).exists()?;
+        }
+        Ok(())
+    }
+
     /// Returns the name of the disk's block node, if QEMU has the disk open.
-    fn node(&self, disk: &Disk) -> Option<&String> {
+    fn open_node(&self, disk: &Disk) -> Option<&String> {
         self.find_open(disk).map(|open_disk| &open_disk.node)
     }
 
@@ -184,7 +192,7 @@ impl<'a> DiskEditor<'a> {
     }
 
     /// Changes the image of a disk that is not open.
-    fn edit(&self, disk: &Disk, edit: ImageEdit<'_>) -> Result<()> {
+    fn edit_closed(&self, disk: &Disk, edit: ImageEdit<'_>) -> Result<()> {
         self.worker.images.edit(&volumes::open(self.worker, &disk.chain)?, edit)
     }
 }

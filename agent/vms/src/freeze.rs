@@ -45,7 +45,7 @@ impl Stored for FreezeMark {
 }
 
 impl FreezeMark {
-    fn new(worker: &Worker, name: &str) -> Self {
+    fn of_current_qemu(worker: &Worker, name: &str) -> Self {
         Self {
             name: name.to_owned(),
             boot: boot_id(),
@@ -69,16 +69,18 @@ pub(crate) fn while_frozen(
         return Ok(Consistency::Crash);
     }
 
-    worker.state.write_json(id, FREEZE, &FreezeMark::new(worker, name)).map_err(interrupted)?;
+    let mark = FreezeMark::of_current_qemu(worker, name);
+    worker.state.write_json(id, FREEZE, &mark).map_err(interrupted)?;
     info!(vm = %id, "freezing the guest");
-    // No error may skip the thaw. Even a freeze that has timed out can still take effect.
+    // The thaw must run whatever fails, so both results are examined only after it. Even a freeze
+    // that has timed out can still take effect.
     let freeze_result = ask_guest(worker, id, "guest-fsfreeze-freeze", FREEZE_TIMEOUT_S);
     let work_result = work();
-    let was_still_frozen = thaw(worker, id, name)?;
+    let was_still_frozen = thaw_and_unmark(worker, id, name)?;
 
     let channel = &worker.channel;
     let consistency = match freeze_result {
-        Ok(count) if is_positive(&count) && was_still_frozen => Consistency::Frozen,
+        Ok(count) if counts_any_file_system(&count) && was_still_frozen => Consistency::Frozen,
         Ok(_) => {
             channel.warn("the guest has frozen no file system, or has ended the freeze early");
             Consistency::Crash
@@ -114,27 +116,29 @@ pub(crate) fn recover(worker: &Worker, id: &VmId) -> Result<()> {
         return Ok(());
     }
     let _lock = lock_mark(worker, id, Duration::ZERO)?;
-    // The mark applies only while the same QEMU process runs.
-    match worker.state.read_json::<FreezeMark>(id, FREEZE)? {
-        Some(mark) if mark == FreezeMark::new(worker, &mark.name) => {
-            thaw(worker, id, &mark.name).map(drop)
-        }
-        _ => worker.state.remove_file(id, FREEZE),
+    let Some(mark) = worker.state.read_json::<FreezeMark>(id, FREEZE)? else {
+        return worker.state.remove_file(id, FREEZE);
+    };
+    let is_same_qemu = mark == FreezeMark::of_current_qemu(worker, &mark.name);
+    if !is_same_qemu {
+        // The VM has been stopped or restarted, which has ended the freeze.
+        return worker.state.remove_file(id, FREEZE);
     }
+    thaw_and_unmark(worker, id, &mark.name)?;
+    Ok(())
 }
 
-/// Thaws the guest and removes the mark. Returns whether the guest was still frozen. Windows thaws
-/// itself after ten seconds.
-fn thaw(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
+/// Thaws the guest and removes the mark. Returns whether the guest was still frozen until now. It
+/// may not have been, because Windows thaws itself after ten seconds.
+fn thaw_and_unmark(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
     for _ in 0..THAW_ATTEMPTS {
         let thaw_result = ask_guest(worker, id, "guest-fsfreeze-thaw", FREEZE_TIMEOUT_S);
         let status = ask_guest(worker, id, "guest-fsfreeze-status", STATUS_TIMEOUT_S);
-        if status.is_ok_and(|status| status == "thawed")
-            || worker.hypervisor.run_state(id) == Ok(RunState::Off)
-        {
+        let is_thawed = status.is_ok_and(|status| status == "thawed");
+        if is_thawed || worker.hypervisor.run_state(id) == Ok(RunState::Off) {
             worker.state.remove_file(id, FREEZE)?;
             info!(vm = %id, "guest thawed");
-            return Ok(thaw_result.is_ok_and(|count| is_positive(&count)));
+            return Ok(thaw_result.is_ok_and(|count| counts_any_file_system(&count)));
         }
         thread::sleep(THAW_INTERVAL);
     }
@@ -145,8 +149,8 @@ fn thaw(worker: &Worker, id: &VmId, name: &str) -> Result<bool> {
     )
 }
 
-/// Returns whether the guest agent has counted at least one file system.
-fn is_positive(count: &Value) -> bool {
+/// Interprets the reply to a freeze or a thaw, which is the number of affected file systems.
+fn counts_any_file_system(count: &Value) -> bool {
     count.as_u64().is_some_and(|count| count > 0)
 }
 

@@ -3,6 +3,9 @@
 //! libvirt runs this hook as root on the VM's host, twice for each start: with the operation
 //! `prepare` before it launches QEMU, and with `started` after that. An error aborts the start.
 //! libvirt holds the domain's lock meanwhile, so nothing here may call libvirt.
+//!
+//! The *record* is peerage's file about a VM, and holds its *spec*, the description of its
+//! hardware. The *domain* is what libvirt is about to run.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +22,7 @@ use tracing::warn;
 use crate::error::AtPath as _;
 use crate::host_system::{HostSystem as _, LocalSystem};
 use crate::log;
-use crate::migration_journal::find_lock;
+use crate::migration_journal;
 use crate::open_files::check_open_files;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
@@ -42,6 +45,7 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
 
     let is_preparing = operation == "prepare";
+    // A worker holds the VM's lock while it changes the VM, so the start then fails here.
     let _lock = if is_preparing {
         Some(state.lock(&id, LockMode::Exclusive, Duration::ZERO)?)
     } else {
@@ -64,26 +68,25 @@ fn check_startable<'r>(
     record: &'r Record,
     domain: &Domain,
 ) -> Result<&'r VmSpec> {
-    if let Some(phase) = find_lock(state, id)?
+    if let Some(phase) = migration_journal::find_lock(state, id)?
         && !migration_allows_start(phase, domain)
     {
         fail!(Busy, "the VM is being migrated: see `peerage guest migration list`");
     }
 
     // During a rollback or a restore, the disks and the firmware may be from different times.
-    let is_mixed = is_rolling_back(state, id)? || state.has(id, STAGED_FIRMWARE)?;
-    match &record.spec {
-        Some(spec)
-            if transaction_allows_start(spec, record.other.as_ref(), domain) && !is_mixed =>
-        {
-            Ok(spec)
-        }
-        _ => fail!(
-            Busy,
-            "an operation on the VM was interrupted: the agent finishes or undoes it, see \
-             `peerage doctor`"
-        ),
+    let is_partly_restored = is_rolling_back(state, id)? || state.has(id, STAGED_FIRMWARE)?;
+    if let Some(spec) = &record.spec
+        && transaction_allows_start(spec, record.other.as_ref(), domain)
+        && !is_partly_restored
+    {
+        return Ok(spec);
     }
+    fail!(
+        Busy,
+        "an operation on the VM was interrupted: the agent finishes or undoes it, see \
+         `peerage doctor`"
+    )
 }
 
 /// Checks the files that QEMU has opened, sets the VLANs, and stores the firmware that was chosen.
@@ -92,7 +95,9 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     for port in &domain.ports {
         set_vlan(port)?;
     }
-    if spec.platform.loader.is_none() && domain.platform.loader.is_some() {
+    let is_firmware_newly_chosen =
+        spec.platform.loader.is_none() && domain.platform.loader.is_some();
+    if is_firmware_newly_chosen {
         // If this fails, the next start tries again.
         if let Err(error) = pin_firmware(state, id, domain) {
             warn!(vm = %id, %error, "cannot record the firmware");
@@ -101,23 +106,29 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     Ok(())
 }
 
+/// During a migration, a host may start the VM only if it has become or remained its owner for
+/// good, or if it starts QEMU to receive the VM.
 fn migration_allows_start(phase: MigrationPhase, domain: &Domain) -> bool {
     phase.is_owner() || (phase == MigrationPhase::Receiving && domain.is_incoming)
 }
 
-/// Returns whether a start is safe despite an unsettled transaction, whose other spec is `other`. A
-/// recovery would delete the disks that only `other` has, and zero the space of an uncommitted
-/// growth, so the guest must not write to either.
-fn transaction_allows_start(spec: &VmSpec, other: Option<&VmSpec>, domain: &Domain) -> bool {
-    let Some(other) = other else { return true };
-    let uses_uncommitted_disk = other
+/// Returns whether a start is safe although a change to the VM may have been interrupted.
+///
+/// Such a change leaves two specs: a recovery keeps `spec` and drops `discarded`. It deletes the
+/// disks that only `discarded` has, and zeroes the space that an unfinished growth has added to a
+/// disk. The guest must not write to either.
+fn transaction_allows_start(spec: &VmSpec, discarded: Option<&VmSpec>, domain: &Domain) -> bool {
+    let Some(discarded) = discarded else { return true };
+    let uses_discarded_disk = discarded
         .disks
         .iter()
         .any(|disk| spec.disk_on(&disk.volume_id()).is_none() && domain.uses(disk));
-    volumes::unzeroed(spec, other).is_empty() && !uses_uncommitted_disk
+    let has_unfinished_growth = !volumes::unzeroed(spec, discarded).is_empty();
+    !uses_discarded_disk && !has_unfinished_growth
 }
 
-/// Records the firmware for the next definition. libvirt before 9.2 chooses it only at a start.
+/// Stores the firmware build that libvirt has chosen, so that the VM keeps that build. libvirt
+/// before 9.2 chooses it only when the VM starts.
 fn pin_firmware(state: &StateDir, id: &VmId, domain: &Domain) -> Result<()> {
     let _lock = state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
     let Some(mut record) = state.read(id)? else { return Ok(()) };
@@ -138,6 +149,7 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
         );
     }
 
+    // Opening a disk activates its volume, and verifies its format and its base images.
     for disk in spec.disks.iter().filter(|disk| domain.uses(disk)) {
         let driver = HostDrivers.driver(&disk.chain.volume);
         driver.open(&disk.chain)?;
@@ -161,10 +173,11 @@ fn check_bridges(spec: &VmSpec, domain: &Domain) -> Result<()> {
     for Port { nic, .. } in &domain.ports {
         let is_on_bridge =
             spec.nics.iter().any(|card| !card.is_libvirt_network && card.network == nic.network);
-        if is_on_bridge
-            && !LocalSystem.find_bridge(&nic.network)?.is_vlan_aware
-            && nic.tag.is_some()
-        {
+        if !is_on_bridge {
+            continue;
+        }
+        let bridge = LocalSystem.find_bridge(&nic.network)?;
+        if nic.tag.is_some() && !bridge.is_vlan_aware {
             fail!(
                 Refused,
                 "{} has a VLAN tag, but {} is no longer VLAN-aware",
@@ -176,7 +189,8 @@ fn check_bridges(spec: &VmSpec, domain: &Domain) -> Result<()> {
     Ok(())
 }
 
-/// Makes a tagged card's port an access port. libvirt has no earlier hook at which the port exists.
+/// Puts the tap device of a network card into the card's VLAN, if it has one. This has to wait
+/// until QEMU runs, because the device does not exist at any earlier hook.
 fn set_vlan(Port { nic, tap, .. }: &Port) -> Result<()> {
     let Some(tag) = nic.tag else { return Ok(()) };
     LocalSystem.find_bridge(&nic.network)?.set_vlan(tap.as_deref().unwrap_or_default(), tag)

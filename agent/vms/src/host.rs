@@ -1,4 +1,4 @@
-//! What this host offers to VMs, within the allowlist.
+//! What this host offers to VMs, within the allowlist that root has set in `helper.toml`.
 //!
 //! The planner in `peerage_vm` does no I/O. It asks about the host through [`PlanHost`], which is
 //! implemented here.
@@ -78,11 +78,30 @@ impl<'w> Host<'w> {
         ids.filter(|id| locations::find(self.worker, id, StorageUse::Disks).is_ok()).collect()
     }
 
+    /// Checks that `volume` can be created for the disk with this index.
+    fn check_creatable(&self, volume: &Volume, vm: &VmId, index: u8) -> Result<()> {
+        // Fail while planning if qemu-img is not available.
+        self.worker.images.check_installed()?;
+        // An earlier migration may have marked this path for deletion.
+        check_unmarked(self.worker, volume, vm, index)?;
+        self.worker.driver(volume).check_locks()?;
+        // Undoing the operation would delete the existing volume.
+        if self.worker.driver(volume).exists()? {
+            fail!(Exists, "{} exists, but is not a disk of this VM: move it away", volume.path());
+        }
+        Ok(())
+    }
+
     /// Checks that the allowlist permits VMs on a bridge.
-    fn check_bridge(&self, HostBridge { name, is_ours, .. }: &HostBridge) -> Result<()> {
+    fn check_bridge(&self, bridge: &HostBridge) -> Result<()> {
+        let name = &bridge.name;
+        let is_made_by_peerage = bridge.is_ours;
         let allowed = &self.worker.policy.vms;
-        let (key, patterns) =
-            if *is_ours { ("networks", &allowed.networks) } else { ("bridges", &allowed.bridges) };
+        let (key, patterns) = if is_made_by_peerage {
+            ("networks", &allowed.networks)
+        } else {
+            ("bridges", &allowed.bridges)
+        };
         if !is_listed(patterns, name) {
             fail!(
                 NotAllowed,
@@ -132,17 +151,11 @@ impl PlanHost for Host<'_> {
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
         let preferred = locations::disk_volume(self.worker, storage, vm, index)?;
+        // A restore creates its volumes while the old ones still exist, so it needs other names.
         let unused = preferred.alternatives().find(|volume| !self.replaced.contains(&volume.id()));
         let volume = unused.unwrap_or(preferred);
 
-        // Fail while planning if qemu-img is not available.
-        self.worker.images.check_installed()?;
-        check_unmarked(self.worker, &volume, vm, index)?;
-        self.worker.driver(&volume).check_locks()?;
-        // Undoing the operation would delete the existing volume.
-        if self.worker.driver(&volume).exists()? {
-            fail!(Exists, "{} exists, but is not a disk of this VM: move it away", volume.path());
-        }
+        self.check_creatable(&volume, vm, index)?;
         Ok(volume)
     }
 

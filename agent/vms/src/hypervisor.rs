@@ -41,7 +41,7 @@ pub(crate) trait Hypervisor {
     /// Creates or replaces a definition.
     fn define(&self, xml: &str) -> Result<()>;
 
-    /// Removes a definition, with everything of it but its disks.
+    /// Removes a domain's definition and everything else that belongs to it, except for its disks.
     fn undefine(&self, id: &VmId) -> Result<()>;
 
     /// Sets whether a domain starts at boot.
@@ -53,7 +53,7 @@ pub(crate) trait Hypervisor {
     /// Changes a device of a running domain.
     fn update_device(&self, id: &VmId, xml: &str) -> Result<()>;
 
-    /// Sets the size of a running domain's disk. libvirt would also shrink it.
+    /// Sets the size of a running domain's disk. libvirt does not refuse a smaller size.
     fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()>;
 
     /// Returns the XML of each snapshot of a domain.
@@ -83,7 +83,8 @@ pub(crate) trait Hypervisor {
     /// Runs a QMP command, which libvirt notes in the domain's log.
     fn run_qmp(&self, id: &VmId, command: &str, arguments: Value) -> Result<Value>;
 
-    /// Runs a command of the guest agent. libvirt's own calls share one timeout among all clients.
+    /// Runs a command of the guest agent with its own timeout. libvirt's dedicated calls for such
+    /// commands are avoided, because all clients share their timeout.
     fn run_in_guest(&self, id: &VmId, command: &str, timeout_s: u32) -> Result<Value>;
 
     /// Returns the numbers that describe a domain's current job, or `None` if it has none.
@@ -103,7 +104,8 @@ pub(crate) trait Hypervisor {
     fn migration(&self) -> &dyn LiveMigration;
 }
 
-/// The calls that only the making of a backup needs.
+/// The calls that only the making of a backup needs. A *checkpoint* is libvirt's name for a dirty
+/// bitmap in each disk, which tracks the blocks that were written since a backup.
 pub(crate) trait BackupJobs {
     /// Returns the names of a domain's checkpoints.
     fn checkpoints(&self, id: &VmId) -> Result<Vec<String>>;
@@ -122,6 +124,10 @@ pub(crate) trait BackupJobs {
 }
 
 /// The calls that only a migration needs.
+///
+/// libvirt migrates in five phases, which alternate between the source and the target: Begin,
+/// Prepare, Perform, Finish and Confirm. A *cookie* is opaque data that one phase passes to the
+/// next.
 pub(crate) trait LiveMigration {
     /// Begins a migration on its source, and returns the cookie for Prepare.
     fn begin_migration(&self, parameters: &MigrationParameters) -> Result<String>;

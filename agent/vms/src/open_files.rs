@@ -48,24 +48,38 @@ pub(crate) fn check_open_files(
     }
 }
 
-/// Returns a file that QEMU should have open and has not, or else one that it should not have open.
+/// Returns the path of a file that gives a replacement away, if there is one.
 fn find_replaced_file(
     spec: &VmSpec,
     domain: &Domain,
     open_files: BTreeMap<PathBuf, IoMode>,
 ) -> Option<PathBuf> {
     let storage_paths = paths_on_storages(spec);
+    find_missing_file(domain, &storage_paths, &open_files)
+        .or_else(|| find_extra_file(domain, &storage_paths, open_files))
+}
+
+/// Returns a file on a storage that the domain's XML names, but that QEMU does not have open.
+fn find_missing_file(
+    domain: &Domain,
+    storage_paths: &BTreeSet<String>,
+    open_files: &BTreeMap<PathBuf, IoMode>,
+) -> Option<PathBuf> {
+    let mut required = domain.sources.intersection(storage_paths).map(PathBuf::from);
+    required.find(|path| !open_files.contains_key(path))
+}
+
+/// Returns a file that QEMU has open as disk data, but that does not belong to the VM.
+fn find_extra_file(
+    domain: &Domain,
+    storage_paths: &BTreeSet<String>,
+    open_files: BTreeMap<PathBuf, IoMode>,
+) -> Option<PathBuf> {
     let mut expected: BTreeSet<PathBuf> = storage_paths.iter().map(PathBuf::from).collect();
-    for source in domain.sources.difference(&storage_paths) {
+    // A path outside of the storages may be a symbolic link, of which /proc shows the target.
+    for source in domain.sources.difference(storage_paths) {
         if let Ok(path) = fs::canonicalize(source) {
             expected.insert(path);
-        }
-    }
-
-    for source in domain.sources.intersection(&storage_paths) {
-        let path = PathBuf::from(source);
-        if !open_files.contains_key(&path) {
-            return Some(path);
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmErrorKind, VmEvent, VmOutcome, VmRequest};
+use peerage_guest::vm::{VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
 use peerage_vm::Result;
 
@@ -48,14 +48,15 @@ pub fn worker_main() -> io::Result<()> {
 
 /// Returns how long the process may go on after a cancellation.
 fn grace_period(input: &WorkerInput) -> Duration {
-    // Even the dry run of a migration writes probes, which it has to remove.
+    // A request that writes nothing has nothing to undo. The dry run of a migration does write: it
+    // puts probe files on the storages, which it has to remove.
     let is_read_only = input.request.is_read_only()
         || (input.context.is_dry_run && !input.request.begins_migration());
     if is_read_only {
         return Duration::ZERO;
     }
     match input.request {
-        // Ending the process would kill qemu-img in the middle of a disk's tables.
+        // Ending the process could kill qemu-img while it rewrites the tables of a qcow2 disk.
         VmRequest::ChangeSnapshots(..) => SNAPSHOT_TIMEOUT,
         _ => UNDO_TIMEOUT,
     }
@@ -93,45 +94,48 @@ pub(crate) fn dispatch(
     request: VmRequest,
     frames: Receiver<Vec<u8>>,
 ) -> Result<VmOutcome> {
-    // Requests with an outcome of their own return early. The others yield a VM's details.
-    let details = match request {
-        VmRequest::DescribeHost => return Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
-        VmRequest::ListImages(storage) => {
-            return images::list(worker, &storage).map(VmOutcome::Images);
-        }
+    match request {
+        VmRequest::DescribeHost => Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
+        VmRequest::ListImages(storage) => images::list(worker, &storage).map(VmOutcome::Images),
         VmRequest::AddImage { image, size, sha256 } => {
-            return upload::receive(worker, &image, size, sha256.as_deref(), &frames)
-                .map(VmOutcome::Image);
+            upload::receive(worker, &image, size, sha256.as_deref(), &frames).map(VmOutcome::Image)
         }
-        VmRequest::RemoveImage(image) => {
-            return images::remove(worker, &image).map(VmOutcome::Image);
-        }
-        VmRequest::Recover => return recover::recover(worker),
+        VmRequest::RemoveImage(image) => images::remove(worker, &image).map(VmOutcome::Image),
+        VmRequest::Recover => recover::recover(worker),
         VmRequest::Send(departure) => {
-            return migration::send(worker, &departure, frames).map(VmOutcome::Checked);
+            migration::send(worker, &departure, frames).map(VmOutcome::Checked)
         }
         VmRequest::Receive(peer) => {
-            return migration::receive(worker, &peer, frames).map(VmOutcome::Checked);
+            migration::receive(worker, &peer, frames).map(VmOutcome::Checked)
         }
-        VmRequest::ListMigrations => {
-            return migration::list(&worker.state).map(VmOutcome::Migrations);
-        }
+        VmRequest::ListMigrations => migration::list(&worker.state).map(VmOutcome::Migrations),
         VmRequest::Settle { id, peer, input } => {
             let remaining = migration::settle(worker, &id, &peer, input)?;
-            return Ok(VmOutcome::Migrations(remaining.into_iter().collect()));
+            Ok(VmOutcome::Migrations(remaining.into_iter().collect()))
         }
-        VmRequest::Backup(request) => return backup::serve(worker, request),
+        VmRequest::Backup(request) => backup::serve(worker, request),
         VmRequest::ListSnapshots(id) => {
-            return snapshots::list(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots);
+            snapshots::list(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots)
         }
-        VmRequest::ChangeSnapshots(id, change) => snapshot::change(worker, &id, &change),
-        VmRequest::Show(id) => Vm::load(worker, &id)?.details(worker),
-        VmRequest::Create(name, options) => create::create(worker, &name, &options),
-        VmRequest::Change(id, changes) => change::change(worker, &id, &changes),
-        VmRequest::Clone(id, name, options) => create::clone(worker, &id, &name, &options),
-        VmRequest::Remove(id, name) => remove::remove(worker, &id, &name, Disks::Delete),
-        VmRequest::RemoveKeepingDisks(id, name) => remove::remove(worker, &id, &name, Disks::Keep),
-        VmRequest::Adopt(id) => adopt::adopt(worker, &id),
-    };
-    Ok(VmOutcome::Vm(details?.into()))
+        VmRequest::ChangeSnapshots(id, change) => {
+            snapshot::change(worker, &id, &change).map(vm_outcome)
+        }
+        VmRequest::Show(id) => Vm::load(worker, &id)?.details(worker).map(vm_outcome),
+        VmRequest::Create(name, options) => create::create(worker, &name, &options).map(vm_outcome),
+        VmRequest::Change(id, changes) => change::change(worker, &id, &changes).map(vm_outcome),
+        VmRequest::Clone(id, name, options) => {
+            create::clone(worker, &id, &name, &options).map(vm_outcome)
+        }
+        VmRequest::Remove(id, name) => {
+            remove::remove(worker, &id, &name, Disks::Delete).map(vm_outcome)
+        }
+        VmRequest::RemoveKeepingDisks(id, name) => {
+            remove::remove(worker, &id, &name, Disks::Keep).map(vm_outcome)
+        }
+        VmRequest::Adopt(id) => adopt::adopt(worker, &id).map(vm_outcome),
+    }
+}
+
+fn vm_outcome(details: VmDetails) -> VmOutcome {
+    VmOutcome::Vm(details.into())
 }

@@ -51,12 +51,14 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 /// The spec of a VM, and the write-ahead log of its current transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The user and group that run QEMU on this host. The hook must not ask libvirt for them.
+    /// The user and group that run QEMU on this host. They are stored for the hook that libvirt
+    /// runs at each start, because a hook must not call libvirt.
     pub(crate) qemu_user: QemuUser,
-    /// The committed spec. `None` before the VM is whole, and once its removal is decided.
+    /// The description of the VM that is in effect. It is `None` while the VM is being created, and
+    /// once its removal is committed.
     pub(crate) spec: Option<VmSpec>,
-    /// The new spec before the commit, and the old one after it. Disks that only this spec has are
-    /// garbage if the worker dies.
+    /// The spec that a recovery discards, together with the disks that only this spec has. It is
+    /// the new spec before the commit, the old spec after it, and `None` outside of a transaction.
     pub(crate) other: Option<VmSpec>,
 }
 
@@ -103,7 +105,8 @@ pub(crate) enum LockMode {
     Exclusive,
 }
 
-/// A value as it is written, with the lowest format that holds it.
+/// A value with the version number of its file format. The number is the lowest that can express
+/// the value, so that older releases can read the file whenever possible.
 #[derive(Serialize)]
 pub(crate) struct WithFormat<'v, T> {
     format: u32,
@@ -192,7 +195,8 @@ impl StateDir {
         self.sync()
     }
 
-    /// Removes all files of a VM or an upload but its tombstone. The journals go last.
+    /// Removes the files of a VM or an upload, except for a tombstone. The record, the upload's
+    /// journal and the lock file go last, because a recovery finds unfinished work by them.
     pub(crate) fn remove(&self, id: &VmId) -> Result<()> {
         let prefixes = [EXPORT, FREEZE, SNAPSHOT_INTENT, STAGED_FIRMWARE, SAVED_PREFIX];
         self.remove_files(id, |extension| {
@@ -217,7 +221,9 @@ impl StateDir {
 
     /// Returns the names of all files. A directory that does not exist yet has none.
     fn names(&self) -> Result<Vec<String>> {
-        let entries = optional(fs::read_dir(&self.0).at(self.0.display()))?.into_iter().flatten();
+        let Some(entries) = optional(fs::read_dir(&self.0).at(self.0.display()))? else {
+            return Ok(Vec::new());
+        };
         let mut names = Vec::new();
         for entry in entries {
             if let Ok(name) = entry.at(self.0.display())?.file_name().into_string() {
@@ -253,9 +259,14 @@ impl StateDir {
                     "another operation on the VM is in progress: see `peerage task list --status \
                      running`"
                 ),
-                // Its last holder has removed the file, so this lock would exclude nobody.
-                Ok(()) if file.metadata().at(&path)?.nlink() == 0 => file = open_lock_file(&path)?,
-                Ok(()) => return Ok(file),
+                Ok(()) => {
+                    let is_deleted = file.metadata().at(&path)?.nlink() == 0;
+                    if !is_deleted {
+                        return Ok(file);
+                    }
+                    // The previous holder has deleted the file, so a lock on it excludes nobody.
+                    file = open_lock_file(&path)?;
+                }
                 Err(error) => return Err(error).at(&path),
             }
         }

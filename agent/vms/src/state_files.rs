@@ -36,53 +36,15 @@ pub(crate) enum Kind {
     Tpm,
 }
 
-/// The names of the files in a backup.
-pub(crate) const FIRMWARE_FILES: [(Kind, &str); 2] =
-    [(Kind::Nvram, "nvram.fd"), (Kind::Tpm, "tpm2-00.permall")];
-
-/// The firmware state that takes effect if a transaction commits these disks.
-#[derive(Serialize, Deserialize)]
-struct StagedFirmware {
-    disks: Vec<Disk>,
-    files: StateFiles,
-}
-
-impl Stored for StagedFirmware {
-    fn lowest_format(&self) -> u32 {
-        lowest_format_of(&self.disks)
-    }
-}
-
 /// The contents of the files that exist, in Base64.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StateFiles(BTreeMap<Kind, String>);
-
-/// The contents that the source of a migration has sent so far.
-#[derive(Default)]
-pub(crate) struct SentFiles {
-    contents: BTreeMap<Kind, Vec<u8>>,
-}
-
-impl SentFiles {
-    /// Returns the files that have changed since the last call.
-    pub(crate) fn read_changes(&mut self, worker: &Worker, spec: &VmSpec) -> Result<StateFiles> {
-        let mut changes = StateFiles::default();
-        for (kind, file) in locations(worker, spec) {
-            let Some(bytes) = read_existing(&file)? else { continue };
-            if self.contents.get(&kind) != Some(&bytes) {
-                changes.insert(kind, &bytes);
-                self.contents.insert(kind, bytes);
-            }
-        }
-        Ok(changes)
-    }
-}
 
 impl StateFiles {
     /// Reads the UEFI variables and the TPM's state.
     pub(crate) fn read_firmware(worker: &Worker, spec: &VmSpec) -> Result<Self> {
         let mut firmware = Self::default();
-        for (kind, file) in locations(worker, &without_seed(spec)) {
+        for (kind, file) in firmware_locations(worker, spec) {
             if let Some(bytes) = read_existing(&file)? {
                 firmware.insert(kind, &bytes);
             }
@@ -90,124 +52,53 @@ impl StateFiles {
         Ok(firmware)
     }
 
-    /// Makes these the only firmware state of a stopped VM.
+    /// Deletes the firmware state of a stopped VM, and writes these contents in its place.
     pub(crate) fn replace_firmware(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
-        remove(worker, &without_seed(spec))?;
-        self.write(worker, &without_seed(spec))
+        let locations = firmware_locations(worker, spec);
+        remove_files_and_tpm_dir(worker, spec, &locations)?;
+        self.write_to(&locations, spec)
     }
 
-    /// Returns the firmware files, each with its name in a backup.
-    pub(crate) fn into_named(self) -> Vec<(&'static str, Vec<u8>)> {
-        let mut files = Vec::new();
-        for (kind, name) in FIRMWARE_FILES {
-            if let Some(bytes) = self.decode(kind) {
-                files.push((name, bytes));
+    /// Writes the contents durably to the VM's files, including the seed.
+    pub(crate) fn write(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
+        self.write_to(&all_locations(worker, spec), spec)
+    }
+
+    fn write_to(&self, locations: &[(Kind, FileRef)], spec: &VmSpec) -> Result<()> {
+        for (kind, file) in locations {
+            if let Some(base64) = self.0.get(kind) {
+                let bytes = decode_and_check(*kind, base64, &file.path(), spec)?;
+                write_in_place(file, &bytes)?;
+                sync_existing(file)?;
+            } else if *kind == Kind::Tpm {
+                // The TPM emulator writes this file by itself when it receives a migration, so the
+                // file needs a sync even if it was not written here.
+                sync_existing(file)?;
             }
-        }
-        files
-    }
-
-    /// Reads the firmware files by their names in a backup. `read` returns `None` for a file that
-    /// the backup does not have.
-    pub(crate) fn from_named(read: impl Fn(&str) -> Option<Result<Vec<u8>>>) -> Result<Self> {
-        let mut files = BTreeMap::new();
-        for (kind, name) in FIRMWARE_FILES {
-            if let Some(bytes) = read(name) {
-                files.insert(kind, BASE64.encode(&bytes?));
-            }
-        }
-        Ok(Self(files))
-    }
-
-    /// Drops the UEFI variables if `spec` names no firmware build, since they fit only the build
-    /// that wrote them. Otherwise checks their image header.
-    pub(crate) fn fit_to(&mut self, spec: &VmSpec) -> Result<()> {
-        if spec.platform.loader.is_none() {
-            self.0.remove(&Kind::Nvram);
-        }
-        if let Some(bytes) = self.decode(Kind::Nvram) {
-            check_nvram(spec, &bytes)?;
         }
         Ok(())
-    }
-
-    /// Stores the files for [`apply_staged`].
-    pub(crate) fn stage(self, worker: &Worker, spec: &VmSpec) -> Result<()> {
-        let staged = StagedFirmware { disks: spec.disks.clone(), files: self };
-        worker.state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
     }
 
     fn insert(&mut self, kind: Kind, bytes: &[u8]) {
         self.0.insert(kind, BASE64.encode(bytes));
     }
 
-    fn decode(&self, kind: Kind) -> Option<Vec<u8>> {
-        BASE64.decode(self.0.get(&kind)?.as_bytes()).ok()
-    }
-
-    /// Writes the files in place, since QEMU may have them open, and makes them and the TPM's state
-    /// durable.
-    pub(crate) fn write(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
-        for (kind, file) in locations(worker, spec) {
-            let path = file.path();
-            if let Some(text) = self.0.get(&kind) {
-                let bytes = match BASE64.decode(text.as_bytes()) {
-                    Ok(bytes) => bytes,
-                    Err(why) => fail!(Failed, "{path} cannot be used: {why}"),
-                };
-                if kind == Kind::Nvram {
-                    check_nvram(spec, &bytes)?;
-                }
-                write_in_place(&file, &bytes)?;
-                sync_existing(&file)?;
-            } else if kind == Kind::Tpm {
-                // swtpm replaces its file when it loads the migration stream, so that file needs a
-                // sync even if it was not written here.
-                sync_existing(&file)?;
-            }
-        }
-        Ok(())
+    fn get(&self, kind: Kind) -> Option<Vec<u8>> {
+        let base64 = self.0.get(&kind)?;
+        BASE64.decode(base64.as_bytes()).ok()
     }
 }
 
-/// Reads a file, if it exists. A VM that has never run has no firmware state.
-fn read_existing(file: &FileRef) -> Result<Option<Vec<u8>>> {
-    let Some(opened) = open_existing(file)? else { return Ok(None) };
-    let mut bytes = Vec::new();
-    let path = file.path();
-    let length = opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)?;
-    if length as u64 > FILE_BYTES_MAX {
-        fail!(Refused, "{path} is too large to be copied");
-    }
-    Ok(Some(bytes))
-}
-
-fn write_in_place(file: &FileRef, bytes: &[u8]) -> Result<()> {
-    fs::create_dir_all(&file.dir.root).at(&file.dir.root)?;
-    let mut opened = files::open(file, OFlags::WRONLY | OFlags::CREATE)?;
-    opened.write_all(bytes).at(file.path())?;
-    opened.set_len(bytes.len() as u64).at(file.path())
-}
-
-/// Makes a file and its directories durable, if the file exists.
-fn sync_existing(file: &FileRef) -> Result<()> {
-    let Some(opened) = open_existing(file)? else { return Ok(()) };
-    durable::sync_file(&opened, &file.path())?;
-    files::sync_parents(file)
-}
-
-/// Writes the staged firmware state if it belongs to the committed `spec`, and discards it
-/// otherwise.
-pub(crate) fn apply_staged(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let Some(StagedFirmware { disks, files }) =
-        worker.state.read_json(&spec.id, STAGED_FIRMWARE)?
-    else {
-        return Ok(());
+/// Decodes the contents for the file at `path`, and checks that they are safe to give to QEMU.
+fn decode_and_check(kind: Kind, base64: &str, path: &str, spec: &VmSpec) -> Result<Vec<u8>> {
+    let bytes = match BASE64.decode(base64.as_bytes()) {
+        Ok(bytes) => bytes,
+        Err(why) => fail!(Failed, "{path} cannot be used: {why}"),
     };
-    if disks == spec.disks {
-        files.replace_firmware(worker, spec)?;
+    if kind == Kind::Nvram {
+        check_nvram(spec, &bytes)?;
     }
-    worker.state.remove_file(&spec.id, STAGED_FIRMWARE)
+    Ok(bytes)
 }
 
 /// Checks the image header of UEFI variables that are in the qcow2 format.
@@ -221,43 +112,137 @@ fn check_nvram(spec: &VmSpec, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Returns a spec for which [`locations`] lists only the firmware state.
-fn without_seed(spec: &VmSpec) -> VmSpec {
-    VmSpec { cloud_init: None, ..spec.clone() }
+// Backups and restores.
+
+/// The names of the files in a backup.
+pub(crate) const FIRMWARE_FILES: [(Kind, &str); 2] =
+    [(Kind::Nvram, "nvram.fd"), (Kind::Tpm, "tpm2-00.permall")];
+
+impl StateFiles {
+    /// Returns the firmware files, each with its name in a backup.
+    pub(crate) fn into_named(self) -> Vec<(&'static str, Vec<u8>)> {
+        let mut files = Vec::new();
+        for (kind, name) in FIRMWARE_FILES {
+            if let Some(bytes) = self.get(kind) {
+                files.push((name, bytes));
+            }
+        }
+        files
+    }
+
+    /// Reads the firmware files by their names in a backup. `read` returns `None` for a file that
+    /// the backup does not have.
+    pub(crate) fn from_named(read: impl Fn(&str) -> Option<Result<Vec<u8>>>) -> Result<Self> {
+        let mut files = Self::default();
+        for (kind, name) in FIRMWARE_FILES {
+            if let Some(bytes) = read(name) {
+                files.insert(kind, &bytes?);
+            }
+        }
+        Ok(files)
+    }
+
+    /// Prepares the contents of a backup for the restored VM, and checks them.
+    pub(crate) fn fit_to(&mut self, spec: &VmSpec) -> Result<()> {
+        // UEFI variables work only with the firmware build that wrote them, so they are dropped if
+        // that build is unknown.
+        if spec.platform.loader.is_none() {
+            self.0.remove(&Kind::Nvram);
+        }
+        if let Some(bytes) = self.get(Kind::Nvram) {
+            check_nvram(spec, &bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Stores the files for [`apply_staged`].
+    pub(crate) fn stage(self, worker: &Worker, spec: &VmSpec) -> Result<()> {
+        let staged = StagedFirmware { disks: spec.disks.clone(), files: self };
+        worker.state.write_json(&spec.id, STAGED_FIRMWARE, &staged)
+    }
 }
 
-/// Returns a file of the VM that this host already has.
+/// The firmware state from a backup, together with the disks that are being restored from it.
+#[derive(Serialize, Deserialize)]
+struct StagedFirmware {
+    disks: Vec<Disk>,
+    files: StateFiles,
+}
+
+impl Stored for StagedFirmware {
+    fn lowest_format(&self) -> u32 {
+        lowest_format_of(&self.disks)
+    }
+}
+
+/// Installs the staged firmware state if the restore was committed, and discards it otherwise.
+/// `spec` describes the VM as it is after the restore has succeeded or failed.
+pub(crate) fn apply_staged(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    let Some(StagedFirmware { disks, files }) =
+        worker.state.read_json(&spec.id, STAGED_FIRMWARE)?
+    else {
+        return Ok(());
+    };
+    let is_restore_committed = disks == spec.disks;
+    if is_restore_committed {
+        files.replace_firmware(worker, spec)?;
+    }
+    worker.state.remove_file(&spec.id, STAGED_FIRMWARE)
+}
+
+// Migrations.
+
+/// The contents that the source of a migration has sent so far.
+#[derive(Default)]
+pub(crate) struct SentFiles {
+    contents: BTreeMap<Kind, Vec<u8>>,
+}
+
+impl SentFiles {
+    /// Returns the files that have changed since the last call, and remembers them as sent.
+    pub(crate) fn read_changes(&mut self, worker: &Worker, spec: &VmSpec) -> Result<StateFiles> {
+        let mut changes = StateFiles::default();
+        for (kind, file) in all_locations(worker, spec) {
+            let Some(bytes) = read_existing(&file)? else { continue };
+            if self.contents.get(&kind) != Some(&bytes) {
+                changes.insert(kind, &bytes);
+                self.contents.insert(kind, bytes);
+            }
+        }
+        Ok(changes)
+    }
+}
+
+/// Returns the path of the first of the VM's files that already exists on this host.
 pub(crate) fn find_existing(worker: &Worker, spec: &VmSpec) -> Option<String> {
-    locations(worker, spec)
+    all_locations(worker, spec)
         .into_iter()
         .map(|(_, file)| file.path())
         .find(|path| fs::symlink_metadata(path).is_ok())
 }
 
-/// Removes the files. libvirt does so only for a domain that it has defined.
+/// Removes the VM's files. libvirt would remove them only for a domain that it has defined.
 pub(crate) fn remove(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    for (_, file) in locations(worker, spec) {
-        durable::unlink(&file.path())?;
-    }
-    let tpm = format!("{}/{}", worker.system.tpm_dir(), spec.id);
-    optional(fs::remove_dir_all(&tpm).at(&tpm)).map(drop)
+    remove_files_and_tpm_dir(worker, spec, &all_locations(worker, spec))
 }
 
-fn open_existing(file: &FileRef) -> Result<Option<fs::File>> {
-    if !fs::exists(&file.dir.root).at(&file.dir.root)? {
-        return Ok(None);
-    }
-    optional(files::open(file, OFlags::RDONLY))
-}
+// The files on this host.
 
 /// Returns the files that a VM with this spec can have. They need not exist yet.
-fn locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
+fn all_locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
     let id = &spec.id;
     let mut files = Vec::new();
     if spec.cloud_init.is_some() {
         let state_dir = worker.state.0.to_string_lossy();
         files.push((Kind::Seed, local_file(&state_dir, &format!("{id}.{SEED}"))));
     }
+    files.extend(firmware_locations(worker, spec));
+    files
+}
+
+fn firmware_locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
+    let id = &spec.id;
+    let mut files = Vec::new();
     if let Some(nvram) = &spec.platform.nvram
         && let Some((dir, name)) = nvram.path.rsplit_once('/')
     {
@@ -273,4 +258,51 @@ fn locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
 /// Returns a file below a directory that is not a storage.
 fn local_file(root: &str, file: &str) -> FileRef {
     StorageDir { storage: None, root: root.to_owned(), mount_point: None }.file(file)
+}
+
+fn open_existing(file: &FileRef) -> Result<Option<fs::File>> {
+    if !fs::exists(&file.dir.root).at(&file.dir.root)? {
+        return Ok(None);
+    }
+    optional(files::open(file, OFlags::RDONLY))
+}
+
+/// Reads a file, if it exists. A VM that has never run has no firmware state.
+fn read_existing(file: &FileRef) -> Result<Option<Vec<u8>>> {
+    let Some(opened) = open_existing(file)? else { return Ok(None) };
+    let mut bytes = Vec::new();
+    let path = file.path();
+    let length = opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).at(&path)?;
+    if length as u64 > FILE_BYTES_MAX {
+        fail!(Refused, "{path} is too large to be copied");
+    }
+    Ok(Some(bytes))
+}
+
+/// Overwrites a file instead of replacing it, because QEMU may have it open.
+fn write_in_place(file: &FileRef, bytes: &[u8]) -> Result<()> {
+    fs::create_dir_all(&file.dir.root).at(&file.dir.root)?;
+    let mut opened = files::open(file, OFlags::WRONLY | OFlags::CREATE)?;
+    opened.write_all(bytes).at(file.path())?;
+    opened.set_len(bytes.len() as u64).at(file.path())
+}
+
+/// Makes a file and its directories durable, if the file exists.
+fn sync_existing(file: &FileRef) -> Result<()> {
+    let Some(opened) = open_existing(file)? else { return Ok(()) };
+    durable::sync_file(&opened, &file.path())?;
+    files::sync_parents(file)
+}
+
+fn remove_files_and_tpm_dir(
+    worker: &Worker,
+    spec: &VmSpec,
+    locations: &[(Kind, FileRef)],
+) -> Result<()> {
+    for (_, file) in locations {
+        durable::unlink(&file.path())?;
+    }
+    let tpm_dir = format!("{}/{}", worker.system.tpm_dir(), spec.id);
+    optional(fs::remove_dir_all(&tpm_dir).at(&tpm_dir))?;
+    Ok(())
 }

@@ -2,6 +2,10 @@
 //! [`peerage_vm::storage`] has the capabilities, which the planners need too.
 //!
 //! No method has a default, so a new driver cannot lack a safety check without saying so.
+//!
+//! A *volume* is the file or device that holds a disk. A *chain* is a volume together with its
+//! *bases*, the read-only images below it. A *spec* is peerage's description of a VM, of which the
+//! storage keeps a copy next to the disks.
 
 use std::time::Duration;
 
@@ -36,8 +40,10 @@ pub(crate) trait StorageDriver {
     /// `chain`.
     fn open(&self, chain: &Chain) -> Result<Vec<Layer>>;
 
-    /// Creates the volume, with at least the size of `chain`. Fails if it exists. It reads as its
-    /// bases, as the origin of a [`Fill::Snapshot`], or else as zeros. The caller makes a copy.
+    /// Creates the volume, with at least the size of `chain`. Fails if it exists.
+    ///
+    /// The new volume shows the data of its bases, or of the origin of a [`Fill::Snapshot`], and
+    /// otherwise zeros. If `fill` asks for a copy, the caller copies the data afterwards.
     fn create(
         &self,
         context: DriverContext<'_>,
@@ -99,8 +105,9 @@ pub(crate) trait StorageDriver {
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()>;
 }
 
-/// Named, empty objects on a storage, which every host that shares the storage sees. They serve as
-/// the probes and the cleanup marks of migrations.
+/// Named, empty objects on a storage, which every host that shares the storage sees. A migration
+/// uses them as *probes*, to find out whether two hosts share the storage, and as *cleanup marks*,
+/// to note that it has yet to delete a volume.
 pub(crate) trait MarkerStore {
     /// Creates a marker, unless it exists.
     fn create(&self, name: &str) -> Result<()>;

@@ -66,7 +66,8 @@ use crate::worker::Worker;
 /// A transaction whose intent is on disk. The caller holds the VM's lock.
 pub(crate) struct Transaction<'w> {
     worker: &'w Worker,
-    record: Record,
+    /// The record that [`Self::begin`] has written.
+    begun_record: Record,
     plan: Plan,
     /// The volumes that stay although their disks are removed.
     pub(crate) kept_volumes: Vec<VolumeId>,
@@ -84,25 +85,19 @@ impl<'w> Transaction<'w> {
         let record = Record::begun(qemu_user, old.cloned(), plan.spec.clone());
         worker.state.write(&plan.spec.id, &record).map_err(interrupted)?;
         info!(vm = %plan.spec.id, "transaction begun");
-        Ok(Self { worker, record, plan, kept_volumes: Vec::new() })
+        Ok(Self { worker, begun_record: record, plan, kept_volumes: Vec::new() })
     }
 
-    /// Carries out the plan, and returns the new spec. `last_step` runs just before the commit, for
-    /// what cannot be undone.
+    /// Carries out the plan, and returns the new spec. `last_step` runs just before the commit, so
+    /// it is the place for work that cannot be undone, such as growing a disk.
     pub(crate) fn run(
         mut self,
         last_step: impl FnOnce(&mut VmSpec) -> Result<()>,
     ) -> Result<VmSpec> {
-        if let Err(cause) = self.commit(last_step) {
+        if let Err(cause) = self.prepare_and_commit(last_step) {
             warn!(vm = %self.plan.spec.id, error = %cause, "transaction failed");
-            // The commit renames the record into place, and then syncs the directory. If only the
-            // sync has failed, the new spec is in effect.
             if self.is_committed() {
-                // A new VM has nothing to clean up, so rolling forward would not repeat the sync.
-                if let Err(why) = self.worker.state.sync() {
-                    fail!(Interrupted, "the change is made, but a power cut may undo it: {why}");
-                }
-                self.roll_forward()?;
+                self.finish_unsynced_commit()?;
                 fail!(
                     Failed,
                     "the change is made, but an error occurred while it was saved: {cause}"
@@ -117,12 +112,35 @@ impl<'w> Transaction<'w> {
         Ok(self.plan.spec)
     }
 
-    /// Returns whether the state directory is known to have the record that the commit writes.
+    fn prepare_and_commit(
+        &mut self,
+        last_step: impl FnOnce(&mut VmSpec) -> Result<()>,
+    ) -> Result<()> {
+        self.prepare()?;
+        info!(vm = %self.plan.spec.id, "transaction prepared");
+        last_step(&mut self.plan.spec)?;
+        // This write is the commit point.
+        self.worker.state.write(&self.plan.spec.id, &self.committed_record())
+    }
+
+    /// Returns whether the commit has certainly taken effect, despite an error. This happens when
+    /// the record was renamed into place, and only the sync of its directory has failed.
     fn is_committed(&self) -> bool {
         let committed = self.committed_record();
-        // If the two specs are equal, the record looks the same before the commit.
-        committed != self.record
-            && self.worker.state.read(&self.plan.spec.id) == Ok(Some(committed))
+        if committed == self.begun_record {
+            // The old and the new spec are equal, so the stored record proves nothing.
+            return false;
+        }
+        self.worker.state.read(&self.plan.spec.id) == Ok(Some(committed))
+    }
+
+    /// Repeats the sync that has failed during the commit, and then rolls forward.
+    fn finish_unsynced_commit(&self) -> Result<()> {
+        // Rolling forward does nothing for a new VM, so it cannot be relied on for the sync.
+        if let Err(why) = self.worker.state.sync() {
+            fail!(Interrupted, "the change is made, but a power cut may undo it: {why}");
+        }
+        self.roll_forward()
     }
 
     /// Deletes what only the old spec has, after the commit.
@@ -147,48 +165,39 @@ impl<'w> Transaction<'w> {
         Ok(())
     }
 
-    fn commit(&mut self, last_step: impl FnOnce(&mut VmSpec) -> Result<()>) -> Result<()> {
-        self.prepare()?;
-        info!(vm = %self.plan.spec.id, "transaction prepared");
-        last_step(&mut self.plan.spec)?;
-        self.swap_specs()
-    }
-
-    /// Makes the new spec the committed one. This write is the commit point.
-    fn swap_specs(&self) -> Result<()> {
-        self.worker.state.write(&self.plan.spec.id, &self.committed_record())
-    }
-
     fn committed_record(&self) -> Record {
-        let mut old = self.record.spec.clone();
+        let mut old = self.begun_record.spec.clone();
         if let Some(old) = &mut old {
             // A volume that is in neither spec is not deleted.
             old.disks.retain(|disk| !self.kept_volumes.contains(&disk.volume_id()));
         }
-        Record::committed(self.record.qemu_user, old, self.plan.spec.clone())
+        Record::committed(self.begun_record.qemu_user, old, self.plan.spec.clone())
     }
 
     /// Creates the new volumes and defines the domain. [`settle`] can undo both.
     fn prepare(&mut self) -> Result<()> {
         let worker = self.worker;
-        let Plan { spec, fills, .. } = &mut self.plan;
-        let specs: Vec<&VmSpec> = self.record.specs().collect();
+        let Plan { spec, fills: new_volumes, .. } = &mut self.plan;
+        let specs: Vec<&VmSpec> = self.begun_record.specs().collect();
         dependents::claim(&specs, &worker.context.node)?;
 
         // Filling a volume can take long, and libvirt may restart meanwhile.
         worker.hypervisor.disconnect();
         for disk in &mut spec.disks {
-            if let Some((_, fill)) = fills.iter().find(|(index, _)| *index == disk.index) {
+            let new_volume = new_volumes.iter().find(|(index, _)| *index == disk.index);
+            if let Some((_, contents)) = new_volume {
                 worker.channel.check_cancelled()?;
                 info!(vm = %spec.id, volume = disk.path(), "creating a volume");
-                volumes::create(worker, disk, fill, self.record.qemu_user)?;
+                volumes::create(worker, disk, contents, self.begun_record.qemu_user)?;
             }
         }
 
         define(worker, spec)?;
         pin_firmware(worker, spec)?;
-        // After a creation, `settle` has nothing to do, so it would not write the copies.
-        if self.record.spec.is_none() {
+        // The storages keep a copy of the spec next to the disks. `settle` normally writes the
+        // copies, but it does nothing after a creation.
+        let is_creation = self.begun_record.spec.is_none();
+        if is_creation {
             spec_copies::write(worker, spec)?;
         }
         worker.channel.check_cancelled()
@@ -201,7 +210,10 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
         return Ok(());
     };
     info!(vm = %id, "settling the transaction");
-    let settled = apply_record(worker, id, spec, discarded, qemu_user);
+    let settled = match spec {
+        Some(spec) => apply_spec(worker, id, spec, &discarded, qemu_user),
+        None => delete_vm(worker, id, &discarded),
+    };
     match &settled {
         Ok(()) => info!(vm = %id, "transaction settled"),
         Err(error) => warn!(vm = %id, %error, "cannot settle the transaction"),
@@ -210,48 +222,65 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
 }
 
 /// Makes the host match `spec`, deletes what only `discarded` has, and ends the transaction.
-fn apply_record(
+fn apply_spec(
     worker: &Worker,
     id: &VmId,
-    spec: Option<VmSpec>,
-    discarded: VmSpec,
+    spec: VmSpec,
+    discarded: &VmSpec,
     qemu_user: QemuUser,
 ) -> Result<()> {
-    // The record's writer may have failed to sync it. If a power failure then undid the commit, the
-    // rollback would delete the new volumes after the old ones are gone.
-    worker.state.sync()?;
-
+    sync_record(worker)?;
     let state = worker.hypervisor.state(id)?;
-    let garbage = garbage_disks(&discarded, spec.as_ref());
+    let garbage = garbage_disks(discarded, Some(&spec));
     if let Some(live) = parse_live_domain(state.as_ref())?
-        && (spec.is_none() || uses_any(&live, &garbage))
+        && uses_any(&live, &garbage)
     {
-        fail!(Refused, "{} is running with disks that are to be deleted: stop it", discarded.name);
+        return refuse_running(discarded);
     }
 
-    // The definition changes first, so that it never names a deleted volume.
-    if let Some(spec) = &spec {
-        state_files::apply_staged(worker, spec)?;
-        redefine(worker, spec, &garbage)?;
-    } else if state.is_some() {
-        worker.hypervisor.undefine(id)?;
-    }
-    delete_garbage(worker, &discarded, spec.as_ref())?;
+    // A restore from a backup leaves the firmware's files to be installed or discarded here.
+    state_files::apply_staged(worker, &spec)?;
+    // The definition changes before the deletion, so that it never names a deleted volume.
+    redefine(worker, &spec, &garbage)?;
+    delete_garbage(worker, discarded, Some(&spec))?;
 
-    let Some(spec) = spec else {
-        // The VM is removed, or its creation is rolled back.
-        if let Some(nvram) = &discarded.platform.nvram {
-            durable::unlink(&nvram.path)?;
-        }
-        return worker.state.remove(id);
-    };
     // An interrupted growth may have left the data of deleted volumes in a disk's new space.
-    for disk in volumes::unzeroed(&spec, &discarded) {
+    for disk in volumes::unzeroed(&spec, discarded) {
         let driver = worker.driver(&disk.chain.volume);
         driver.zero_new_space(worker.driver_context(), disk.chain.size)?;
     }
     update_storages(worker, &spec, qemu_user);
     worker.state.write(id, &Record::settled(qemu_user, spec))
+}
+
+/// Deletes a VM that was removed, or whose creation is rolled back. Its record goes last.
+fn delete_vm(worker: &Worker, id: &VmId, discarded: &VmSpec) -> Result<()> {
+    sync_record(worker)?;
+    let state = worker.hypervisor.state(id)?;
+    let is_running = parse_live_domain(state.as_ref())?.is_some();
+    if is_running {
+        return refuse_running(discarded);
+    }
+
+    if state.is_some() {
+        worker.hypervisor.undefine(id)?;
+    }
+    delete_garbage(worker, discarded, None)?;
+    if let Some(nvram) = &discarded.platform.nvram {
+        durable::unlink(&nvram.path)?;
+    }
+    worker.state.remove(id)
+}
+
+/// Makes the record durable before anything is deleted, because its writer may have failed to.
+/// If a power failure undid a commit after the old volumes are gone, the rollback would delete the
+/// new volumes as well.
+fn sync_record(worker: &Worker) -> Result<()> {
+    worker.state.sync()
+}
+
+fn refuse_running(discarded: &VmSpec) -> Result<()> {
+    fail!(Refused, "{} is running with disks that are to be deleted: stop it", discarded.name)
 }
 
 /// Deletes the volumes, the copies of the spec and the claims that only `discarded` needs.
@@ -316,8 +345,8 @@ fn redefine(worker: &Worker, spec: &VmSpec, garbage: &[&Disk]) -> Result<()> {
     Ok(())
 }
 
-/// Writes the cloud-init disk if it is missing, or describes other network cards. The instance ID
-/// stays, so a guest that has booted keeps its configuration.
+/// Writes the cloud-init disk if it is missing, or if the VM is stopped and its network cards have
+/// changed. The instance ID stays, so a guest that has booted keeps its configuration.
 fn update_seed(worker: &Worker, spec: &VmSpec, path: &str) -> Result<()> {
     let Some(settings) = &spec.cloud_init else { return Ok(()) };
     let macs: Vec<_> = spec.nics.iter().map(|nic| (nic.index, nic.mac.as_str())).collect();
@@ -352,7 +381,8 @@ pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
     Ok(())
 }
 
-/// Records the firmware that libvirt has chosen, which it does at the definition since 9.2.
+/// Copies the firmware build that libvirt has chosen into `spec`, so that the VM keeps that build.
+/// libvirt 9.2 and later choose the build when the domain is defined.
 fn pin_firmware(worker: &Worker, spec: &mut VmSpec) -> Result<()> {
     if spec.platform.nvram.is_some()
         && let Some(state) = worker.hypervisor.state(&spec.id)?

@@ -25,7 +25,7 @@ pub(crate) struct Vm {
     pub(crate) spec: VmSpec,
     /// Its definition, unless someone has removed that with virsh.
     pub(crate) defined: Option<Domain>,
-    /// Its state while it runs.
+    /// The hardware with which it is running, or `None` if it is stopped.
     pub(crate) live: Option<Domain>,
     pub(crate) has_snapshots: bool,
     /// Whether its next start restores its memory from a file.
@@ -61,11 +61,13 @@ impl Vm {
         };
         let live = parse_live_domain(state.as_ref())?;
 
-        // For these fields, a change with virsh is simply taken over.
+        // Root may change the following settings with virsh, so the values in libvirt take
+        // precedence.
         if let Some(domain) = &defined
             && let Some(state) = &state
         {
-            spec.platform.pin_firmware(&live.as_ref().unwrap_or(domain).platform);
+            let effective_domain = live.as_ref().unwrap_or(domain);
+            spec.platform.pin_firmware(&effective_domain.platform);
             spec.name = domain.name.clone();
             spec.title = domain.title.clone();
             spec.description = domain.description.clone();
@@ -108,8 +110,10 @@ impl Vm {
         Ok(())
     }
 
-    /// Checks that the spec still describes the VM. Replaced disks are never discarded, because the
-    /// VM would go back to older data, as after an external snapshot.
+    /// Checks that the VM has no saved memory state, and was not changed outside of peerage.
+    ///
+    /// [`ExternalEdits::Discard`] tolerates such changes, except for an added or replaced disk.
+    /// That disk may have the newest data, as after an external snapshot, which the VM would lose.
     pub(crate) fn check_unchanged(&self, on_edits: ExternalEdits) -> Result<()> {
         let name = &self.spec.name;
         if self.is_saved {
@@ -153,8 +157,7 @@ impl Vm {
     /// Returns what users see of the VM. It touches no storage.
     pub(crate) fn details(&self, worker: &Worker) -> Result<VmDetails> {
         let warnings = self.warnings(worker);
-        let plan = Plan { spec: self.spec.clone(), fills: Vec::new(), warnings };
-        plan_details(&plan, self.live.as_ref())
+        spec_details(&self.spec, warnings, self.live.as_ref())
     }
 
     fn warnings(&self, worker: &Worker) -> Vec<String> {
@@ -212,7 +215,8 @@ impl Vm {
         warnings
     }
 
-    /// Returns the items in which the definition differs from the spec.
+    /// Lists, for a message, what was changed in the definition outside of peerage. Returns `None`
+    /// if nothing was.
     pub(crate) fn edits(&self) -> Result<Option<String>> {
         // During a transaction, the definition may be that of either spec.
         if self.is_unsettled {
@@ -223,21 +227,27 @@ impl Vm {
         let differences = domain.differences(&self.spec)?;
         let mut items: Vec<String> =
             differences.into_iter().map(|change| change.item.to_string()).collect();
-        items.extend_from_slice(&domain.obstacles);
+        let unsupported_elements = &domain.obstacles;
+        items.extend_from_slice(unsupported_elements);
         if items.is_empty() { Ok(None) } else { Ok(Some(items.join(", "))) }
     }
 }
 
-/// Returns what users see of a plan for a VM, which runs as `live`.
+/// Describes a VM to users as it would be after a plan is carried out.
 pub(crate) fn plan_details(plan: &Plan, live: Option<&Domain>) -> Result<VmDetails> {
+    spec_details(&plan.spec, plan.warnings.clone(), live)
+}
+
+/// Describes a spec to users. If the VM is running, the differences between `live` and the spec are
+/// listed as pending until its next start.
+pub(crate) fn spec_details(
+    spec: &VmSpec,
+    warnings: Vec<String>,
+    live: Option<&Domain>,
+) -> Result<VmDetails> {
     let pending = match live {
-        Some(live) => live.differences(&plan.spec)?,
+        Some(live) => live.differences(spec)?,
         None => Vec::new(),
     };
-    Ok(VmDetails {
-        running: live.is_some(),
-        pending,
-        warnings: plan.warnings.clone(),
-        ..plan.spec.to_details()
-    })
+    Ok(VmDetails { running: live.is_some(), pending, warnings, ..spec.to_details() })
 }

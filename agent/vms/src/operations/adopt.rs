@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use peerage_guest::vm::{VmDetails, VmId};
 use peerage_helper::vms::PERMIT_EXTENSION;
-use peerage_vm::plan::Plan;
+use peerage_vm::capabilities::QemuUser;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use super::adopted_spec::read_spec;
+use super::adopted_spec::derive_spec;
 use crate::error::interrupted;
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record};
 use crate::storage::{dependents, spec_copies};
 use crate::transaction::{define, settle};
-use crate::vm::{Vm, plan_details};
+use crate::vm::{Vm, spec_details};
 use crate::worker::Worker;
 
 /// How long root's permit for an adoption, a file in the state directory, is valid.
@@ -28,7 +28,9 @@ const PERMIT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Adopts a domain, or the changes that root has made to a managed one.
 pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
-    if worker.state.age(id, PERMIT_EXTENSION).is_none_or(|age| age > PERMIT_LIFETIME) {
+    let permit_age = worker.state.age(id, PERMIT_EXTENSION);
+    let has_permit = permit_age.is_some_and(|age| age <= PERMIT_LIFETIME);
+    if !has_permit {
         fail!(NotAllowed, "only root on the VM's host can adopt it, with `peerage guest adopt`");
     }
 
@@ -48,7 +50,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     };
     let old_record = worker.state.read(id)?;
     let old = old_record.as_ref().and_then(|record| record.spec.as_ref());
-    let spec = read_spec(worker, id, &state, old)?;
+    let spec = derive_spec(worker, id, &state, old)?;
     let warning = format!(
         "from its next start, the VM has peerage's screen without a VNC port, and its defaults \
          for USB, clocks and disk caches; its former definition is kept in {}",
@@ -56,8 +58,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     );
     if worker.context.is_dry_run {
         let live = parse_live_domain(Some(&state))?;
-        let plan = Plan { spec, fills: Vec::new(), warnings: vec![warning] };
-        return plan_details(&plan, live.as_ref());
+        return spec_details(&spec, vec![warning], live.as_ref());
     }
 
     worker.channel.warn(warning);
@@ -68,20 +69,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
     }
 
-    // Both specs have the same disks, so a recovery rolls forward and deletes none.
-    let record = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
-    worker.state.write(id, &record).map_err(interrupted)?;
-    info!(vm = %id, "adoption committed");
-    if let Err(error) = define(worker, &spec) {
-        warn!(vm = %id, %error, "cannot define the adopted domain");
-        // A failed call may have taken effect. Unless it certainly has not, the adoption goes on,
-        // and `clean_up` defines the domain again.
-        if has_definition(worker, id, &state.xml) {
-            restore_record(worker, id, old_record.as_ref()).map_err(interrupted)?;
-            return Err(error);
-        }
-    }
-
+    commit_and_define(worker, &spec, qemu_user, old_record.as_ref(), &state.xml)?;
     if let Err(why) = clean_up(worker, &spec, old) {
         fail!(
             Interrupted,
@@ -89,6 +77,34 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         );
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Stores the VM's record, and replaces the definition `old_xml`. If libvirt refuses the new
+/// definition, `old_record` is put back.
+fn commit_and_define(
+    worker: &Worker,
+    spec: &VmSpec,
+    qemu_user: QemuUser,
+    old_record: Option<&Record>,
+    old_xml: &str,
+) -> Result<()> {
+    let id = &spec.id;
+    // A record has an old and a new spec, and `settle` deletes the disks that only the old one has.
+    // An adoption must delete nothing, so the same spec serves as both.
+    let record = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
+    worker.state.write(id, &record).map_err(interrupted)?;
+    info!(vm = %id, "adoption committed");
+    if let Err(error) = define(worker, spec) {
+        warn!(vm = %id, %error, "cannot define the adopted domain");
+        // A failed call may still have taken effect, so the adoption is undone only if libvirt
+        // confirms the old definition. Otherwise `clean_up` defines the domain again.
+        if has_definition(worker, id, old_xml) {
+            restore_record(worker, id, old_record).map_err(interrupted)?;
+            return Err(error);
+        }
+    }
+
+    Ok(())
 }
 
 /// Returns whether libvirt confirms that `xml` is the domain's definition.
@@ -104,12 +120,13 @@ fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Re
     }
 }
 
-/// Removes the outdated copies of the spec and the outdated claims, and ends the transaction.
+/// Removes what the storages have recorded about the VM's past, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
     // The storages keep copies of the spec, which another host may have written. `settle` would
     // not replace those, so all copies are removed first.
     spec_copies::remove_stale(worker, spec, None)?;
     if let Some(old) = old {
+        // The images that only the old spec has used no longer need protection from deletion.
         dependents::release(old, Some(spec))?;
     }
     settle(worker, &spec.id)

@@ -18,7 +18,7 @@ use crate::storage::{dependents, files, locations, lvm, volumes};
 use crate::worker::Worker;
 
 /// Derives a spec from a domain's definition. `old` is the spec of a VM that is already managed.
-pub(super) fn read_spec(
+pub(super) fn derive_spec(
     worker: &Worker,
     id: &VmId,
     state: &DomainState,
@@ -34,9 +34,9 @@ pub(super) fn read_spec(
         Some(drive) if !drive.path.is_empty() => Some(adopt_cd(worker, &drive.path)?),
         _ => None,
     };
-    let has_seed = domain.sources.contains(&worker.state.path(id, SEED));
+    let has_cloud_init_disk = domain.sources.contains(&worker.state.path(id, SEED));
     let cloud_init = match old {
-        Some(old) if has_seed => old.cloud_init.clone(),
+        Some(old) if has_cloud_init_disk => old.cloud_init.clone(),
         _ => None,
     };
 
@@ -60,7 +60,7 @@ pub(super) fn read_spec(
         spec.boot.push(CDROM.to_owned());
     }
     if spec.platform.firmware != Firmware::Bios {
-        // This is where libvirt 9.0 keeps the UEFI variables without saying so.
+        // libvirt 9.0 keeps the UEFI variables at this path, but leaves the path out of the XML.
         let path = format!("{}/{}_VARS.fd", worker.system.nvram_dir(), spec.name);
         spec.platform.nvram.get_or_insert(FirmwareFile { path, format: None });
     }
@@ -124,8 +124,9 @@ fn find_obstacles(state: &DomainState, domain: &Domain) -> Vec<String> {
     obstacles
 }
 
-/// Adds a drive to `disks` as an attached disk. A disk that is already there keeps its index and
-/// its instance.
+/// Adds a drive to `disks` as an attached disk. If the disk is already there, its entry is
+/// replaced, but keeps its index and its `instance`: the random number that distinguishes it from
+/// earlier disks at the same path.
 fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) -> Result<()> {
     let position = disks.iter().position(|disk| disk.source().name() == drive.path);
     let old_disk = position.map(|position| disks.remove(position));
@@ -138,21 +139,37 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
         None => Some(rand::random()),
     };
 
-    // A known disk keeps its base images, provided that its volume still matches them.
-    let mut chain = match old_disk {
-        Some(disk) if volumes::observed_size(worker, &disk.chain).is_ok() => disk.chain,
-        _ => {
-            let volume = locate_volume(worker, drive)?;
-            dependents::check_unused(worker, &[&volume], Some(id))?;
-            Chain { volume, format: drive.format, size: ByteSize(0), bases: Vec::new() }
-        }
-    };
-    chain.size = volumes::observed_size(worker, &chain)?;
+    let chain = inspect_chain(worker, id, drive, old_disk)?;
     worker.driver(&chain.volume).check_locks()?;
 
     let is_direct = worker.driver(&chain.volume).allows_direct_io();
     disks.push(Disk { instance, is_direct, ..drive.to_disk(index, chain) });
     Ok(())
+}
+
+/// Returns a drive's *chain*: its volume, its current size, and the base images below it.
+fn inspect_chain(
+    worker: &Worker,
+    id: &VmId,
+    drive: &Drive,
+    old_disk: Option<Disk>,
+) -> Result<Chain> {
+    let mut chain = match old_disk {
+        Some(disk) if matches_volume(worker, &disk.chain) => disk.chain,
+        _ => {
+            let volume = locate_volume(worker, drive)?;
+            dependents::check_unused(worker, &[&volume], Some(id))?;
+            // The size is a placeholder, because reading the real size takes a chain.
+            Chain { volume, format: drive.format, size: ByteSize(0), bases: Vec::new() }
+        }
+    };
+    chain.size = volumes::observed_size(worker, &chain)?;
+    Ok(chain)
+}
+
+/// Returns whether a volume still has the recorded format and base images. Opening it checks that.
+fn matches_volume(worker: &Worker, chain: &Chain) -> bool {
+    volumes::open(worker, chain).is_ok()
 }
 
 fn free_index(disks: &[Disk]) -> Result<u8> {
@@ -175,8 +192,12 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
     if !path.starts_with("/dev/") {
         return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
     }
+    locate_logical_volume(worker, path, *format)
+}
+
+fn locate_logical_volume(worker: &Worker, path: &str, format: ImageFormat) -> Result<Volume> {
     let mut logical = match lvm::identify(path) {
-        Some(logical) if *format == ImageFormat::Raw => logical,
+        Some(logical) if format == ImageFormat::Raw => logical,
         _ => fail!(Refused, "{path} is a device of the host, and not a raw logical volume"),
     };
 
@@ -194,7 +215,8 @@ fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<
     Ok(volume)
 }
 
-/// Returns a file as part of the storage that it is on, or else of its own directory.
+/// Splits a path into a storage and a file within it. For a file that is on no storage, its parent
+/// directory takes the place of the storage.
 fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileRef> {
     check_canonical(path, &locations::resolve_parent(path)?)?;
     for storage in &worker.context.storages {
@@ -206,8 +228,8 @@ fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileR
         }
     }
 
-    // libvirt follows symbolic links to the files outside of storages, so no other host may write
-    // there.
+    // libvirt follows symbolic links for a file that is on no storage. On a network share, another
+    // host could plant such a link.
     if Mount::containing(&files::mount_table()?, path).is_some_and(|mount| mount.is_remote()) {
         let (content_type, _directory) = purpose.content();
         fail!(

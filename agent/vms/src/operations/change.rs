@@ -1,4 +1,7 @@
 //! Changes a VM. Disks grow and CDs change at once, and the rest at its next start.
+//!
+//! The *spec* is peerage's description of the VM, and a *plan* has the new spec with warnings for
+//! the user. `live` is the hardware of the running VM, and is `None` while the VM is stopped.
 
 use peerage_guest::vm::{HardwareItem, VmChanges, VmDetails, VmId};
 use peerage_vm::domain::{Domain, Drive};
@@ -33,18 +36,29 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     let host = Host::new(worker)?.replacing(Some(old));
     let mut plan = plan_change(&host, old, live, changes)?;
     space::check_plan(worker, &mut plan, Some(old))?;
-    check_data_loss(worker, &vm, &mut plan, changes)?;
+    check_data_loss(worker, &vm, &plan.spec, changes)?;
+    let warnings = removal_warnings(&vm, &plan.spec, changes);
+    plan.warnings.extend(warnings);
 
-    let changes_cd = changes.iso.is_some() || changes.eject;
     if worker.context.is_dry_run {
-        let mut details = plan_details(&plan, live)?;
-        if changes_cd {
-            // The CD changes at once, so it does not wait for the next start.
-            details.pending.retain(|pending| pending.item != HardwareItem::Cdrom);
-        }
-        return Ok(details);
+        return preview(&plan, live, changes);
     }
+    apply(worker, &host, &vm, plan, changes)?;
+    Vm::load(worker, id)?.details(worker)
+}
 
+fn preview(plan: &Plan, live: Option<&Domain>, changes: &VmChanges) -> Result<VmDetails> {
+    let mut details = plan_details(plan, live)?;
+    if changes_cd(changes) {
+        // The CD changes at once, so it does not wait for the next start.
+        details.pending.retain(|pending| pending.item != HardwareItem::Cdrom);
+    }
+    Ok(details)
+}
+
+/// Commits the plan, and then passes the new CD and disk sizes on to the running VM.
+fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChanges) -> Result<()> {
+    let old = &vm.spec;
     for warning in &plan.warnings {
         worker.channel.warn(warning);
     }
@@ -53,16 +67,24 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     if changes.keep_disks {
         transaction.kept_volumes = removed.iter().map(|disk| disk.volume_id()).collect();
     }
-    let spec = transaction.run(|spec| grow_disks(worker, &vm, spec))?;
+    // Growing a disk cannot be undone, so it is the last step before the commit.
+    let new = transaction.run(|new| grow_disks(worker, vm, new))?;
 
-    if changes_cd && let Some(live) = live {
-        warn_if_not_applied(worker, id, change_medium(worker, &spec, live));
+    if changes_cd(changes)
+        && let Some(live) = &vm.live
+    {
+        let result = change_medium(worker, &new, live);
+        warn_if_not_applied(worker, &old.id, result);
     }
-    announce_growth(worker, &vm, &spec);
-    Vm::load(worker, id)?.details(worker)
+    announce_growth(worker, vm, &new);
+    Ok(())
 }
 
-/// Reads the current size of each disk that is to grow.
+fn changes_cd(changes: &VmChanges) -> bool {
+    changes.iso.is_some() || changes.eject
+}
+
+/// Updates `old` with the actual size of each disk that is to grow.
 fn refresh_sizes(worker: &Worker, old: &mut VmSpec, changes: &VmChanges) -> Result<()> {
     for disk in &mut old.disks {
         if changes.grow_disks.iter().any(|growth| growth.disk == disk.name()) {
@@ -78,15 +100,16 @@ fn removed_disks<'s>(old: &'s VmSpec, new: &VmSpec) -> Vec<&'s Disk> {
     old.disks.iter().filter(|disk| new.disk_on(&disk.volume_id()).is_none()).collect()
 }
 
-/// Refuses a plan that would damage a snapshot or another VM. Adds warnings about removed disks.
-fn check_data_loss(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChanges) -> Result<()> {
+/// Refuses a change that would damage a snapshot or another VM.
+fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Result<()> {
     let old = &vm.spec;
     let id = &old.id;
-    let removed = removed_disks(old, &plan.spec);
+    let removed = removed_disks(old, new);
 
     let deleted = if changes.keep_disks { &[] } else { &removed[..] };
-    let becomes_template = plan.spec.template && !old.template;
-    // A revert would miss a deleted disk, and would change the data of a template's linked clones.
+    let becomes_template = new.template && !old.template;
+    // Rolling back to a snapshot needs all of its disks. It also rewrites the disks, which would
+    // corrupt the linked clones that use a template's disks as their base.
     if vm.has_snapshots && (!deleted.is_empty() || becomes_template) {
         fail!(
             Refused,
@@ -96,21 +119,34 @@ fn check_data_loss(worker: &Worker, vm: &Vm, plan: &mut Plan, changes: &VmChange
     }
     check_deletable(worker, id, deleted)?;
 
-    warn_of_removed_disks(plan, &removed, changes);
-    if vm.has_snapshots && !removed.is_empty() {
-        plan.warnings.push(
-            "the VM can no longer be rolled back to the snapshots that include a removed disk"
-                .to_owned(),
-        );
-    }
-
     // A template that becomes a VM writes to its disks, so no linked clone may depend on them.
-    if old.template && !plan.spec.template {
+    if old.template && !new.template {
         let volumes: Vec<_> = old.disks.iter().map(|disk| &disk.chain.volume).collect();
         dependents::check_unused(worker, &volumes, Some(id))?;
     }
 
     Ok(())
+}
+
+/// Returns the warnings about the disks that the change removes.
+fn removal_warnings(vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Vec<String> {
+    let removed = removed_disks(&vm.spec, new);
+    let mut warnings = Vec::new();
+    for disk in &removed {
+        let warning = if changes.keep_disks {
+            format!("the volume {} is kept", disk.path())
+        } else {
+            format!("{} is deleted with its data", disk.name())
+        };
+        warnings.push(warning);
+    }
+    if vm.has_snapshots && !removed.is_empty() {
+        warnings.push(
+            "the VM can no longer be rolled back to the snapshots that include a removed disk"
+                .to_owned(),
+        );
+    }
+    warnings
 }
 
 /// Grows each disk that is larger in `new` than the VM has it.
@@ -130,19 +166,9 @@ fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec) {
     for disk in &new.disks {
         let is_grown_by_storage = disk.capabilities().live_growth == LiveGrowth::ByStorage;
         if is_grown_by_storage && grows(&vm.spec, disk) && is_open(vm.live.as_ref(), disk) {
-            warn_if_not_applied(worker, id, resize_live(worker, id, disk));
+            let result = resize_live(worker, id, disk);
+            warn_if_not_applied(worker, id, result);
         }
-    }
-}
-
-fn warn_of_removed_disks(plan: &mut Plan, removed: &[&Disk], changes: &VmChanges) {
-    for disk in removed {
-        let warning = if changes.keep_disks {
-            format!("the volume {} is kept", disk.path())
-        } else {
-            format!("{} is deleted with its data", disk.name())
-        };
-        plan.warnings.push(warning);
     }
 }
 
@@ -169,7 +195,8 @@ fn is_open(live: Option<&Domain>, disk: &Disk) -> bool {
 /// Grows a disk to its planned size, and records the size that it has actually got.
 fn grow_disk(worker: &Worker, id: &VmId, disk: &mut Disk, live: Option<&Domain>) -> Result<()> {
     worker.channel.report(format_args!("growing {} to {}", disk.name(), disk.chain.size));
-    // QEMU refuses to resize an image with a bitmap that a crash has invalidated.
+    // The dirty bitmaps of incremental backups are dropped, because QEMU refuses to resize an image
+    // with a bitmap that a crash has invalidated.
     DiskEditor::new(worker, id)?.remove_own_bitmaps(disk)?;
     if disk.capabilities().live_growth == LiveGrowth::ByQemu && is_open(live, disk) {
         resize_live(worker, id, disk)?;

@@ -56,6 +56,7 @@ pub(crate) fn clone(
         );
     }
     source.check_unchanged(ExternalEdits::Refuse)?;
+    // The recorded sizes may be outdated, because root can grow a disk with virsh.
     for disk in source.spec.disks.iter_mut().filter(|disk| !disk.is_detached) {
         disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
     }
@@ -65,7 +66,9 @@ pub(crate) fn clone(
     build(worker, &host, plan, |spec| copy_nvram(worker, &source.spec, spec), final_state)
 }
 
-/// Carries out the plan of a new VM. `last_step` runs just before the commit.
+/// Checks the plan of a new VM and, unless this is a dry run, creates the VM and starts it if
+/// asked. `last_step` is the caller's own work, which runs once the disks exist and before the
+/// creation is committed.
 pub(crate) fn build(
     worker: &Worker,
     host: &Host<'_>,
@@ -91,24 +94,26 @@ pub(crate) fn build(
         worker.channel.warn(warning);
     }
 
-    let spec = run_transaction(worker, host, plan, &domains, last_step)?;
+    let spec = reserve_name_and_create(worker, host, plan, &domains, last_step)?;
     worker.channel.report(format_args!("defined the VM {name} with the UUID {id}"));
-    let starts = final_state == FinalState::Running;
-    if starts && let Err(why) = worker.hypervisor.start(&id) {
+    let should_start = final_state == FinalState::Running;
+    if should_start && let Err(why) = worker.hypervisor.start(&id) {
         fail!(Failed, "{name} was created, but it did not start: {why}");
     }
-    Ok(VmDetails { running: starts, ..spec.to_details() })
+    Ok(VmDetails { running: should_start, ..spec.to_details() })
 }
 
-/// Reserves the name, and creates the VM. The VM's lock ends on return, because a start needs it.
-fn run_transaction(
+/// Creates the VM under its lock. The lock is released on return, because a locked VM cannot start.
+fn reserve_name_and_create(
     worker: &Worker,
     host: &Host<'_>,
     plan: Plan,
     domains: &[(VmId, String)],
     last_step: impl FnOnce(&VmSpec) -> Result<()>,
 ) -> Result<VmSpec> {
-    // Check again under the lock, which is held until the transaction's record reserves the name.
+    // Another creation may have taken the name since the first check. This lock keeps other
+    // creations out until `Transaction::begin` has written the VM's record, which reserves the
+    // name.
     let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
     check_room(worker, &plan.spec.name, domains)?;
     let _vm_lock = worker.state.lock(&plan.spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
@@ -117,16 +122,26 @@ fn run_transaction(
     transaction.run(|spec| last_step(spec))
 }
 
-/// Checks that the name is free, also among the VMs that are being created, and the number of VMs.
-/// `domains` has the UUID and the name of each of libvirt's domains.
+/// Checks that this node can take one more VM with this name. `domains` has the UUID and the name
+/// of each of libvirt's domains.
 pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]) -> Result<()> {
-    let ids = worker.state.list(RECORD_EXTENSION)?;
-    let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
+    let managed_ids = worker.state.list(RECORD_EXTENSION)?;
+    check_name_is_free(worker, name, domains, &managed_ids)?;
+    check_vm_limit(worker, managed_ids.len())
+}
+
+fn check_name_is_free(
+    worker: &Worker,
+    name: &str,
+    domains: &[(VmId, String)],
+    managed_ids: &[VmId],
+) -> Result<()> {
     if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
         fail_at!("name", Exists, "this node already has a VM named {name}: choose another name");
     }
 
-    for id in &ids {
+    // A VM that libvirt does not know still reserves its name through peerage's record of it.
+    for id in managed_ids {
         let is_defined = domains.iter().any(|(domain_id, _)| domain_id == id);
         if !is_defined
             && let Ok(Some(record)) = worker.state.read(id)
@@ -140,8 +155,12 @@ pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]
             );
         }
     }
+    Ok(())
+}
 
-    if ids.len() >= limit {
+fn check_vm_limit(worker: &Worker, vm_count: usize) -> Result<()> {
+    let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
+    if vm_count >= limit {
         fail!(
             NotAllowed,
             "this node has reached its limit of {limit} VMs: as root, raise `max_vms` of [vms] in \

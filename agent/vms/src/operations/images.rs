@@ -32,6 +32,7 @@ pub(crate) fn list(worker: &Worker, storage: &str) -> Result<Vec<Image>> {
 /// Returns the images of one kind in a content directory. An image that cannot be inspected is
 /// listed with its problem.
 fn list_dir(content: &FileRef, purpose: StorageUse) -> Result<Vec<Image>> {
+    // A claim is a file on the storage in which one VM lists the images that it uses.
     let claims = dependents::claims(&content.dir)?;
     let mut images = Vec::new();
     for file_name in files::list(&content.dir, &content.file)? {
@@ -56,7 +57,8 @@ fn list_dir(content: &FileRef, purpose: StorageUse) -> Result<Vec<Image>> {
 pub(crate) fn remove(worker: &Worker, image: &ImageRef) -> Result<Image> {
     let (file, details) = image_files::find(worker, image)?;
     let is_dry_run = worker.context.is_dry_run;
-    // The storage's lock prevents a new claim between the check and the removal.
+    // The storage's lock keeps a VM from starting to use the image between the check and the
+    // removal.
     let _lock = if is_dry_run { None } else { Some(dependents::lock(&file.dir)?) };
     dependents::check_unused(worker, &[&Volume::File(file.clone())], None)?;
     if !is_dry_run {

@@ -29,6 +29,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
     let mut problems = Vec::new();
     let mut is_busy = false;
 
+    // The files of VMs and of uploads are both named by a UUID in the state directory.
     let mut ids = BTreeSet::new();
     for extension in [RECORD_EXTENSION, UPLOAD, LOCK] {
         ids.extend(state.list(extension)?);
@@ -38,7 +39,7 @@ pub(crate) fn recover(worker: &Worker) -> Result<VmOutcome> {
         let results = [
             freeze::recover(worker, &id),
             backup_export::recover(worker, &id, Duration::ZERO),
-            recover_one(worker, &id),
+            recover_vm_or_upload(worker, &id),
         ];
         for error in results.into_iter().filter_map(Result::err) {
             if error.kind == VmErrorKind::Busy {
@@ -74,7 +75,8 @@ fn sweep_tombstones(worker: &Worker) -> Result<Vec<VmId>> {
     Ok(removed)
 }
 
-/// Returns whether a VM's tombstone counts. The tombstone is written before the removal's commit.
+/// Returns whether a VM with a tombstone was really removed. A removal writes the tombstone first,
+/// and takes effect only when it clears the spec in the VM's record.
 fn is_removal_committed(worker: &Worker, id: &VmId) -> bool {
     match worker.state.read(id) {
         Ok(Some(record)) => record.spec.is_none(),
@@ -83,13 +85,11 @@ fn is_removal_committed(worker: &Worker, id: &VmId) -> bool {
     }
 }
 
-/// Ends a VM's transaction and its snapshot intent, or removes what an upload has left.
-fn recover_one(worker: &Worker, id: &VmId) -> Result<()> {
-    // A VM with nothing to recover is not locked, since the lock could keep it from starting at
-    // boot.
-    if worker.state.read(id)?.is_some_and(|record| !record.has_transaction())
-        && !worker.state.has(id, SNAPSHOT_INTENT)?
-    {
+/// Finishes or undoes an interrupted change to a VM or to its snapshots. An ID without a VM's
+/// record belongs to an upload or a stray lock file, whose leftovers are removed.
+fn recover_vm_or_upload(worker: &Worker, id: &VmId) -> Result<()> {
+    // Taking the lock without need could keep a VM from starting at boot.
+    if !has_unfinished_work(worker, id)? {
         return Ok(());
     }
 
@@ -101,4 +101,9 @@ fn recover_one(worker: &Worker, id: &VmId) -> Result<()> {
         }
         None => upload::clean_up(worker, id),
     }
+}
+
+fn has_unfinished_work(worker: &Worker, id: &VmId) -> Result<bool> {
+    let Some(record) = worker.state.read(id)? else { return Ok(true) };
+    Ok(record.has_transaction() || worker.state.has(id, SNAPSHOT_INTENT)?)
 }

@@ -1,12 +1,13 @@
 //! Removes a VM with its own disks.
 //!
-//! A removal commits a record without a spec. [`settle`] then deletes the VM, so a recovery can
-//! finish the work.
+//! A VM's *record* is the file that holds its *spec*, peerage's description of it. A removal takes
+//! effect when it marks the record as removed. [`settle`] then deletes the VM, and a recovery calls
+//! it again after a crash.
 
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::{VmDetails, VmId};
-use peerage_vm::spec::{Disk, StorageDir, Volume};
+use peerage_vm::spec::{Disk, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 use tracing::info;
 
@@ -33,6 +34,32 @@ pub(crate) fn remove(
     disks: Disks,
 ) -> Result<VmDetails> {
     let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+    check_removable(&vm, confirmation)?;
+
+    // Everything in this spec will be deleted, so disks that are to be kept are taken out of it.
+    let mut to_delete = vm.spec.clone();
+    match disks {
+        Disks::Keep => to_delete.disks.clear(),
+        Disks::Delete => vm.check_own_disks()?,
+    }
+    let deleted: Vec<&Disk> = to_delete.disks.iter().collect();
+    check_deletable(worker, id, &deleted)?;
+    if to_delete.cloud_init.is_some() {
+        check_seed_unused(worker, id)?;
+    }
+    if worker.context.is_dry_run {
+        return Ok(to_delete.to_details());
+    }
+
+    worker.channel.check_cancelled()?;
+    commit_and_delete(worker, id, &to_delete)?;
+    if disks == Disks::Keep {
+        report_kept_volumes(worker, &vm);
+    }
+    Ok(to_delete.to_details())
+}
+
+fn check_removable(vm: &Vm, confirmation: &str) -> Result<()> {
     let name = &vm.spec.name;
     if confirmation != name {
         fail!(Invalid, "the VM is named {name}, not {confirmation:?}, so it was not removed");
@@ -43,39 +70,23 @@ pub(crate) fn remove(
     if vm.live.is_some() {
         fail!(Refused, "{name} is running: stop it before you remove it");
     }
+    Ok(())
+}
 
-    // `settle` deletes the disks that this spec has.
-    let mut former = vm.spec.clone();
-    match disks {
-        Disks::Keep => former.disks.clear(),
-        Disks::Delete => vm.check_own_disks()?,
-    }
-    let deleted: Vec<&Disk> = former.disks.iter().collect();
-    check_deletable(worker, id, &deleted)?;
-    if former.cloud_init.is_some() {
-        check_seed_unused(worker, id)?;
-    }
-    if worker.context.is_dry_run {
-        return Ok(former.to_details());
-    }
-
-    worker.channel.check_cancelled()?;
+fn commit_and_delete(worker: &Worker, id: &VmId, to_delete: &VmSpec) -> Result<()> {
+    let name = &to_delete.name;
     // A recovery reports each VM with a tombstone to the agent as removed. It ignores the
     // tombstone while the record has a spec, so a crash between these two writes is harmless.
     worker.state.write_file(id, TOMBSTONE, &[])?;
-    worker.state.write(id, &Record::removed(former.clone())).map_err(interrupted)?;
+    worker.state.write(id, &Record::removed(to_delete.clone())).map_err(interrupted)?;
     info!(vm = %id, "removal committed");
     if let Err(why) = settle(worker, id) {
         fail!(Interrupted, "the removal of {name} is not complete, and will be retried: {why}");
     }
-
-    if disks == Disks::Keep {
-        report_kept_volumes(worker, &vm);
-    }
-    Ok(former.to_details())
+    Ok(())
 }
 
-/// Checks that no other VM uses the cloud-init disk, as a copy that virt-clone has made does.
+/// Checks that no other VM uses this VM's cloud-init disk. A copy made with virt-clone would.
 fn check_seed_unused(worker: &Worker, id: &VmId) -> Result<()> {
     let root = worker.state.0.display().to_string();
     let dir = StorageDir { storage: None, root, mount_point: None };
@@ -94,7 +105,8 @@ fn report_kept_volumes(worker: &Worker, vm: &Vm) {
     }
 }
 
-/// Checks, while the VM is still whole, that these disks are there and that nothing else uses them.
+/// Checks that these disks exist, that nothing else uses them, and that no other host has adopted
+/// them. This runs before the commit, so that a refusal leaves the VM intact.
 pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<()> {
     for volume in disks.iter().map(|disk| &disk.chain.volume) {
         let driver = worker.driver(volume);

@@ -2,6 +2,7 @@
 //!
 //! [`crate::snapshots`] describes the steps, and what a crash at each of them leaves. An
 //! *intent* is a file that tells a recovery which snapshot to delete or to roll back to.
+//! `intent::begin` only writes that file, and `intent::finish` does the deletion or the rollback.
 
 use std::fs::File;
 
@@ -28,8 +29,8 @@ use crate::worker::{Worker, now_ms};
 /// The space that the qcow2 tables of a snapshot may take.
 const OVERHEAD: ByteSize = ByteSize::mib(4);
 
-/// Takes, removes or rolls back to a snapshot. Returns the VM as it is afterwards, or as it would
-/// be.
+/// Takes, removes or rolls back to a snapshot. Returns the VM as it is afterwards. A dry run only
+/// makes the checks.
 pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Result<VmDetails> {
     let (vm, lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     if libvirt_snapshots(worker, id)?.iter().any(|entry| entry.is_external) {
@@ -58,13 +59,17 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
             add(worker, &vm, &snapshot)?;
         }
         SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, lock),
-        SnapshotChange::Remove(_) if worker.context.is_dry_run => {}
-        SnapshotChange::Remove(_) => {
-            intent::begin(worker, id, Action::Delete, name)?;
-            intent::finish(worker, id)?;
-        }
+        SnapshotChange::Remove(_) => remove(worker, id, name)?,
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+fn remove(worker: &Worker, id: &VmId, name: &str) -> Result<()> {
+    if worker.context.is_dry_run {
+        return Ok(());
+    }
+    intent::begin(worker, id, Action::Delete, name)?;
+    intent::finish(worker, id)
 }
 
 fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
@@ -72,9 +77,32 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
     let id = &vm.spec.id;
     let name = &snapshot.name;
     let editor = DiskEditor::new(worker, id)?;
-    // Undoing the operation would delete an existing snapshot of this name.
-    for disk in &vm.spec.disks {
-        if editor.inspect(disk)?.snapshots.contains(name) {
+    check_name_is_free(&editor, &vm.spec, name)?;
+    check_space(worker, vm, &spec, snapshot)?;
+    if worker.context.is_dry_run {
+        return Ok(());
+    }
+
+    // The deletion is recorded in advance, so that a crash leaves no partial snapshot behind.
+    // `take_and_commit` withdraws this intent once the snapshot is complete.
+    intent::begin(worker, id, Action::Delete, name)?;
+    if let Err(cause) = take_and_commit(worker, vm, &spec, &editor, snapshot) {
+        warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
+        let deletion = intent::finish(worker, id);
+        if let Err(why) = deletion {
+            return Err(VmErrorKind::Interrupted.error(format_args!(
+                "{cause}; undoing the operation has failed too, and will be retried: {why}"
+            )));
+        }
+        return Err(cause);
+    }
+    Ok(())
+}
+
+/// Checks that no disk has a snapshot of this name, which undoing a failed attempt would delete.
+fn check_name_is_free(editor: &DiskEditor<'_>, spec: &VmSpec, name: &str) -> Result<()> {
+    for disk in &spec.disks {
+        if editor.inspect(disk)?.snapshots.iter().any(|snapshot| snapshot == name) {
             fail!(
                 Exists,
                 "{} already has a snapshot {name}, which libvirt does not know: choose another \
@@ -83,21 +111,7 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
             );
         }
     }
-    check_space(worker, vm, &spec, snapshot)?;
-    if worker.context.is_dry_run {
-        return Ok(());
-    }
-
-    // Until `take` has removed this intent, a failure or a crash deletes the partial snapshot.
-    intent::begin(worker, id, Action::Delete, name)?;
-    let Err(cause) = take(worker, vm, &spec, &editor, snapshot) else { return Ok(()) };
-    warn!(vm = %id, snapshot = name, error = %cause, "snapshot failed");
-    match intent::finish(worker, id) {
-        Ok(()) => Err(cause),
-        Err(why) => Err(VmErrorKind::Interrupted.error(format_args!(
-            "{cause}; undoing the operation has failed too, and will be retried: {why}"
-        ))),
-    }
+    Ok(())
 }
 
 /// Checks the free space. QEMU chooses the disk that gets the memory, so every disk's storage needs
@@ -116,7 +130,7 @@ fn check_space(worker: &Worker, vm: &Vm, spec: &VmSpec, snapshot: &Snapshot) -> 
 }
 
 /// Takes a snapshot of the disks in `spec`, and commits it by removing the intent.
-fn take(
+fn take_and_commit(
     worker: &Worker,
     vm: &Vm,
     spec: &VmSpec,
@@ -126,6 +140,8 @@ fn take(
     let id = &vm.spec.id;
     let name = &snapshot.name;
     info!(vm = %id, snapshot = name, "taking the snapshot");
+    // The disks that QEMU does not have open come first. With memory, libvirt then does the rest.
+    // Without it, peerage takes the snapshot of the open disks, and only registers it with libvirt.
     editor.snapshot_closed(&spec.disks, name)?;
     if snapshot.memory {
         worker.channel.report("saving the memory; the VM is paused meanwhile");
@@ -141,13 +157,19 @@ fn take(
 
     info!(vm = %id, snapshot = name, "snapshot recorded in the disks and in libvirt");
 
-    let files = StateFiles::read_firmware(worker, spec)?;
-    let saved = SavedVm { files, spec: spec.clone() };
-    let listed = read_snapshot(worker, id, name)?;
-    worker.state.write_json(id, &SavedVm::extension(&listed), &saved)?;
+    save_spec_and_firmware(worker, spec, name)?;
     worker.state.remove_file(id, SNAPSHOT_INTENT)?;
     info!(vm = %id, snapshot = name, "snapshot committed");
     Ok(())
+}
+
+/// Stores the parts of a snapshot that are not in the disks.
+fn save_spec_and_firmware(worker: &Worker, spec: &VmSpec, name: &str) -> Result<()> {
+    let id = &spec.id;
+    let files = StateFiles::read_firmware(worker, spec)?;
+    let saved = SavedVm { files, spec: spec.clone() };
+    let listed = read_snapshot(worker, id, name)?;
+    worker.state.write_json(id, &SavedVm::extension(&listed), &saved)
 }
 
 /// Takes a snapshot of the disks that QEMU has open, with the guest frozen if that is possible.
@@ -169,22 +191,22 @@ fn snapshot_open_disks(
 fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetails> {
     let id = &vm.spec.id;
     vm.check_unchanged(ExternalEdits::Refuse)?;
-    let saved = SavedVm::read(worker, id, name)?.spec;
+    let snapshot_spec = SavedVm::read(worker, id, name)?.spec;
     let editor = DiskEditor::new(worker, id)?;
     let host = Host::new(worker)?;
-    let spec = rolled_back_spec(&vm.spec, &saved)?;
+    let new_spec = rolled_back_spec(&vm.spec, &snapshot_spec)?;
 
     // A recorded rollback cannot be undone, so everything is checked first.
-    check_limits(&host, &vm.spec, &spec)?;
-    check_disks(&editor, &saved, name)?;
-    let volumes: Vec<_> = saved.disks.iter().map(|disk| &disk.chain.volume).collect();
+    check_limits(&host, &vm.spec, &new_spec)?;
+    check_disks(&editor, &snapshot_spec, name)?;
+    let volumes: Vec<_> = snapshot_spec.disks.iter().map(|disk| &disk.chain.volume).collect();
     dependents::check_unused(worker, &volumes, Some(id))?;
-    check_bridges(&host, &vm.spec, &spec)?;
+    check_bridges(&host, &vm.spec, &new_spec)?;
     if worker.context.is_dry_run {
-        return Ok(spec.to_details());
+        return Ok(new_spec.to_details());
     }
 
-    for disk in vm.used_disks().filter(|disk| saved.disk_on(&disk.volume_id()).is_none()) {
+    for disk in vm.used_disks().filter(|disk| snapshot_spec.disk_on(&disk.volume_id()).is_none()) {
         worker.channel.warn(format_args!(
             "{} is not in the snapshot, so it is detached and keeps its data",
             disk.name()
@@ -195,18 +217,27 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
 
     // libvirt runs peerage's hook at a start, and the hook fails unless it gets the VM's lock.
     drop(lock);
-    let has_memory = read_snapshot(worker, id, name)?.memory;
-    let started = if has_memory {
-        worker.hypervisor.revert_to_snapshot(id, name)
-    } else if vm.live.is_some() {
-        worker.hypervisor.start(id)
-    } else {
-        Ok(())
-    };
-    if let Err(why) = started {
-        fail!(Failed, "the disks of {} were rolled back, but it did not start: {why}", spec.name);
+    let snapshot = read_snapshot(worker, id, name)?;
+    if let Err(why) = start_after_rollback(worker, vm, name, &snapshot) {
+        fail!(
+            Failed,
+            "the disks of {} were rolled back, but it did not start: {why}",
+            new_spec.name
+        );
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+/// Resumes the VM from the snapshot's memory, or else boots it if it was running before.
+fn start_after_rollback(worker: &Worker, vm: &Vm, name: &str, snapshot: &Snapshot) -> Result<()> {
+    let was_running = vm.live.is_some();
+    if snapshot.memory {
+        worker.hypervisor.revert_to_snapshot(&vm.spec.id, name)
+    } else if was_running {
+        worker.hypervisor.start(&vm.spec.id)
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks the memory and the cores against the node's limits. The VM may keep what it has now.

@@ -56,23 +56,21 @@ pub(crate) fn receive(
         );
     }
 
-    let file = locations::image_file(worker, image)?;
+    let destination = locations::image_file(worker, image)?;
     // The state directory names its files by UUID, so an upload gets one as if it were a VM.
     let id = VmId::from_random(rand::random());
-    let upload = Upload { worker, image, partial: partial_file(&file, &id), size };
-    upload.check_name_is_free(&file)?;
-    // An image of unknown size only needs some free space now, and is checked as it arrives.
-    upload.check_limit(size.unwrap_or_default())?;
-    upload.check_space(size.unwrap_or(1))?;
+    let upload = Upload { worker, image, partial: partial_file(&destination, &id), size };
+    upload.check_name_is_free(&destination)?;
+    upload.check_announced_size()?;
     if worker.context.is_dry_run {
         return Ok(uninspected(image.name()));
     }
 
     // The journal comes first, so that a recovery finds the hidden file.
     let _lock = worker.state.lock(&id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-    let journal = serde_json::to_vec(&file).at(&id)?;
+    let journal = serde_json::to_vec(&destination).at(&id)?;
     worker.state.write_file(&id, UPLOAD, &journal).map_err(interrupted)?;
-    let stored = upload.store(frames, &file, expected);
+    let stored = upload.store(frames, &destination, expected);
     if let Err(why) = clean_up(worker, &id) {
         warn!(%image, error = %why, "cannot clean up after the upload");
         // Once the image is stored, a failed cleanup is left to a recovery.
@@ -90,13 +88,15 @@ pub(crate) fn receive(
 pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
     let journal = worker.state.path(id, UPLOAD);
     if let Some(bytes) = optional(fs::read(&journal).at(&journal))? {
-        let file = serde_json::from_slice(&bytes).at(&journal)?;
-        let partial = partial_file(&file, id);
-        let checksum = image_files::checksum_file(&file);
+        let destination = serde_json::from_slice(&bytes).at(&journal)?;
+        let partial = partial_file(&destination, id);
+        let checksum = image_files::checksum_file(&destination);
         if files::exists(&partial)? {
             files::remove(&partial)?;
         }
-        if files::exists(&checksum)? && !files::exists(&file)? {
+        // The checksum file is written before the image gets its name, so it can be left over
+        // alone.
+        if files::exists(&checksum)? && !files::exists(&destination)? {
             files::remove_json(&checksum)?;
         }
     }
@@ -104,15 +104,15 @@ pub(super) fn clean_up(worker: &Worker, id: &VmId) -> Result<()> {
 }
 
 impl Upload<'_> {
-    /// Writes the frames, compares their checksum with `expected`, and publishes them as `file`.
+    /// Receives the data, compares its checksum with `expected`, and publishes it as `destination`.
     fn store(
         &self,
         frames: &Receiver<Vec<u8>>,
-        file: &FileRef,
+        destination: &FileRef,
         expected: Option<String>,
     ) -> Result<Image> {
         let image = self.image;
-        let actual = self.write(frames)?;
+        let actual = self.receive_data(frames)?;
         if let Some(expected) = expected
             && expected != actual
         {
@@ -122,11 +122,12 @@ impl Upload<'_> {
                  damaged, or is another version"
             );
         }
-        self.publish(file, actual)
+        self.publish(destination, actual)
     }
 
-    /// Writes the frames, and returns their checksum.
-    fn write(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
+    /// Creates the hidden file, tells the agent to begin sending, and writes the frames to the
+    /// file. Returns their SHA-256 checksum.
+    fn receive_data(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
         let channel = &self.worker.channel;
         let image = self.image;
         let file = files::open(&self.partial, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
@@ -136,7 +137,7 @@ impl Upload<'_> {
 
         let mut hash = Context::new(&SHA256);
         let mut length = 0;
-        let mut flushed = 0;
+        let mut batch_start = 0;
         loop {
             let frame = frames.recv().map_err(|_| cancelled())?;
             if frame.is_empty() {
@@ -144,7 +145,8 @@ impl Upload<'_> {
             }
             self.check_limit(length + frame.len() as u64)?;
             hash.update(&frame);
-            // Skipping zeros keeps the file sparse. The header is always written, for `inspect`.
+            // Skipping zeros keeps the file sparse. The header is always written, because it is
+            // checked before the upload is complete.
             if length < HEADER_BYTES as u64 || !is_all_zero(&frame) {
                 file.write_all_at(&frame, length).at(image)?;
             }
@@ -152,9 +154,9 @@ impl Upload<'_> {
             if let Some(size) = self.size {
                 channel.progress(length, size);
             }
-            if length - flushed >= BATCH_BYTES {
-                self.end_batch(&file, flushed, length)?;
-                flushed = length;
+            if length - batch_start >= BATCH_BYTES {
+                self.end_batch(&file, batch_start, length)?;
+                batch_start = length;
             }
         }
 
@@ -182,7 +184,7 @@ impl Upload<'_> {
     fn end_batch(&self, file: &File, start: u64, end: u64) -> Result<()> {
         // A wrong file is refused before gigabytes of it have been sent.
         if start == 0 {
-            self.inspect()?;
+            self.check_header()?;
         }
         // This is only a hint. The sync at the end makes the data durable.
         let _ = fadvise(file, start, NonZeroU64::new(end - start), Advice::DontNeed);
@@ -193,27 +195,31 @@ impl Upload<'_> {
         self.check_space(needed)
     }
 
-    /// Checks the complete image, and renames it to `file`.
-    fn publish(&self, file: &FileRef, sha256: String) -> Result<Image> {
-        let image = self.inspect()?;
+    /// Checks the complete image, and renames it to `destination`.
+    fn publish(&self, destination: &FileRef, sha256: String) -> Result<Image> {
+        let image = self.check_header()?;
         if let Some(format @ ImageFormat::Qcow2) = image.format {
             let layers = chain::open_verified(&self.partial, format, &[])?;
             self.worker.images.check(&layers, self.image.as_str())?;
         }
 
-        let _lock = dependents::lock(&file.dir)?;
+        // Another upload may have taken the name meanwhile, so it is checked again under the
+        // storage's lock.
+        let _lock = dependents::lock(&destination.dir)?;
         self.worker.channel.check_cancelled()?;
-        self.check_name_is_free(file)?;
-        image_files::write_checksum(file, &image, &sha256)?;
-        let (parent, name) = file.split();
+        self.check_name_is_free(destination)?;
+        image_files::write_checksum(destination, &image, &sha256)?;
+        let (parent, name) = destination.split();
         let (_, partial_name) = self.partial.split();
-        let dir = files::open_dir(&file.dir, parent, IfMissing::Fail)?;
+        let dir = files::open_dir(&destination.dir, parent, IfMissing::Fail)?;
         let rename = Replacement::in_dir(dir.as_fd(), name).temp_path(partial_name);
         rename.overwrite(false).durability(Durability::BestEffort).commit().at(self.image)?;
         Ok(Image { sha256: Some(sha256), ..image })
     }
 
-    fn inspect(&self) -> Result<Image> {
+    /// Checks the format and the virtual size in the header of the hidden file, and returns the
+    /// description of the image.
+    fn check_header(&self) -> Result<Image> {
         let image = image_files::read(&self.partial, &self.image.name())?;
         if let Some(why) = &image.problem {
             fail!(Invalid, "{path} cannot be used: {why}", path = self.image);
@@ -222,8 +228,8 @@ impl Upload<'_> {
         Ok(image)
     }
 
-    fn check_name_is_free(&self, file: &FileRef) -> Result<()> {
-        if files::exists(file)? {
+    fn check_name_is_free(&self, destination: &FileRef) -> Result<()> {
+        if files::exists(destination)? {
             fail!(
                 Exists,
                 "the image {} already exists: choose another name, or remove it first",
@@ -231,6 +237,15 @@ impl Upload<'_> {
             );
         }
         Ok(())
+    }
+
+    fn check_announced_size(&self) -> Result<()> {
+        let Some(size) = self.size else {
+            // The data is checked as it arrives, so one free byte is enough to begin.
+            return self.check_space(1);
+        };
+        self.check_limit(size)?;
+        self.check_space(size)
     }
 
     fn check_limit(&self, bytes: u64) -> Result<()> {

@@ -3,6 +3,9 @@
 //! An operation first writes an *intent* with [`begin`]: a file in the state directory that names
 //! the snapshot and the action. [`finish`] carries the intent out, and removes the file. Each step
 //! can be repeated, so a recovery simply calls [`finish`] again.
+//!
+//! A snapshot has three parts: the data in each disk, libvirt's record of it, and a [`SavedVm`]
+//! file with the VM's hardware description (its *spec*) and its firmware state.
 
 use std::collections::BTreeSet;
 
@@ -84,12 +87,11 @@ fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<(
     }
 }
 
-/// Deletes whatever exists of a snapshot: libvirt's record, the data in the disks, and its
-/// [`SavedVm`].
+/// Deletes those of a snapshot's three parts that exist.
 fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
     info!(vm = %id, snapshot = name, "deleting the snapshot");
-    // libvirt goes on saving the memory for a worker that has died.
+    // If a worker has died while taking this snapshot, libvirt may still be saving the memory.
     if vm.live.is_some() && worker.hypervisor.job_statistics(id)?.is_some() {
         fail!(Busy, "libvirt is still working on the VM");
     }
@@ -103,10 +105,21 @@ fn delete(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
         editor.delete_snapshot(disk, name)?;
     }
 
-    // The name of a `SavedVm` file has the snapshot's time, which a retry can no longer get from
-    // libvirt. So this removes every such file that belongs to none of the remaining snapshots.
+    remove_saved_vm(worker, id, name, &entries)
+}
+
+/// Removes the [`SavedVm`] file of the snapshot `name`. `entries` are the snapshots in libvirt.
+///
+/// The file's name includes the snapshot's time, which libvirt has forgotten if this is a retry.
+/// So this removes every such file that belongs to none of the other snapshots.
+fn remove_saved_vm(
+    worker: &Worker,
+    id: &VmId,
+    name: &str,
+    entries: &[LibvirtSnapshot],
+) -> Result<()> {
     let mut kept_extensions = BTreeSet::new();
-    for LibvirtSnapshot { snapshot, .. } in &entries {
+    for LibvirtSnapshot { snapshot, .. } in entries {
         if snapshot.name != name {
             kept_extensions.insert(SavedVm::extension(snapshot));
         }
@@ -155,7 +168,7 @@ fn power_off(worker: &Worker, id: &VmId) -> Result<()> {
 /// therefore written as committed, and [`settle`] completes it.
 fn replace_spec(worker: &Worker, old: &VmSpec, new: VmSpec) -> Result<()> {
     let id = &old.id;
-    // A loaded VM has a record. It is read again only for QEMU's user.
+    // The VM's record always exists here. It is read only to carry `qemu_user` over.
     if let Some(Record { qemu_user, .. }) = worker.state.read(id)? {
         worker.state.write(id, &Record::committed(qemu_user, Some(old.clone()), new))?;
     }
@@ -166,7 +179,8 @@ fn replace_spec(worker: &Worker, old: &VmSpec, new: VmSpec) -> Result<()> {
 fn mark_as_current(worker: &Worker, id: &VmId, name: &str) -> Result<()> {
     // `record_snapshot` also makes its snapshot current, so it is given the unchanged XML.
     let xml = worker.hypervisor.snapshot_xml(id, name)?;
-    // An error would leave the intent in place, which keeps the VM from starting.
+    // A failure is only a warning. An error would leave the intent in place, which would keep the
+    // VM from starting.
     if let Err(why) = worker.hypervisor.record_snapshot(id, &xml) {
         worker.channel.warn_of_error(id, &why);
     }

@@ -17,7 +17,8 @@ use crate::worker::Worker;
 /// Maximum number of snapshots of a VM. Each has a file in the state directory.
 const SNAPSHOTS_MAX: usize = 100;
 
-/// What a snapshot has outside of the disks. It is a file in the state directory.
+/// The hardware description and the firmware state of a VM at the time of a snapshot. They are
+/// stored in the state directory, in a file named `UUID.extension`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedVm {
     /// The spec, with only the disks that have the snapshot.
@@ -49,6 +50,7 @@ impl SavedVm {
     }
 }
 
+/// The reason why peerage cannot roll back to a snapshot that has no [`SavedVm`].
 const FOREIGN: &str =
     "the snapshot was taken outside of peerage: roll back to it with `virsh snapshot-revert`";
 
@@ -86,7 +88,7 @@ pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {
     }
     Ok(SnapshotList {
         current: worker.hypervisor.current_snapshot(id)?,
-        unavailable: check_available(vm, snapshots.len()).err().map(|error| error.message),
+        unavailable: check_can_take_snapshot(vm, snapshots.len()).err().map(|error| error.message),
         memory_unavailable: memory_obstacle(vm),
         snapshots,
     })
@@ -108,7 +110,7 @@ fn memory_obstacle(vm: &Vm) -> Option<String> {
 }
 
 /// Checks that a VM with `count` snapshots can get another one.
-fn check_available(vm: &Vm, count: usize) -> Result<()> {
+fn check_can_take_snapshot(vm: &Vm, count: usize) -> Result<()> {
     let name = &vm.spec.name;
     vm.check_unchanged(ExternalEdits::Refuse)?;
     if vm.spec.template {
