@@ -31,7 +31,7 @@ pub(super) fn guest_key(id: &VmId) -> GuestKey {
 
 impl Vms {
     /// Makes the permissions and the tags of a VM apply on both nodes of a migration.
-    pub(super) async fn record_hosts(
+    pub(super) async fn extend_identity_to_peer(
         &self,
         membership: &Membership,
         vm: &VmId,

@@ -31,7 +31,7 @@ pub(super) enum JobChange {
 
 /// Validates a change, and returns the job with the change applied. A removal returns the job
 /// unchanged. The caller must be allowed to use both the job's old and its new storage.
-pub(super) fn job_after_change(
+pub(super) fn check_and_apply_change(
     id: &str,
     change: JobChange,
     replica: &Replica,

@@ -15,7 +15,7 @@ use peerage_model::vm_backups::BackupJob;
 use peerage_node::replica::{Edits, Views};
 
 use super::AUDIT;
-use super::backup_job_changes::{JobChange, job_after_change};
+use super::backup_job_changes::{JobChange, check_and_apply_change};
 use super::planner::storage_path;
 use crate::api::commit::commit_with_details;
 use crate::api::failure::{require_membership, write_error_to_api};
@@ -93,7 +93,8 @@ impl Agent {
               -> RequestResult<Edits> {
             visibility.authorize_backup_jobs()?;
             let is_removal = matches!(change, JobChange::Remove);
-            let job = job_after_change(&id, change, replica, &views.roster, visibility, now_ms)?;
+            let job =
+                check_and_apply_change(&id, change, replica, &views.roster, visibility, now_ms)?;
             let edit = if is_removal { BackupJob::removal_edit(&id) } else { job.edit(&id) };
             // This fails only if the request was cancelled, and then nobody needs the details.
             let _ = sender.send(visibility.job_details(id, job, replica, now_ms));

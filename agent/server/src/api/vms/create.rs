@@ -104,7 +104,7 @@ async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> 
     let preferred_storage = options.disks[0].storage.clone().or(image_storage);
     planner.place_disks(&mut options.disks, preferred_storage.as_deref()).await?;
     match &mut options.nets {
-        None => options.nets = Some(planner.default_nets().await?),
+        None => options.nets = Some(planner.choose_default_nets().await?),
         Some(nets) => {
             for nic in nets {
                 nic.network = planner.resolve_network(&nic.network).await?;

@@ -94,7 +94,7 @@ impl<'a> Planner<'a> {
             let mut host = self.agent.vms.describe_host(self.settings.context()).await?;
             host.storages.retain(|id| self.check_storage(id, StorageUse::Disks).is_ok());
             host.storages.sort_by_key(|id| Reverse(self.settings.free_space(id)));
-            host.networks.retain(|name| self.find_bridge(name).is_ok());
+            host.networks.retain(|name| self.check_and_find_bridge(name).is_ok());
             Ok(host)
         };
         self.offer.get_or_try_init(|| describe).await
@@ -112,7 +112,7 @@ impl<'a> Planner<'a> {
 
     /// Checks that a network is active and that the caller may use it, and returns its bridge.
     /// Returns `None` if no document describes the network on this node.
-    fn find_bridge(&self, name: &str) -> RequestResult<Option<&str>> {
+    fn check_and_find_bridge(&self, name: &str) -> RequestResult<Option<&str>> {
         let Some(network) = self.settings.network(name) else {
             self.visibility.authorize_use(&network_path(name))?;
             return Ok(None);
@@ -156,7 +156,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
 
-        let default = self.default_storage(preferred).await?;
+        let default = self.choose_default_storage(preferred).await?;
         for disk in disks {
             if disk.storage.is_none() {
                 disk.storage = Some(default.clone());
@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
 
     /// Returns `preferred` if it is usable for disks, or else the storage with the most free space.
     /// The latter choice adds a note.
-    async fn default_storage(&mut self, preferred: Option<&str>) -> RequestResult<String> {
+    async fn choose_default_storage(&mut self, preferred: Option<&str>) -> RequestResult<String> {
         if let Some(id) = preferred
             && self.check_storage(id, StorageUse::Disks).is_ok()
         {
@@ -190,7 +190,7 @@ impl<'a> Planner<'a> {
     /// Checks a network, and returns the name of its bridge. Unless a privilege is missing, the
     /// error lists the alternatives.
     pub(super) async fn resolve_network(&self, name: &str) -> RequestResult<String> {
-        let error = match self.find_bridge(name) {
+        let error = match self.check_and_find_bridge(name) {
             Ok(Some(bridge)) => return Ok(bridge.to_owned()),
             Ok(None) => {
                 // No document describes the network, but it may be a bridge that root allows.
@@ -247,7 +247,7 @@ impl<'a> Planner<'a> {
 
     /// Returns one card on the first network that the caller may use, or no card if there is none.
     /// Adds a note that says which.
-    pub(super) async fn default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
+    pub(super) async fn choose_default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
         let Some(name) = self.offer().await?.networks.first().cloned() else {
             let node = &self.context.node;
             self.notes.push(format!(

@@ -153,7 +153,7 @@ impl Vms {
             if record.last.get(&storage) != Some(&recorded) {
                 return;
             }
-            set_last(record, storage, replacement);
+            set_last_good_backup(record, storage, replacement);
             if let Some(message) = problem {
                 record.failure = Some(BackupFailure { at_ms, message });
             }
@@ -182,7 +182,11 @@ pub(super) fn created_backup(report: &BackupReport) -> Option<&VmBackup> {
 }
 
 /// Sets or clears the last good backup on a storage.
-pub(super) fn set_last(record: &mut BackupRecord, storage: String, last: Option<GoodBackup>) {
+pub(super) fn set_last_good_backup(
+    record: &mut BackupRecord,
+    storage: String,
+    last: Option<GoodBackup>,
+) {
     if let Some(backup) = last {
         record.last.insert(storage, backup);
     } else {

@@ -138,7 +138,7 @@ impl Scheduler<'_> {
             let vm_jobs: Vec<&JobEntry> =
                 jobs.iter().filter(|entry| entry.filter.matches(&subject)).collect();
             let job_ids = vm_jobs.iter().map(|entry| entry.id.clone()).collect();
-            self.enroll(&vm, &mut record, job_ids).await;
+            self.save_selected_jobs(&vm, &mut record, job_ids).await;
 
             let jobs_by_id = vm_jobs.iter().map(|entry| (&entry.id, &entry.job));
             let (backup_state, _problem) = assess(jobs_by_id, &record, now_ms);
@@ -197,7 +197,7 @@ impl Scheduler<'_> {
 
     /// Makes a VM's record list exactly the jobs `job_ids`, and saves the change in the replica. A
     /// job that is new for the VM begins at its baseline.
-    async fn enroll(&self, vm: &VmId, record: &mut BackupRecord, job_ids: Vec<String>) {
+    async fn save_selected_jobs(&self, vm: &VmId, record: &mut BackupRecord, job_ids: Vec<String>) {
         if record.runs.keys().eq(&job_ids) {
             return;
         }

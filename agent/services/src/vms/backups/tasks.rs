@@ -17,7 +17,7 @@ use peerage_model::tasks::TaskRecord;
 use peerage_model::vm_backups::{BackupFailure, BackupRecord, GoodBackup};
 use peerage_types::id::NodeId;
 
-use super::records::{created_backup, set_last, shorten};
+use super::records::{created_backup, set_last_good_backup, shorten};
 use crate::vms::job::task_subject;
 use crate::vms::{Vms, unexpected_outcome};
 
@@ -170,7 +170,7 @@ impl Vms {
 
         let change = move |record: &mut BackupRecord| {
             if was_storage_listed {
-                set_last(record, storage, last_good);
+                set_last_good_backup(record, storage, last_good);
                 record.failure = None;
             }
             outcome.apply_to(record, job_order, requester);
@@ -224,14 +224,14 @@ impl Vms {
         let waiter = self.0.guests.jobs().start(spec, |job| async move {
             let report = vms.run_backup_request(request, &job).await?;
             let result = check_report(&report);
-            vms.record_report(id, report).await;
+            vms.record_verification_or_removal(id, report).await;
             result.map(|()| Completion::ok(summary, ()).stored())
         });
         waiter.saved_id().await
     }
 
     /// Updates a VM's record after its backup `id` was verified or deleted.
-    async fn record_report(&self, id: BackupRef, report: BackupReport) {
+    async fn record_verification_or_removal(&self, id: BackupRef, report: BackupReport) {
         let last = self.last_good_backup(&report);
         let at_ms = self.0.node.now().wall_ms;
         let me = self.0.node.id();
@@ -247,7 +247,7 @@ impl Vms {
                 return;
             }
 
-            set_last(record, id.storage, last);
+            set_last_good_backup(record, id.storage, last);
             if let Some(problem) = &report.problem {
                 record.failure = Some(BackupFailure { at_ms, message: shorten(problem) });
             }

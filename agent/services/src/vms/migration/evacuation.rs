@@ -31,7 +31,7 @@ impl WeakVms {
         self.0.upgrade().map(Vms).ok_or_else(|| "the agent is shutting down".to_owned())
     }
 
-    async fn order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
+    async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
         let settings = self.upgrade()?.settings().await.map_err(|error| error.message)?;
         let bwlimit = settings.migration.bwlimit;
         Ok(MigrationOrder { guest: guest.clone(), target, storage: None, bwlimit })
@@ -54,7 +54,7 @@ impl Migrator for WeakVms {
     ) -> Result<NodeId, Departure> {
         let vms = self.upgrade().map_err(Departure::Failed)?;
         // The order's target is a placeholder, which the search replaces with each candidate.
-        let order = self.order(guest, vms.0.node.id()).await.map_err(Departure::Failed)?;
+        let order = self.build_order(guest, vms.0.node.id()).await.map_err(Departure::Failed)?;
         let candidates = vms
             .check_candidates(&order, |node| !failed.contains(node), assigned, Search::First)
             .await;
@@ -80,7 +80,7 @@ impl Migrator for WeakVms {
         is_stopped: StopCheck<'_>,
     ) -> Result<(), String> {
         let vms = self.upgrade()?;
-        let order = self.order(guest, target).await?;
+        let order = self.build_order(guest, target).await?;
         let job = vms.start_migration(order, by);
         // Each timeout means that the job is still running.
         while timeout(STOP_INTERVAL, job.clone().wait()).await.is_err() {

@@ -12,11 +12,11 @@ use crate::vms::identity::guest_key;
 impl Vms {
     /// Applies an event of a running migration's worker. Returns the migration's ID if the event
     /// has reported a phase.
-    pub(super) fn track(&self, event: VmEvent) -> Option<VmId> {
+    pub(super) fn apply_worker_event(&self, event: VmEvent) -> Option<VmId> {
         match event {
             VmEvent::Phase(state) => {
                 let id = state.id.clone();
-                self.move_history(&state);
+                self.update_history_for_phase(&state);
                 self.0.migrations.update(state, Reporter::Session);
                 Some(id)
             }
@@ -38,7 +38,7 @@ impl Vms {
 
     /// Deletes a VM's events and graphs when this node deletes its copy of the VM, and adds an
     /// event when the VM has arrived here.
-    pub(super) fn move_history(&self, state: &MigrationState) {
+    pub(super) fn update_history_for_phase(&self, state: &MigrationState) {
         let MigrationState { vm, name, peer, phase, .. } = state;
         let key = guest_key(vm);
         match phase {

@@ -81,7 +81,7 @@ impl Vms {
                 self.receive_vm(&membership, control, &vm, is_dry_run, history).await
             }
             Request::Settle { id, phase } => {
-                let report = self.answer_report(&id, peer, phase).await;
+                let report = self.advance_and_report_phase(&id, peer, phase).await;
                 control.finish(&report).await;
             }
             Request::Return { guest, by } => {
@@ -130,7 +130,7 @@ impl Vms {
             {
                 self.import_vm_history(vm, history);
             }
-            if let Some(id) = self.track(event) {
+            if let Some(id) = self.apply_worker_event(event) {
                 migration_id = Some(id);
                 drop(arrival_guard.take());
             }
@@ -165,7 +165,7 @@ impl Vms {
         context.is_dry_run = is_dry_run;
 
         if !is_dry_run {
-            self.record_hosts(membership, vm, peer)
+            self.extend_identity_to_peer(membership, vm, peer)
                 .await
                 .map_err(|why| VmErrorKind::Failed.error(why))?;
             self.enable_recovery_at_start().await;

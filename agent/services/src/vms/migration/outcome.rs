@@ -41,7 +41,7 @@ impl Vms {
     ) -> Result<MigrationChecks, MigrationCheck> {
         let name = &guest.name;
         let was_running = !guest.state.is_off();
-        let message = match self.await_outcome(vm).await {
+        let message = match self.settle_and_locate_vm(vm).await {
             Outcome::Moved => {
                 if let Some(job) = job {
                     job.report(&format!(
@@ -64,10 +64,10 @@ impl Vms {
 
     /// Tries to settle an interrupted migration for up to [`SETTLE_TIMEOUT`], and returns where the
     /// VM is then.
-    async fn await_outcome(&self, vm: &VmId) -> Outcome {
+    async fn settle_and_locate_vm(&self, vm: &VmId) -> Outcome {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            if self.load_migrations().await.is_err() {
+            if self.reload_migrations().await.is_err() {
                 return Outcome::Unknown;
             }
             let entries = self.0.migrations.interrupted();

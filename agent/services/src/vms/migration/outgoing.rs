@@ -52,7 +52,7 @@ impl Vms {
     /// Makes the checks of a migration, and changes nothing.
     pub async fn check_migration(&self, order: &MigrationOrder) -> MigrationChecks {
         let mut measured = Measurements::default();
-        let dry_run = Box::pin(self.attempt(order, None, &mut measured));
+        let dry_run = Box::pin(self.check_or_migrate(order, None, &mut measured));
         match timeout(CHECK_TIMEOUT, dry_run).await {
             Ok(checks) => checks,
             Err(_) => {
@@ -105,7 +105,7 @@ impl Vms {
         let name = order.guest.name.clone();
 
         job.report(&format!("migrating {name} to {node}"));
-        let checks = Box::pin(self.attempt(&order, Some(&job), &mut measured)).await;
+        let checks = Box::pin(self.check_or_migrate(&order, Some(&job), &mut measured)).await;
         if let Some(why) = checks.failure() {
             return Err(ApiError::new(ErrorCode::Failed, why));
         }
@@ -156,7 +156,7 @@ impl Vms {
 
     /// Migrates a guest for `job`. Without a job, it is a dry run that only makes the checks.
     /// Any failure is returned as a failed check.
-    async fn attempt(
+    async fn check_or_migrate(
         &self,
         order: &MigrationOrder,
         job: Option<&JobContext>,
@@ -179,7 +179,7 @@ impl Vms {
             self.send_vm(&membership, order, &vm, job, measured).await
         } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
             let is_dry_run = job.is_none();
-            self.delegate(order, &target_name, is_dry_run).await
+            self.delegate_to_engine(order, &target_name, is_dry_run).await
         } else {
             let engine = guest.engine;
             Err(CheckKind::State
@@ -196,7 +196,7 @@ impl Vms {
     }
 
     /// Has Proxmox VE or Incus check or run the migration of its guest.
-    async fn delegate(
+    async fn delegate_to_engine(
         &self,
         order: &MigrationOrder,
         target: &str,

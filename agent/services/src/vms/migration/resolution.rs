@@ -24,7 +24,7 @@ impl Vms {
         resolution: Resolution,
         by: &str,
     ) -> Result<Vec<String>, ApiError> {
-        let state = self.migration_to_resolve(vm).await?;
+        let state = self.settle_and_find_unresolved(vm).await?;
         let step =
             self.advance(&state.id, &state.peer, HandoverInput::Operator(resolution)).await?;
         // Even if the decision was accepted, carrying it out may have failed. The migration then
@@ -59,8 +59,8 @@ impl Vms {
     }
 
     /// Tries to settle a VM's migrations, and returns the one that still needs an operator.
-    async fn migration_to_resolve(&self, vm: &VmId) -> Result<MigrationState, ApiError> {
-        self.load_migrations().await?;
+    async fn settle_and_find_unresolved(&self, vm: &VmId) -> Result<MigrationState, ApiError> {
+        self.reload_migrations().await?;
         for entry in self.interrupted_migrations_of(vm) {
             self.settle(&entry.state).await;
         }

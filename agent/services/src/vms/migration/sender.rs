@@ -47,7 +47,7 @@ impl Vms {
 
         let mut history = VmHistory::default();
         if !is_dry_run {
-            self.record_hosts(membership, vm, order.target).await.map_err(to_check)?;
+            self.extend_identity_to_peer(membership, vm, order.target).await.map_err(to_check)?;
             self.enable_recovery_at_start().await;
             history = self.export_vm_history(vm);
         }
@@ -108,7 +108,7 @@ impl Vms {
             // The bandwidth limit would prolong the downtime of the paused VM.
             VmEvent::Paused => meter.lift_limit(),
             event => {
-                if let Some(id) = self.track(event) {
+                if let Some(id) = self.apply_worker_event(event) {
                     migration_id = Some(id);
                 }
             }

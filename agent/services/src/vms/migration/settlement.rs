@@ -34,7 +34,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_s
 const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The result of a worker that has advanced a migration.
-pub(super) struct Step {
+pub(super) struct StepResult {
     /// This node's phase afterwards, or `None` if it has no record any more.
     pub(super) phase: Option<MigrationPhase>,
     /// The lines that the worker has printed.
@@ -81,7 +81,7 @@ impl Vms {
 
     /// Makes one attempt, and returns whether nothing is left.
     async fn settle_all(&self) -> bool {
-        let is_listed = self.load_migrations().await.is_ok();
+        let is_listed = self.reload_migrations().await.is_ok();
         let interrupted = self.0.migrations.interrupted();
         join_all(interrupted.iter().map(|entry| self.settle(&entry.state))).await;
         is_listed && self.0.migrations.interrupted().is_empty()
@@ -89,7 +89,7 @@ impl Vms {
 
     /// Copies the records from disk into the tracker. The tracker can be outdated, because a worker
     /// may have written a record just before it died.
-    pub(super) async fn load_migrations(&self) -> Result<(), ApiError> {
+    pub(super) async fn reload_migrations(&self) -> Result<(), ApiError> {
         let context = self.settings().await?.context();
         let outcome = self
             .query(VmRequest::ListMigrations, context)
@@ -112,7 +112,7 @@ impl Vms {
         let tracker = &self.0.migrations;
         let own_phase = self.advance_alone(state).await;
 
-        let peer_phase = match self.exchange_reports(id, peer, own_phase).await {
+        let peer_phase = match self.exchange_phases(id, peer, own_phase).await {
             Ok(peer_phase) => peer_phase,
             Err(why) => {
                 tracker.modify(id, |entry| entry.contact = Contact::Failed(why));
@@ -158,13 +158,13 @@ impl Vms {
         let Ok(step) = result else { return };
         if step.phase != Some(own_phase) {
             // The response is not needed: if a record remains here, the next attempt asks again.
-            let _ = self.exchange_reports(id, peer, step.phase).await;
+            let _ = self.exchange_phases(id, peer, step.phase).await;
             self.request_settlement();
         }
     }
 
     /// Sends this node's phase. The other node acts on it, and responds with its own phase.
-    async fn exchange_reports(
+    async fn exchange_phases(
         &self,
         id: &MigrationId,
         peer: &str,
@@ -204,7 +204,7 @@ impl Vms {
 
     /// Acts on the phase that the other node has reported, and returns this node's phase
     /// afterwards.
-    pub(super) async fn answer_report(
+    pub(super) async fn advance_and_report_phase(
         &self,
         id: &MigrationId,
         peer: NodeId,
@@ -221,7 +221,7 @@ impl Vms {
         id: &MigrationId,
         peer: &str,
         input: HandoverInput,
-    ) -> Result<Step, ApiError> {
+    ) -> Result<StepResult, ApiError> {
         let tracker = &self.0.migrations;
         let mut log = WorkerLog::default();
         let request = VmRequest::Settle { id: id.clone(), peer: peer.to_owned(), input };
@@ -241,11 +241,11 @@ impl Vms {
             Ok(Some(state)) => {
                 let phase = state.phase;
                 tracker.update(state, Reporter::Settlement);
-                Ok(Step { phase: Some(phase), output: log.lines })
+                Ok(StepResult { phase: Some(phase), output: log.lines })
             }
             Ok(None) => {
                 tracker.remove(id);
-                Ok(Step { phase: None, output: log.lines })
+                Ok(StepResult { phase: None, output: log.lines })
             }
             Err(error) => {
                 tracker.modify(id, |entry| entry.state.problem = Some(error.message.clone()));
@@ -267,7 +267,7 @@ impl Vms {
             match events.next().await {
                 VmEvent::Output(line) => log.lines.push(line),
                 VmEvent::Phase(state) => {
-                    self.move_history(&state);
+                    self.update_history_for_phase(&state);
                     log.last_change = Some(state.clone());
                     self.0.migrations.update(state, Reporter::Settlement);
                 }
