@@ -6,7 +6,7 @@
 //!
 //! By then, the path of a volume may belong to a disk of the new owner. So each side writes a
 //! *cleanup mark* to the storage for each disk that is copied, and deletes the volume only while
-//! that mark exists.
+//! that mark exists. A volume that only this host can reach needs no mark.
 
 use peerage_vm::Result;
 use peerage_vm::spec::{Disk, VmSpec};

@@ -65,7 +65,7 @@ pub(crate) fn receive(
     };
 
     // Store the journal and the spec. The hook, which libvirt runs before it starts a VM, reads the
-    // journal. Once the journal exists, every failure must go through `abort` to remove it.
+    // journal. Until the transfer is complete, a failure goes through `abort`, which removes it.
     worker.system.install_hook(&worker.state)?;
     let _migration_lock = journal::lock(&worker.state, &offer.id, Duration::ZERO)?;
     let reservation = Reservation::take(worker, &offer, &arrival.spec)?;

@@ -58,7 +58,7 @@ fn host_id() -> Option<u64> {
     machine_id_hash(&std::fs::read_to_string("/etc/machine-id").ok()?)
 }
 
-/// Cleans up after a change from `former` to `current`, which is `None` if the VM is gone. Where
+/// Cleans up after a change from `former` to `current`. With `None`, no copy stays. Where
 /// the VM no longer has a disk, this removes the copy, and the VM's directory if that is empty.
 pub(crate) fn remove_stale(
     worker: &Worker,

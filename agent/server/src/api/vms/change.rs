@@ -93,8 +93,8 @@ impl Agent {
         planner.check_new_networks(&plan, Some(&vm)).await
     }
 
-    /// Checks that the caller may see a VM of this node, and reads it. Handlers call this first, so
-    /// that an access rule that hides a VM also forbids every operation on it.
+    /// Checks that the caller may see a VM of this node, and reads it. Handlers call this before
+    /// they act on it, so that an access rule that hides a VM also forbids every operation on it.
     pub(super) async fn read_local_vm(&self, caller: &Caller, uuid: &VmId) -> ApiResult<VmDetails> {
         let request = GetVm { node: self.id(), uuid: uuid.clone() };
         self.visibility_filter(caller).authorize(request.requirement())?;

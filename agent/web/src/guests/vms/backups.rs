@@ -26,7 +26,7 @@ pub(super) async fn back_up(page: VmView, Form(entries): Form<Entries>) -> Respo
     }
 }
 
-/// Starts a backup job on the VM's node, and redirects to the page that shows its progress.
+/// Starts a backup on the VM's node, and redirects to the page that shows its progress.
 async fn start_backup(page: &VmView, entries: &Entries) -> ApiResult<Response> {
     let request = BackUpVm {
         node: page.guest.node_id.clone(),
