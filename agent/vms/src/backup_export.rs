@@ -130,7 +130,7 @@ impl<'a> Export<'a> {
         self.begin_job(&open_disks, new_bitmap, freeze)
     }
 
-    /// Checks the scratch space, lets QEMU create its socket, and tells libvirt of the base bitmap.
+    /// Checks the scratch space, lets QEMU create its socket, and registers the base bitmap.
     fn prepare_job(&self, open_disks: &[(&Disk, &OpenDisk)]) -> Result<()> {
         let worker = self.worker;
         let id = &self.spec.id;

@@ -67,7 +67,7 @@ pub(crate) fn lock(state_dir: &StateDir, id: &MigrationId, wait: Duration) -> Re
 }
 
 /// Takes the shared lock that every sending or receiving worker holds. A worker can outlive the
-/// agent that started it. The lock tells a restarted agent that a journal may still appear.
+/// agent that started it. The lock shows a restarted agent that a journal may still appear.
 pub(crate) fn lock_as_worker(state_dir: &StateDir) -> Result<File> {
     state_dir.lock(WORKERS_LOCK, LockMode::Shared, LOCK_TIMEOUT)
 }

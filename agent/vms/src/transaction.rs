@@ -5,7 +5,7 @@
 //! `spec`, and deletes what only its `other` has. That rule is the same before and after the
 //! commit, so one function rolls back, rolls forward, and recovers from a crash.
 //!
-//! A *spec* is peerage's description of a VM. A *claim* is a file on a storage that tells all hosts
+//! A *spec* is peerage's description of a VM. A *claim* is a file on a storage that shows all hosts
 //! which images a VM depends on. The *hook* is the check that libvirt runs at each start.
 //!
 //! # States

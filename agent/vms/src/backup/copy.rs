@@ -1,7 +1,7 @@
 //! Copies an NBD export to a qcow2 file. One thread reads while another hashes and writes, with a
 //! fixed number of buffers between them.
 //!
-//! The disk is handled in *clusters*, the fixed-size blocks of qcow2. The NBD server tells which
+//! The disk is handled in *clusters*, the fixed-size blocks of qcow2. The NBD server reports which
 //! clusters are zero, and which are unchanged since the previous backup. Only the others are read.
 
 use std::io::{self, ErrorKind};

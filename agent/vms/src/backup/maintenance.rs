@@ -28,7 +28,7 @@ pub(super) fn verify_and_prune(
     check_no_new_damage(&catalog_before, &catalog, &due)?;
 
     prune(repository, job, new_backup)?;
-    // An unreadable manifest keeps all older backups from being pruned, so tell the user about it.
+    // An unreadable manifest keeps all older backups from being pruned, so warn the user.
     match catalog.newest_unreadable() {
         Some(name) => Err(unreadable_manifest(name)),
         None => Ok(()),

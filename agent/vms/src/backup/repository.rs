@@ -73,7 +73,7 @@ impl Repository {
         })
     }
 
-    /// Tells the main thread that the storage is not hung. Fails if the task has been cancelled.
+    /// Signals the main thread that the storage is not hung. Fails if the task has been cancelled.
     pub(super) fn note_progress_and_check_cancelled(&self) -> Result<()> {
         self.has_progressed.store(true, Ordering::Relaxed);
         self.channel.check_cancelled()

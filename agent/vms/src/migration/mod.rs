@@ -26,7 +26,7 @@
 //! The locks are files. Each VM and each migration has one. In addition, `names` guards the names
 //! of the host's VMs, and `migrations` keeps two migrations of a VM from beginning at once.
 //!
-//! Each side first takes `migration-workers`, shared, which tells an agent that recovers from a
+//! Each side first takes `migration-workers`, shared, which shows an agent that recovers from a
 //! crash that a worker may still write a journal. Then:
 //!
 //! - The source takes the VM's lock (shared), the migration's lock, and `migrations`.

@@ -101,7 +101,7 @@ fn monitor_job(
     abort_reason
 }
 
-/// Tells the agent if QEMU has paused the guest. The agent then lifts its bandwidth limit.
+/// Notifies the agent if QEMU has paused the guest. The agent then lifts its bandwidth limit.
 fn notify_agent_if_paused(hypervisor: &dyn Hypervisor, channel: &Channel, id: &VmId) {
     if hypervisor.run_state(id) == Ok(RunState::PausedByMigration) {
         channel.send(&VmEvent::Paused);

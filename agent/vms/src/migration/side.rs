@@ -32,7 +32,7 @@ pub(super) struct Side<'a> {
     /// The arguments for Confirm, the libvirt call that ends the source's QEMU after a live
     /// migration. They are set from the end of the memory transfer until the commit or the abort.
     pub(super) confirm_parameters: Option<MigrationParameters>,
-    /// Whether an operator has told this worker to keep or to discard its copy of the VM.
+    /// Whether an operator has ordered this worker to keep or to discard its copy of the VM.
     pub(super) is_decided_by_operator: bool,
 }
 

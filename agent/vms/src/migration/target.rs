@@ -85,7 +85,7 @@ pub(crate) fn receive(
         return Err(cause);
     }
 
-    // Tell the source that the VM is complete, and carry out its decision to commit or to abort.
+    // Notify the source that the VM is complete, and carry out its decision to commit or to abort.
     advance(&mut side, HandoverInput::Transferred)?;
     side.finish_handover(&link, |_other_message| {})?;
     Ok(checks)

@@ -159,7 +159,7 @@ fn grow_disks(worker: &Worker, vm: &Vm, new: &mut VmSpec) -> Result<()> {
     Ok(())
 }
 
-/// Tells a running QEMU the new size of each volume that its storage has grown. This must follow
+/// Sends a running QEMU the new size of each volume that its storage has grown. This must follow
 /// the commit, because a rollback would zero what the guest has written to the new space.
 fn announce_growth(worker: &Worker, vm: &Vm, new: &VmSpec) {
     let id = &vm.spec.id;

@@ -1,7 +1,7 @@
 //! Checks and makes a change to the snapshots of a VM.
 //!
 //! [`crate::snapshots`] describes the steps, and what a crash at each of them leaves. An
-//! *intent* is a file that tells a recovery which snapshot to delete or to roll back to.
+//! *intent* is a file that records, for a recovery, which snapshot to delete or to roll back to.
 //! `intent::begin` only writes that file, and `intent::finish` does the deletion or the rollback.
 
 use std::fs::File;

@@ -125,7 +125,7 @@ impl Upload<'_> {
         self.publish(destination, actual)
     }
 
-    /// Creates the hidden file, tells the agent to begin sending, and writes the frames to the
+    /// Creates the hidden file, asks the agent to begin sending, and writes the frames to the
     /// file. Returns their SHA-256 checksum.
     fn receive_data(&self, frames: &Receiver<Vec<u8>>) -> Result<String> {
         let channel = &self.worker.channel;

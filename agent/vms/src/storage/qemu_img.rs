@@ -1,6 +1,6 @@
 //! Runs qemu-img and qemu-nbd on files that are already open.
 //!
-//! The program is told each format and backing file, so it does not take them from an image's
+//! The program is given each format and backing file, so it does not take them from an image's
 //! header. Another host could still change a header after peerage has inspected it. So the kernel's
 //! Landlock sandbox, where it is available, denies the program all other files.
 //!

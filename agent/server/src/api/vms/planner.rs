@@ -31,7 +31,7 @@ pub(super) struct Planner<'a> {
     /// The caller's permissions.
     visibility: VisibilityFilter,
     settings: VmSettings,
-    /// What the worker is told about this node, including the storages that it may access.
+    /// What the worker learns about this node, including the storages that it may access.
     context: VmContext,
     /// What the host offers to VMs. Reading it takes a worker, so it is read only when needed: to
     /// choose a default, to list alternatives in an error, or to check a bridge of the host.

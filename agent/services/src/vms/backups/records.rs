@@ -17,7 +17,7 @@ const PROBLEM_CHARS_MAX: usize = 600;
 
 /// What a listing of a storage shows about a backup that a record calls good.
 enum Finding {
-    /// The backup is intact, or the listing cannot tell.
+    /// The backup is intact, or the listing does not show that.
     NoChange,
     Damaged(String),
     Gone,

@@ -146,7 +146,7 @@ impl Vms {
     }
 
     /// Takes the steps that the other node's phase allows. If that changes this node's phase, the
-    /// other node is told at once, so that it can go on too.
+    /// other node is notified at once, so that it can go on too.
     async fn act_on_peer_phase(
         &self,
         id: &MigrationId,

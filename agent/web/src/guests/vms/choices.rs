@@ -37,7 +37,7 @@ impl Choices {
     }
 
     /// Puts a blank option first. Removes any option with the same label, since the user could not
-    /// tell the two apart.
+    /// distinguish the two.
     pub(super) fn prepend_blank(&mut self, label: &str) {
         self.options.retain(|option| option.label != label);
         self.options.insert(0, Choice { value: String::new(), label: label.to_owned() });
