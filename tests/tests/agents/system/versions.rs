@@ -6,7 +6,7 @@ use crate::resources::gossiped_usage;
 use crate::rollouts::Cluster;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -25,6 +25,10 @@ const OVERLAY_NODES: usize = 14;
 
 /// Number of writes on each node between two upgrade steps.
 const WRITES: u64 = 10;
+
+/// The most writes on each node during one step. Without a limit, a slow host gets more writes,
+/// which make each restart slower still.
+const WRITES_MAX: u64 = 3 * WRITES;
 
 /// Delay between writes. It limits the rate of events, because an agent keeps only a few thousand
 /// and the test must not miss one that declares a node down.
@@ -175,19 +179,19 @@ fn rolling_upgrade_under_load_loses_nothing(old: &Path) -> StateReports {
             });
         }
         for n in 0..NODES {
-            wait_for_all_writers(writers);
+            wait_for_writers(writers);
             let held = writers[n].lock_counter();
             reports.read_new_events(&fleet);
             assert!(fleet[n].stop().success());
-            let others: Vec<_> = (0..NODES).filter(|other| *other != n).collect();
-            others.iter().for_each(|other| writers[*other].wait_for_progress());
+            let others = (0..NODES).filter(|other| *other != n);
+            wait_for_writers(others.map(|other| &writers[other]));
             fleet[n].upgrade();
             fleet[n].restart();
             reports.on_restart(n);
             drop(held);
             fleet.wait_all_alive();
         }
-        wait_for_all_writers(writers);
+        wait_for_writers(writers);
     });
 
     fleet.wait_converged();
@@ -280,16 +284,21 @@ fn three_agents() -> [Agent; 3] {
 struct Writer {
     client: Client,
     write_count: Mutex<u64>,
+    /// The count at which the writer pauses until the next step.
+    write_limit: AtomicU64,
 }
 
 impl Writer {
     fn new(client: Client) -> Self {
-        Self { client, write_count: Mutex::new(0) }
+        Self { client, write_count: Mutex::new(0), write_limit: AtomicU64::new(0) }
     }
 
-    /// Writes a new document.
+    /// Writes a new document, unless the limit of this step is reached.
     fn write_next_document(&self, node_index: usize) {
         let mut written = self.lock_counter();
+        if *written >= self.write_limit.load(Ordering::Acquire) {
+            return;
+        }
         let i = *written + 1;
         let set = json!({ "set": { "i": i } });
         let path = format!("settings/by/{node_index}/{i}");
@@ -302,9 +311,15 @@ impl Writer {
         self.write_count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for [`WRITES`] more writes.
-    fn wait_for_progress(&self) {
-        let before = *self.lock_counter();
+    /// Allows [`WRITES_MAX`] more writes, and returns the count so far.
+    fn begin_step(&self) -> u64 {
+        let written = *self.lock_counter();
+        self.write_limit.store(written + WRITES_MAX, Ordering::Release);
+        written
+    }
+
+    /// Waits until there are [`WRITES`] more writes than `before`.
+    fn wait_for_progress(&self, before: u64) {
         until(
             "writes go on",
             LATER,
@@ -314,8 +329,13 @@ impl Writer {
     }
 }
 
-fn wait_for_all_writers(writers: &[Writer]) {
-    writers.iter().for_each(Writer::wait_for_progress);
+/// Lets the writers begin a step together, and waits for their progress. They then still have writes
+/// left, which overlap with what the test does next.
+fn wait_for_writers<'a>(writers: impl IntoIterator<Item = &'a Writer>) {
+    let begun: Vec<_> = writers.into_iter().map(|writer| (writer, writer.begin_step())).collect();
+    for (writer, before) in begun {
+        writer.wait_for_progress(before);
+    }
 }
 
 /// Sets the stop flag on drop, so that the writers also end if the test fails.
