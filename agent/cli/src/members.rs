@@ -7,12 +7,13 @@ use clap::{Args, Subcommand};
 use peerage_api::HumanDuration;
 use peerage_api::events::{Event, FollowEvents};
 use peerage_api::members::{
-    AcceptMember, ListMembers, Member, MemberState, RemoveMember, Removed, RenameMember,
+    AcceptMember, ListMembers, Member, MemberDetails, MemberState, RemoveMember, Removed,
+    RenameMember,
 };
 use peerage_api::node::RenameDataCenter;
 use peerage_api::secrets::ListExposed;
 use peerage_api::target::Target;
-use peerage_api::{ApiError, ErrorCode};
+use peerage_api::{ApiError, Detailed, ErrorCode};
 use tokio::time::{sleep, timeout};
 
 use super::completion::node_completer;
@@ -105,22 +106,24 @@ pub(super) async fn decide_on_member(
 }
 
 pub(super) async fn show_member(node: &str, client: &Client, console: &mut Console) -> CliResult {
-    let members = client.call(&ListMembers {}).await?;
-    let member = find_named("node", node, members, |member| (&member.name, &member.id))?;
+    let members = client.call(&Detailed(ListMembers {})).await?;
+    let details =
+        find_named("node", node, members, |details| (&details.member.name, &details.member.id))?;
+    let member = &details.member;
     let uptime = member.uptime_s.map(|s| HumanDuration(Duration::from_secs(s)).to_string());
     let rows = [
         ("Name", &*member.name),
         ("ID", &member.id),
         ("State", member.state.as_str()),
         ("Addresses", &member.addresses.join(" ")),
-        ("Path", &format_network_path(&member)),
+        ("Path", &format_network_path(member)),
         ("Version", member.version.as_deref().unwrap_or_default()),
         ("Uptime", uptime.as_deref().unwrap_or_default()),
         ("Joined", member.joined.as_deref().unwrap_or_default()),
         ("Tags", &member.tags.join(" ")),
-        ("Message", &status_message(&member)),
+        ("Message", &status_message(member)),
     ];
-    print_details(&member, &rows, console)
+    print_details(&details, &rows, console)
 }
 
 pub(super) async fn list_members(
@@ -133,9 +136,9 @@ pub(super) async fn list_members(
     }
     let target = parse_member_filter(&args.target)?;
     let mut members =
-        console.with_progress("querying the agent", client.call(&ListMembers {})).await?;
+        console.with_progress("querying the agent", client.call(&Detailed(ListMembers {}))).await?;
     let is_standalone = members.is_empty();
-    members.retain(|member| target.matches(member));
+    members.retain(|details| target.matches(&details.member));
     if args.watch {
         return watch_members(members, &target, client, console).await;
     }
@@ -172,9 +175,9 @@ async fn accept_member(node: String, client: &Client, console: &mut Console) -> 
     Ok(())
 }
 
-fn members_table(members: &[Member]) -> Table {
+fn members_table(members: &[MemberDetails]) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "PATH", "SEEN", "VERSION", "MESSAGE"]);
-    for member in members {
+    for MemberDetails { member, .. } in members {
         table.add_row([
             member.name.as_str(),
             member.state.as_str(),
@@ -213,7 +216,7 @@ fn format_network_path(member: &Member) -> String {
 /// Prints the member list again whenever it changes. Changes to ages and latencies alone do not
 /// count.
 async fn watch_members(
-    mut members: Vec<Member>,
+    mut members: Vec<MemberDetails>,
     target: &Target,
     client: &Client,
     console: &mut Console,
@@ -237,14 +240,14 @@ async fn watch_members(
         }
         // Whether an event arrived or the timeout expired, fetch the list again.
         let _ = timeout(refresh, trigger.wait_for_events(client)).await;
-        let fetch_members = async || client.call(&ListMembers {}).await;
+        let fetch_members = async || client.call(&Detailed(ListMembers {})).await;
         members = match fetch_members().await {
             Err(error) if is_transient(&error) => {
                 retry_while_unavailable(fetch_members, console).await?
             }
             answer => answer?,
         };
-        members.retain(|member| target.matches(member));
+        members.retain(|details| target.matches(&details.member));
     }
 }
 
@@ -313,13 +316,13 @@ impl RefreshTrigger {
 }
 
 /// Returns the member fields that `--watch` compares to decide whether to print the list again.
-fn watched_fields(members: &[Member]) -> Vec<[String; 8]> {
+fn watched_fields(members: &[MemberDetails]) -> Vec<[String; 8]> {
     let row = |member: &Member| {
         let Member { id, name, state, path, link, version, tags, .. } = member.clone();
         let [link, version] = [link, version].map(Option::unwrap_or_default);
         [id, name, state.to_string(), path, link, version, status_message(member), tags.join(",")]
     };
-    members.iter().map(row).collect()
+    members.iter().map(|details| row(&details.member)).collect()
 }
 
 /// Rename a member or the cluster.
@@ -446,7 +449,7 @@ mod tests {
 
     #[test]
     fn member_table_is_aligned_with_dashes_for_unknowns() {
-        let members: Vec<Member> = serde_json::from_value(json!([
+        let members: Vec<MemberDetails> = serde_json::from_value(json!([
             {"name": "pve-1", "id": "00", "state": "alive", "self": true, "addresses": [],
              "version": "0.1.0", "path": "self", "seen_s": 0.0},
             {"name": "pve-2", "id": "01", "state": "down", "self": false, "addresses": [],
