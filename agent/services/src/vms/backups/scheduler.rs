@@ -19,7 +19,7 @@ use peerage_node::membership::Membership;
 use peerage_node::replica::WriteFailure;
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::time::{Instant, sleep};
-use tracing::warn;
+use tracing::debug;
 
 use super::attempts::AttemptQueue;
 use super::jobs::{JobEntry, LocalVm, read_jobs};
@@ -95,9 +95,9 @@ impl Scheduler<'_> {
                 Ok(()) => {}
                 Err(WriteFailure::Stopping) => return,
                 // A read fails if it saw a write whose commit then failed, such as on a full disk.
-                // The replica reloads itself, so a later read can succeed.
+                // A notice reports that. The replica reloads itself, so a later read can succeed.
                 Err(error) => {
-                    warn!(%error, "the backup jobs cannot be read, and will be read again");
+                    debug!(%error, "the backup jobs cannot be read, and will be read again");
                     sleep(INTERVAL_MAX).await;
                     continue;
                 }
