@@ -36,7 +36,8 @@ struct Entry<'a> {
 #[test]
 fn facades_export_exactly_the_listed_api() {
     let root = binary::workspace_root();
-    let crates = workspace_crates().into_iter().filter(|member| member.folder != "tests");
+    let crates =
+        workspace_crates().into_iter().filter(|member| !member.folder.starts_with("tests"));
     let items = Items::read(
         crates.map(|member| (member.name.replace('-', "_"), root.join(member.folder).join("src"))),
     );

@@ -23,7 +23,7 @@ type Sources = Vec<(Name, String)>;
 #[test]
 fn sibling_modules_have_no_import_cycles() {
     let mut folders = Vec::new();
-    for member in workspace_crates().iter().filter(|member| member.folder != "tests") {
+    for member in workspace_crates().iter().filter(|member| !member.folder.starts_with("tests")) {
         let src = format!("{}/src", member.folder);
         collect_module_dirs(&binary::workspace_root().join(&src), &src, &[], &mut folders);
     }
