@@ -100,7 +100,8 @@ impl<'w> Transaction<'w> {
                 self.finish_unsynced_commit()?;
                 fail!(
                     Failed,
-                    "the change is made, but an error occurred while it was saved: {cause}"
+                    "the change is made, but an error occurred while it was saved: {cause}; it \
+                     is saved now, so do not repeat it, and check this host's system disk"
                 );
             }
             self.roll_back(&cause)?;
@@ -138,7 +139,12 @@ impl<'w> Transaction<'w> {
     fn finish_unsynced_commit(&self) -> Result<()> {
         // Rolling forward does nothing for a new VM, so it cannot be relied on for the sync.
         if let Err(why) = self.worker.state.sync() {
-            fail!(Interrupted, "the change is made, but a power cut may undo it: {why}");
+            fail!(
+                Interrupted,
+                "the change is made, but a power cut may undo it: {why}; check this host's system \
+                 disk, and do not start the VM until `sync {}` succeeds",
+                self.worker.state.0.display()
+            );
         }
         self.roll_forward()
     }
