@@ -132,7 +132,7 @@ pub(super) fn visit_value(
 }
 
 /// Returns the documents whose secrets a write would redirect to another destination.
-#[deprecated(note = "this cannot see merges and reverts; use `approval::record_edits`")]
+#[deprecated(note = "this cannot see merges and reverts; use `approval::approval_record_edits`")]
 pub fn secrets_given(path: &str, before: &Fields, now: &Fields) -> Vec<String> {
     let Some(section) = Section::of(path) else { return Vec::new() };
     if section.name == "templates" {
