@@ -184,10 +184,9 @@ impl<'p> Directory<'p> {
         let filter = option(&self.provider.realm.options.group_filter);
         let Some(group) = self.read(dn, filter).await? else { return Ok(None) };
 
-        let normalize = |dn: &str| dn.to_lowercase().replace(' ', "");
         let base = self.group_base();
         // A base with escapes has several spellings, so it is not compared.
-        if base.contains('\\') || normalize(&group.dn).ends_with(&normalize(base)) {
+        if base.contains('\\') || is_in_subtree(&group.dn, base) {
             Ok(Some(group))
         } else {
             Ok(None)
@@ -210,5 +209,42 @@ impl<'p> Directory<'p> {
         let filter = format!("(|(member={dn}){unique}{other_terms})");
         let groups = self.search(self.group_base(), &filter, NO_ATTRIBUTES).await?;
         Ok(groups.into_iter().map(|group| group.dn).collect())
+    }
+}
+
+/// Returns whether `dn` is `base` or lies below it, ignoring case and spaces.
+fn is_in_subtree(dn: &str, base: &str) -> bool {
+    let normalize = |dn: &str| dn.to_lowercase().replace(' ', "");
+    let dn = normalize(dn);
+    let base = normalize(base);
+    if base.is_empty() || dn == base {
+        return true;
+    }
+
+    let Some(relative) = dn.strip_suffix(&format!(",{base}")) else { return false };
+    // After an odd number of backslashes, the comma is part of a value.
+    let backslashes = relative.len() - relative.trim_end_matches('\\').len();
+    backslashes.is_multiple_of(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subtree_begins_at_an_unescaped_comma() {
+        let base = "ou=groups,dc=example";
+        for (dn, expected) in [
+            ("ou=groups,dc=example", true),
+            ("CN=Admins, OU=Groups, DC=example", true),
+            (r"cn=admins\\,ou=groups,dc=example", true),
+            (r"cn=admins\,ou=groups,dc=example", false),
+            ("cn=admins,subou=groups,dc=example", false),
+            ("cn=admins+ou=groups,dc=example", false),
+            ("dc=example", false),
+        ] {
+            assert_eq!(is_in_subtree(dn, base), expected, "{dn}");
+        }
+        assert!(is_in_subtree("cn=admins,dc=example", ""));
     }
 }
