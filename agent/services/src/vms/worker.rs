@@ -79,7 +79,7 @@ impl Vms {
         let limit = if context.is_dry_run { DRY_RUN_TIMEOUT } else { READ_TIMEOUT };
         match timeout(limit, self.run_query_worker(request, context)).await {
             Ok(result) => result,
-            Err(_) => Err(self.query_timeout_error(limit).into()),
+            Err(_) => Err(self.query_timeout_error(limit)),
         }
     }
 
@@ -101,7 +101,7 @@ impl Vms {
         result.map_err(request_error)
     }
 
-    fn query_timeout_error(&self, limit: Duration) -> ApiError {
+    fn query_timeout_error(&self, limit: Duration) -> RequestError {
         let node = self.0.node.name();
         let limit = HumanDuration(limit);
         let message = format!(
@@ -110,6 +110,7 @@ impl Vms {
         );
         ApiError::new(ErrorCode::Failed, message)
             .hint("`peerage storage list` shows the state of each storage")
+            .caused_by(ErrorCause::UnavailableOnNode)
     }
 
     /// Like [`query`](Self::query), for a request that returns a VM.
@@ -128,14 +129,10 @@ impl Vms {
     ///
     /// # Errors
     /// The worker's error, or a timeout.
-    pub async fn describe_host(&self, context: VmContext) -> Result<VmHost, ApiError> {
-        match self
-            .query(VmRequest::DescribeHost, context)
-            .await
-            .map_err(RequestError::into_plain)?
-        {
+    pub async fn describe_host(&self, context: VmContext) -> RequestResult<VmHost> {
+        match self.query(VmRequest::DescribeHost, context).await? {
             VmOutcome::Host(host) => Ok(host),
-            _ => Err(unexpected_outcome()),
+            _ => Err(unexpected_outcome().into()),
         }
     }
 

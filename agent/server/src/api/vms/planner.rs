@@ -89,7 +89,7 @@ impl<'a> Planner<'a> {
 
     /// Returns what the host offers to VMs, with only the storages and networks that root allows,
     /// that are active, and that the caller may use. The storage with the most free space is first.
-    pub(super) async fn offer(&self) -> ApiResult<&VmHost> {
+    pub(super) async fn offer(&self) -> RequestResult<&VmHost> {
         let describe = async {
             let mut host = self.agent.vms.describe_host(self.settings.context()).await?;
             host.storages.retain(|id| self.check_storage(id, StorageUse::Disks).is_ok());
@@ -247,7 +247,7 @@ impl<'a> Planner<'a> {
 
     /// Returns one card on the first network that the caller may use, or no card if there is none.
     /// Adds a note that says which.
-    pub(super) async fn choose_default_nets(&mut self) -> ApiResult<Vec<NicOptions>> {
+    pub(super) async fn choose_default_nets(&mut self) -> RequestResult<Vec<NicOptions>> {
         let Some(name) = self.offer().await?.networks.first().cloned() else {
             let node = &self.context.node;
             self.notes.push(format!(
