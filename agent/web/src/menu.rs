@@ -17,8 +17,8 @@ use peerage_api::snapshots::SNAPSHOT_ENGINES;
 use peerage_api::updates::ListUpdates;
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::settings::Section;
-use peerage_types::message_format::paths_in;
 use peerage_types::notice::NoticeTopic;
+use peerage_types::released::paths_in;
 
 use super::i18n::Language;
 use super::icons::Icon;

@@ -90,7 +90,7 @@ pub use peerage_crdt::to_nfc;
 pub use peerage_types::sealing::is_sealed;
 pub use peerage_types::size::ByteSize;
 pub use peerage_types::time::HumanDuration;
-pub use peerage_types::{message_format, redact, released, text, values};
+pub use peerage_types::{redact, released, text, values};
 pub use recording::{Recording, TaskSpec};
 pub use request_error::{AtField, ErrorCause, RequestError, RequestResult};
 pub use since::Since;

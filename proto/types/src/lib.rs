@@ -11,7 +11,6 @@ pub mod id;
 pub mod identity;
 pub mod links;
 pub mod log_throttle;
-pub mod message_format;
 pub mod notice;
 pub mod redact;
 pub mod released;

@@ -2,6 +2,9 @@
 //!
 //! No other module may decide by the text of one of peerage's messages, or by a version. The texts
 //! here are copies of what those releases send, and stay as they are when a message is reworded.
+//!
+//! Where a released type or stored record has no field for a value, current nodes still put it in
+//! the text. The writer of such a format is here too, next to its parser, and neither may change.
 
 use crate::features::{ADDED_IN_0_2, Features};
 use crate::notice::{NoticeTopic, SharedNotice};
@@ -70,4 +73,39 @@ pub fn is_unmanaged_vm(message: &str) -> bool {
 /// `doctor::run` pass such an error without a code of its own.
 pub fn is_permission_denied(message: &str) -> bool {
     message.contains(r"Permission denied")
+}
+
+/// Separates the problems that one error lists.
+pub const PROBLEM_SEPARATOR: &str = "; ";
+
+/// Returns how an error about the document at `path` begins.
+pub fn document_prefix(path: &str) -> String {
+    format!("{path}: ")
+}
+
+/// Splits off the first word, where a message names the field or the document that it is about.
+pub fn split_subject(message: &str) -> Option<(&str, &str)> {
+    message.split_once(' ')
+}
+
+/// Lists the paths of settings in a notice, so that [`paths_in`] finds them.
+pub fn list_paths<'p>(paths: impl Iterator<Item = &'p str>) -> String {
+    Vec::from_iter(paths).join(", ")
+}
+
+/// Returns the words of a notice that may be the path of a setting.
+pub fn paths_in(message: &str) -> impl Iterator<Item = &str> {
+    message.split([' ', ',', ':', '`']).filter(|word| word.contains('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_paths_are_found_again() {
+        let paths = ["storage/nas", "network/lan"];
+        let message = format!("not applied: {}: failed", list_paths(paths.into_iter()));
+        assert_eq!(Vec::from_iter(paths_in(&message)), paths);
+    }
 }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::apply::{Applied, ApplyDocuments};
-use peerage_api::message_format::{PROBLEM_SEPARATOR, document_prefix};
 use peerage_api::redact::split_proxy_password;
+use peerage_api::released::{PROBLEM_SEPARATOR, document_prefix};
 use peerage_api::schema::{FieldInfo, SectionInfo};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::{ApiError, ErrorCode};

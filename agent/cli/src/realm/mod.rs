@@ -5,11 +5,11 @@ mod options;
 mod output;
 
 use clap::Subcommand;
-use peerage_api::message_format::split_subject;
 use peerage_api::realms::{
     AddRealm, GroupRule, ListRealms, RealmType, RemoveRealm, SetRealm, SyncRealm, TestRealm,
     UnlinkUser,
 };
+use peerage_api::released::split_subject;
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 

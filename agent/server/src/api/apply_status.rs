@@ -9,7 +9,7 @@ use peerage_crdt::{Document, Path, Replica};
 use peerage_model::access::Caller;
 use peerage_model::approval;
 use peerage_model::settings::{Section, TYPE};
-use peerage_types::message_format::split_subject;
+use peerage_types::released::split_subject;
 
 use super::failure::{bad_name_error, require_membership, write_error_to_api};
 use super::redaction::HIDDEN;

@@ -12,7 +12,7 @@ use peerage_model::settings::{self, FieldProblem, Section, Violation, ViolationK
 use peerage_model::validation::{find_problems, usability_problems};
 use peerage_node::replica::Edits;
 use peerage_types::id::NodeId;
-use peerage_types::message_format::{PROBLEM_SEPARATOR, document_prefix};
+use peerage_types::released::{PROBLEM_SEPARATOR, document_prefix};
 use serde_json::Value;
 
 use super::network_validation::check_network;

@@ -4,7 +4,7 @@ use peerage_api::settings::Fields;
 use peerage_api::{ApiError, ErrorCode, RequestError};
 use peerage_model::settings::{self, FieldProblem, Kind, Violation, ViolationKind, Widget};
 use peerage_model::validation::find_problems;
-use peerage_types::message_format::document_prefix;
+use peerage_types::released::document_prefix;
 use serde_json::Value;
 
 use super::draft::{Changes, Draft};

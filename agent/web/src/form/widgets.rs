@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_model::settings::{Kind, Rule, Widget};
-use peerage_types::message_format::split_subject;
+use peerage_types::released::split_subject;
 
 use super::choices::Choices;
 use super::display::{describe_value, field_label};

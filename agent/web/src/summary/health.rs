@@ -8,8 +8,8 @@ use peerage_api::members::{Member, MemberState};
 use peerage_api::node::Notice;
 use peerage_api::text::url_encoded;
 use peerage_model::access::{Privilege, Resource};
-use peerage_types::message_format::paths_in;
 use peerage_types::notice::NoticeTopic;
+use peerage_types::released::paths_in;
 
 use super::guest_counts::ClusterGuests;
 use crate::administrator;
