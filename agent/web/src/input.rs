@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use peerage_api::{ApiError, RequestError};
+use peerage_types::released;
 
 use super::page::with_inline_code;
 use super::view::View;
@@ -47,11 +48,7 @@ impl<'e> FieldError<'e> {
         let Some(Self { error, .. }) = error.filter(|failure| failure.field == Some(field)) else {
             return Markup::default();
         };
-        // A hint that names a command is for the CLI.
-        let hint = error
-            .hint
-            .as_deref()
-            .filter(|hint| !hint.contains("`peerage ") && !hint.contains("--"));
+        let hint = error.hint.as_deref().filter(|hint| !released::is_command_line_hint(hint));
         html! {
             p.err id={ "about-" (id) } role="alert" {
                 i.g.fail aria-hidden="true" {}

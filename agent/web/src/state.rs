@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use peerage_api::guests::{Guest, State};
 use peerage_api::members::{Member, MemberState};
 use peerage_api::text::url_encoded;
+use peerage_types::released;
 
 use super::view::View;
 
@@ -44,7 +45,7 @@ impl View {
     /// Describes how a member is reached.
     pub(super) fn describe_network_path(&self, member: &Member) -> String {
         let labels = &self.messages().state;
-        match member.path.strip_prefix("via ") {
+        match released::relay_in(&member.path) {
             Some(other) => (labels.via)(other),
             None if member.is_self => labels.itself.to_owned(),
             None if member.path == "direct" => labels.direct.to_owned(),

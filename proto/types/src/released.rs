@@ -6,6 +6,8 @@
 //! Where a released type or stored record has no field for a value, current nodes still put it in
 //! the text. The writer of such a format is here too, next to its parser, and neither may change.
 
+use std::fmt::Display;
+
 use crate::features::{ADDED_IN_0_2, Features};
 use crate::notice::{NoticeTopic, SharedNotice};
 
@@ -98,9 +100,100 @@ pub fn paths_in(message: &str) -> impl Iterator<Item = &str> {
     message.split([' ', ',', ':', '`']).filter(|word| word.contains('/'))
 }
 
+/// Returns whether a hint quotes a command or a flag. The released `ApiError` has one hint for both
+/// the CLI and the web UI.
+pub fn is_command_line_hint(hint: &str) -> bool {
+    hint.contains(r"`peerage ") || hint.contains("--")
+}
+
+/// Formats a warning as a line of a task's output, which is stored as text.
+pub fn warning_line(warning: &str) -> String {
+    format!("warning: {warning}")
+}
+
+/// Returns the warnings in a task's output, without their prefix.
+pub fn warnings_in(output: &str) -> Vec<String> {
+    let prefix = warning_line("");
+    let warnings = output.lines().filter_map(|line| line.strip_prefix(&prefix));
+    warnings.map(|warning| warning.trim().to_owned()).collect()
+}
+
+/// Formats the network path of a member that is reached through `relay`.
+pub fn relayed_path(relay: impl Display) -> String {
+    format!("via {relay}")
+}
+
+/// Returns the relay in a member's network path, if it has one.
+pub fn relay_in(path: &str) -> Option<&str> {
+    path.strip_prefix(&relayed_path(""))
+}
+
+/// Formats the label of a user whose request `node` has forwarded.
+pub fn forwarded_label(user: impl Display, node: impl Display) -> String {
+    format!("{user} via {node}")
+}
+
+/// Splits a [`forwarded_label`] into the user and the node.
+pub fn split_forwarded_label(label: &str) -> Option<(&str, &str)> {
+    label.rsplit_once(&forwarded_label("", ""))
+}
+
+/// The stored reason for the maintenance of a node that was shut down through peerage.
+pub const SHUTDOWN_REASON: &str = "shut down through peerage";
+
+/// The stored reason for the maintenance of a node during any other rollout.
+pub const ROLLOUT_REASON: &str = "rollout in progress";
+
+/// Returns whether a rollout, and not a user, has put a node in maintenance.
+pub fn is_rollout_reason(reason: &str) -> bool {
+    [ROLLOUT_REASON, SHUTDOWN_REASON].contains(&reason)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn document_prefix_is_the_subject_of_its_message() {
+        let message = document_prefix("storage/nas") + "is full";
+        assert_eq!(split_subject(&message), Some(("storage/nas:", "is full")));
+    }
+
+    #[test]
+    fn hints_with_a_command_or_a_flag_are_for_the_command_line() {
+        assert!(is_command_line_hint("run `peerage status`"));
+        assert!(is_command_line_hint("pass --force"));
+        assert!(!is_command_line_hint("upgrade peerage on pve-2"));
+    }
+
+    #[test]
+    fn stored_and_new_warnings_are_found() {
+        let output = format!("warning: stored\nno warning: here\n{}", warning_line("new"));
+        assert_eq!(warnings_in(&output), ["stored", "new"]);
+    }
+
+    #[test]
+    fn relayed_path_round_trips_in_the_released_format() {
+        let path = relayed_path("pve-2");
+        assert_eq!(path, "via pve-2");
+        assert_eq!(relay_in(&path), Some("pve-2"));
+        assert_eq!(relay_in("direct"), None);
+    }
+
+    #[test]
+    fn forwarded_label_round_trips_in_the_released_format() {
+        let label = forwarded_label("ada", "pve-3");
+        assert_eq!(label, "ada via pve-3");
+        assert_eq!(split_forwarded_label(&label), Some(("ada", "pve-3")));
+        assert_eq!(split_forwarded_label("ada"), None);
+    }
+
+    #[test]
+    fn stored_reasons_of_rollouts_are_recognized() {
+        assert!(is_rollout_reason("rollout in progress"));
+        assert!(is_rollout_reason("shut down through peerage"));
+        assert!(!is_rollout_reason("new disks"));
+    }
 
     #[test]
     fn listed_paths_are_found_again() {

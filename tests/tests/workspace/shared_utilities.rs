@@ -91,8 +91,6 @@ fn decisions_read_neither_messages_nor_versions() {
         // These compare two messages, so as not to repeat one.
         "agent/cli/src/rollout.rs",
         "agent/server/src/api/access/realms/checks.rs",
-        // This only formats: a form leaves out a hint that quotes a command line.
-        "agent/web/src/input.rs",
         // The assertions of a test suite.
         "agent/store/src/suite.rs",
     ];

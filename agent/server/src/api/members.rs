@@ -27,6 +27,7 @@ use peerage_types::address::Address;
 use peerage_types::features::{Feature, Features};
 use peerage_types::id::NodeId;
 use peerage_types::notice::{ActiveNotices, NoticeTopic, SharedNotice};
+use peerage_types::released;
 
 use super::redaction::NoticeFilter;
 use super::{Agent, ApiResult, List, Serve, authorize_operation, partition_guard};
@@ -314,7 +315,7 @@ impl<'a> MembersSnapshot<'a> {
                 .or_else(|| peer.as_ref().and_then(|peer| peer.hello.version.clone())),
             rtt_ms: rtt.filter(|_| alive).map(|rtt| (rtt.as_secs_f64() * 1e6).round() / 1e3),
             path: match (alive, through) {
-                (true, Some(other)) => format!("via {}", self.roster.name_of(&other)),
+                (true, Some(other)) => released::relayed_path(self.roster.name_of(&other)),
                 (true, None) if peer.is_some() => "direct".into(),
                 _ => "-".into(),
             },

@@ -9,12 +9,11 @@ use peerage_model::guests::{Maintenance, Phase};
 use peerage_model::rollout::Plan;
 use peerage_model::updates::SHUTDOWN;
 use peerage_node::membership::Membership;
+use peerage_types::released::{ROLLOUT_REASON, is_rollout_reason};
 use tokio::time::{Instant, sleep};
 
 use super::recorder::StepRecorder;
 use crate::guests::{Drain, Guests};
-
-const REASON: &str = "rollout in progress";
 
 /// How long the engines may take to list all guests, as they do after a boot.
 const ENGINES_TIMEOUT: Duration = Duration::from_secs(120);
@@ -76,7 +75,7 @@ impl RolloutMaintenance<'_> {
         let marks = self.membership.marks();
         let me = &self.membership.me;
         let mark = marks.maintenance(me).filter(|mark| mark.reason == Maintenance::SHUT_DOWN)?;
-        Some(Maintenance { reason: REASON.to_owned(), ..mark.clone() }.edit(me))
+        Some(Maintenance { reason: ROLLOUT_REASON.to_owned(), ..mark.clone() }.edit(me))
     }
 
     /// Ends the maintenance if a rollout began it. Only a rollout that may stop guests starts them.
@@ -104,7 +103,7 @@ impl RolloutMaintenance<'_> {
     }
 
     fn reason(&self) -> &'static str {
-        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { REASON }
+        if self.plan.command == SHUTDOWN { Maintenance::SHUT_DOWN } else { ROLLOUT_REASON }
     }
 
     fn request(&self) -> Drain {
@@ -121,5 +120,5 @@ impl RolloutMaintenance<'_> {
 }
 
 fn is_of_rollout(maintenance: &Maintenance) -> bool {
-    [REASON, Maintenance::SHUT_DOWN].contains(&maintenance.reason.as_str())
+    is_rollout_reason(&maintenance.reason)
 }

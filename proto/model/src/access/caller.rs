@@ -5,6 +5,7 @@ use std::fmt;
 use peerage_crdt::Actor;
 use peerage_types::codec::{self, DecodeError};
 use peerage_types::id::{NodeId, SessionId, TokenId, UserId};
+use peerage_types::released;
 use serde::{Deserialize, Serialize};
 
 /// The authenticated identity behind an API request.
@@ -183,7 +184,9 @@ impl fmt::Display for Caller {
         match self {
             Self::Process(process) => process.fmt(f),
             Self::User(user) => user.fmt(f),
-            Self::Forwarded(Forwarded { by, asker }) => write!(f, "{asker} via {}", by.short()),
+            Self::Forwarded(Forwarded { by, asker }) => {
+                f.write_str(&released::forwarded_label(asker, by.short()))
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use peerage_crdt::to_nfc;
 use peerage_types::id::{NodeId, TokenId, UserId};
+use peerage_types::released;
 
 use super::account::Account;
 use super::caller::{AuthMethod, Caller, Forwarded, OriginalCaller, Process, Rank, User};
@@ -521,7 +522,7 @@ impl Refusal<'_> {
     fn name_of_caller(&self) -> String {
         match self.caller {
             Caller::Forwarded(Forwarded { asker, by }) => {
-                format!("{asker} via {}", self.policy.roster.name_of(by))
+                released::forwarded_label(asker, self.policy.roster.name_of(by))
             }
             known => known.to_string(),
         }

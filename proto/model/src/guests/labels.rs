@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Document, Edit, Field, Path, Replica};
 use peerage_types::id::NodeId;
+use peerage_types::released;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -231,7 +232,7 @@ impl Labels {
 impl Maintenance {
     /// The reason of a node that was shut down through peerage.
     #[doc(hidden)]
-    pub const SHUT_DOWN: &str = "shut down through peerage";
+    pub const SHUT_DOWN: &str = released::SHUTDOWN_REASON;
 
     /// Returns whether a node that has been offline for this long should have been back.
     #[doc(hidden)]

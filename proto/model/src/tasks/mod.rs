@@ -7,6 +7,8 @@ pub use copy::{COPY_BYTES_MAX, CopyRequest, SignedCopy, keepers_of};
 pub use entry::{Checkpoint, JobState, Progress, TaskEntry};
 use peerage_types::id::NodeId;
 use peerage_types::redact::redact;
+use peerage_types::released::split_forwarded_label;
+pub use peerage_types::released::warning_line;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -90,9 +92,10 @@ impl TaskRecord {
     /// Sets the user from a label such as `ada` or `ada via pve-3`.
     #[must_use]
     pub fn by(self, label: &str) -> Self {
-        let (user, via) = label
-            .rsplit_once(" via ")
-            .map_or((label, None), |(user, via)| (user, Some(via.to_owned())));
+        let (user, via) = match split_forwarded_label(label) {
+            Some((user, node)) => (user, Some(node.to_owned())),
+            None => (label, None),
+        };
         Self { user: user.chars().take(NAME_CHARS_MAX).collect(), via, ..self }
     }
 
@@ -184,18 +187,6 @@ impl TaskFilter {
             && self.before.as_ref().is_none_or(|before| task.id < *before)
             && task.time_ms() >= self.since_ms
     }
-}
-
-/// Formats a warning as a line of a task's output. Stored tasks have this prefix, so it must stay.
-pub fn warning_line(warning: &str) -> String {
-    format!("warning: {warning}")
-}
-
-/// Returns the warnings in a task's output, without their prefix.
-pub fn warnings_in(output: &str) -> Vec<String> {
-    let prefix = warning_line("");
-    let warnings = output.lines().filter_map(|line| line.strip_prefix(&prefix));
-    warnings.map(|warning| warning.trim().to_owned()).collect()
 }
 
 #[cfg(test)]

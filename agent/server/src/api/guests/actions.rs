@@ -7,6 +7,7 @@ use peerage_model::access::{Caller, Privilege, Resource, decide};
 use peerage_model::guests::{GuestKey, TagRules};
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
+use peerage_types::released;
 
 use crate::api::{Agent, ApiResult, Serve, commit};
 
@@ -68,7 +69,7 @@ impl Agent {
     pub(in crate::api) fn caller_label(&self, caller: &Caller) -> String {
         match caller {
             Caller::Forwarded(forwarded) => {
-                format!("{} via {}", forwarded.asker, self.node_name(&forwarded.by))
+                released::forwarded_label(&forwarded.asker, self.node_name(&forwarded.by))
             }
             _ => caller.actor().who,
         }

@@ -10,6 +10,7 @@ use peerage_api::migration::{CheckKind, MigrationChecks};
 use peerage_guest::vm::{MigrationCheck, MigrationPhase, VmId, VmRequest};
 use peerage_jobs::JobContext;
 use peerage_model::guests::Guest;
+use peerage_types::released::warning_line;
 use tokio::time::{Instant, sleep};
 
 use crate::vms::Vms;
@@ -44,9 +45,9 @@ impl Vms {
         let message = match self.settle_and_locate_vm(vm).await {
             Outcome::Moved => {
                 if let Some(job) = job {
-                    job.report(&format!(
-                        "warning: the VM has moved, but the migration did not end cleanly: {why}"
-                    ));
+                    let warning =
+                        format!("the VM has moved, but the migration did not end cleanly: {why}");
+                    job.report(&warning_line(&warning));
                 }
                 return Ok(MigrationChecks::default());
             }

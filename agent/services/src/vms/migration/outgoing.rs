@@ -15,6 +15,7 @@ use peerage_model::access::Privilege;
 use peerage_model::guests::{Engine, Guest, GuestKey};
 use peerage_model::tasks::TaskRecord;
 use peerage_types::id::NodeId;
+use peerage_types::released::warning_line;
 use tokio::time::{Instant, timeout};
 
 use super::tracker::check_not_drained;
@@ -114,10 +115,11 @@ impl Vms {
 
         if !self.wait_until_listed(&order).await {
             let state = order.guest.state;
-            job.report(&format!(
-                "warning: {node} does not list {name} as {state} yet: check it with \
+            let warning = format!(
+                "{node} does not list {name} as {state} yet: check it with \
                  `peerage guest list --on {node}`"
-            ));
+            );
+            job.report(&warning_line(&warning));
         }
         if bytes > 0 {
             report_transfer(&job, bytes, elapsed);
