@@ -277,24 +277,27 @@ pub(super) async fn show_guest_permissions(
     render_guest_permissions(&view, &format!("{node}/{engine}/{key}"), None).await
 }
 
+/// Parses `NODE/ENGINE/KEY` into the request for that guest.
+fn parse_guest(guest: &str) -> Option<GetGuest> {
+    let (node, rest) = guest.split_once('/')?;
+    let (engine, key) = rest.split_once('/')?;
+    let engine = serde_json::from_value(engine.into()).ok()?;
+    Some(GetGuest { node: node.to_owned(), engine, key: key.to_owned() })
+}
+
 /// Renders the permissions that apply to a guest, given as `NODE/ENGINE/KEY`.
 async fn render_guest_permissions(
     view: &View,
     guest: &str,
     rejected: Option<&RejectedForm>,
 ) -> Response {
-    let mut parts = guest.splitn(3, '/').map(str::to_owned);
-    let (Some(node), Some(Ok(engine)), Some(key)) = (
-        parts.next(),
-        parts.next().map(|engine| serde_json::from_value(engine.into())),
-        parts.next(),
-    ) else {
+    let Some(request) = parse_guest(guest) else {
         return view.render_error_page(&ApiError::new(
             ErrorCode::NotFound,
             "this object no longer exists",
         ));
     };
-    let detail = match view.call(GetGuest { node, engine, key }).await {
+    let detail = match view.call(request).await {
         Ok(detail) => detail,
         Err(error) => return view.render_error_page(&error),
     };
