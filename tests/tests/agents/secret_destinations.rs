@@ -453,12 +453,15 @@ mod system {
 
         #[test]
         fn random_edits_across_partitions_leak_no_secret() {
-            let (mut accepted, mut refused, mut sent) = (0, 0, 0);
+            let mut accepted = 0;
+            let mut refused = 0;
+            let mut sent = 0;
             let is_soak = soak::env_duration("PEERAGE_TESTS_SOAK").is_some();
             for seed in 0..if is_soak { SOAK_SEEDS } else { SEEDS } {
-                let (mut cluster, mut rng) =
-                    (Cluster::start_with_secrets(), StdRng::seed_from_u64(seed));
-                let (mut alone, mut log) = (None::<usize>, format!("seed {seed}"));
+                let mut cluster = Cluster::start_with_secrets();
+                let mut rng = StdRng::seed_from_u64(seed);
+                let mut alone = None::<usize>;
+                let mut log = format!("seed {seed}");
                 for _ in 0..STEPS {
                     match (rng.random_range(0..14), alone) {
                         (0, None) => {

@@ -148,7 +148,8 @@ mod system {
                 }
                 agent.set_fields("last", json!({"x": 0}));
 
-                let (mut received, mut missed) = (0, 0);
+                let mut received = 0;
+                let mut missed = 0;
                 while let Some(item) = watch.next_item() {
                     let Some(gap) = item.get("gap") else {
                         received += 1;

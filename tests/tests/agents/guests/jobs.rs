@@ -290,7 +290,8 @@ mod system {
                 fleet[0].set_fields("app/x", json!({"n": n}));
             }
             let browser = Browser::start_signed_in(&fleet[0]);
-            let (row, bar_row) = (format!("#t{id}"), format!("#task-rows [data-key='{id}']"));
+            let row = format!("#t{id}");
+            let bar_row = format!("#task-rows [data-key='{id}']");
             browser.open_page("/tasks");
             browser.wait_for_text(&row, "33%");
             browser.wait_for_text(&format!("{row} button"), "Cancel");

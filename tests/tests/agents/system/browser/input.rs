@@ -33,7 +33,7 @@ mod long {
             "it is saved",
             SOON,
             || agent.document_fields("options"),
-            |it| it["max_workers"] == 3,
+            |fields| fields["max_workers"] == 3,
         );
         assert_eq!(fields["email_from"], "new@example.org");
     }

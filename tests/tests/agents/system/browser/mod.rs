@@ -414,7 +414,8 @@ mod long {
 
     #[test]
     fn ui_shows_failed_join_checks_before_joining() {
-        let (first, second) = (Agent::start("pve-1"), Agent::start("pve-1"));
+        let first = Agent::start("pve-1");
+        let second = Agent::start("pve-1");
         first.create_cluster("Harbour Lab");
         let token = first.create_join_token(json!({}));
         let browser = Browser::start_signed_in(&second);

@@ -124,7 +124,7 @@ mod long {
         site.add_cert("open", json!({"nodes": ["pve-1"], "retry": 600}));
         order.wait_triggered();
         roll_over_with_crash(&mut site, |site| {
-            wait_for_account(&site.fleet[0], |it| it.state == AccountState::RollingOver);
+            wait_for_account(&site.fleet[0], |account| account.state == AccountState::RollingOver);
             site.fleet[1].kill();
             assert_eq!(site.front.accepted_count(AcmeResource::KeyChange, ""), 2);
             order.release();

@@ -129,7 +129,7 @@ mod long {
                 "it is renewed",
                 LATER,
                 || site.deployed_cert(node, "forced"),
-                |it| it.serial != cert_serial(&forced),
+                |cert| cert.serial != cert_serial(&forced),
             )
         });
         assert_eq!(one.key, other.key, "the key was committed before the partition");
@@ -148,7 +148,7 @@ mod long {
 
         let window = set_renewal_window(&site, 3000, 500);
         let new = site.fleet[2]
-            .wait_for_cert("timed", "is issued", |it| cert_serial(it) != cert_serial(&timed));
+            .wait_for_cert("timed", "is issued", |cert| cert_serial(cert) != cert_serial(&timed));
         let order = site
             .front
             .requests_for_names(AcmeResource::NewOrder, &cert_dns_name("timed"))

@@ -131,7 +131,7 @@ mod long {
         until("the port is free again", LATER, listeners, String::is_empty);
 
         host.shell("systemd-run --unit=web systemd-socket-activate --listen=80 --accept /bin/true");
-        until("a web server has the port", LATER, listeners, |it| !it.is_empty());
+        until("a web server has the port", LATER, listeners, |output| !output.is_empty());
         let refused = shell_output(host, test);
         assert!(refused.contains("port 80 is in use"), "{refused}");
     }

@@ -185,17 +185,22 @@ mod long {
         site.iter_mut().for_each(Host::begin_reboot);
         site[0].power_on();
         site[0].wait_booted();
-        until("the first host is alone", LATER, || status(&site[0]), |it| it.contains(alone));
+        until(
+            "the first host is alone",
+            LATER,
+            || status(&site[0]),
+            |output| output.contains(alone),
+        );
         site.iter_mut().skip(1).for_each(Host::power_on);
         site.iter_mut().for_each(Host::wait_booted);
         site.wait_all_alive();
         for host in site.iter() {
             assert_eq!(member_identities(host), before, "as {} sees it", host.name());
             assert_eq!(host.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
-            until("the notice ends", SOON, || status(host), |it| !it.contains(alone));
+            until("the notice ends", SOON, || status(host), |output| !output.contains(alone));
             let warnings = host.journal(&["--boot", "--priority=warning"]);
             assert!(
-                warnings.lines().all(|it| it.starts_with(alone)),
+                warnings.lines().all(|line| line.starts_with(alone)),
                 "{}: {warnings}",
                 host.name()
             );

@@ -148,7 +148,7 @@ mod long {
         until("it reboots", LATER, || host.boot_if_rebooting(), |has_booted| *has_booted);
         let calls = || host.shell("cat /srv/calls || true");
         assert_eq!(
-            until("libvirt starts", LATER, calls, |it| it.contains("libvirtd")),
+            until("libvirt starts", LATER, calls, |log| log.contains("libvirtd")),
             "vgs\nvgchange\nlibvirtd"
         );
 

@@ -252,7 +252,7 @@ mod long {
             "it is rolled back",
             LATER,
             || site.fleet[0].log_tail(),
-            |it| it.contains("is rolled back"),
+            |log| log.contains("is rolled back"),
         );
         site.wait_for_reason(0, "lan4", "null");
         assert!(site.shell(0, "ip address show dev lan").contains("10.5.0.1"));
@@ -276,7 +276,9 @@ mod long {
         site.set("br0", json!({"bridge_ports": []}));
         let is_released = || !site.shell(2, "ip link show dev eth1").contains("master");
         let state = || (is_released(), site.fleet[2].reason_not_applied("network/br0").to_string());
-        until("the port is released", LATER, state, |it| it.0 || it.1.contains("rolled"));
+        until("the port is released", LATER, state, |(released, reason)| {
+            *released || reason.contains("rolled")
+        });
         site.boot(2);
         assert!(site.shell(2, "ip link show dev eth1").contains("master br0"));
         site.start_services(2);

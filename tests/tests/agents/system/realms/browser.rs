@@ -84,7 +84,8 @@ mod long {
     #[test]
     fn oidc_realm_from_the_form_signs_in_behind_a_load_balancer() {
         with_site(2, |site| {
-            let (public, folder) = ("https://127.0.0.2", site.folder.path().display());
+            let public = "https://127.0.0.2";
+            let folder = site.folder.path().display();
             let _provider = Provider::start(
                 site,
                 &json!({"redirect_uris": [format!("{public}/sign-in/sso/callback")]}),
@@ -95,10 +96,8 @@ mod long {
                 site.origin(0),
                 site.origin(1)
             );
-            let (_balancer, browser) = (
-                Nginx::start(&site.network, 443, &server),
-                Browser::start_signed_in(&site.fleet[0]),
-            );
+            let _balancer = Nginx::start(&site.network, 443, &server);
+            let browser = Browser::start_signed_in(&site.fleet[0]);
             browser.open_page("/permissions");
             browser.click_text("Realms");
             browser.click_text("Add OpenID Connect");

@@ -224,7 +224,8 @@ mod long {
         with_site(1, |site| {
             let provider = Provider::start(site, &json!({}));
             site.ok(&format!("{ADD_REALM} --map coders=dev"));
-            let (ada, token) = (provider.session_of("1"), site.add_token("ada@sso", "read"));
+            let ada = provider.session_of("1");
+            let token = site.add_token("ada@sso", "read");
             provider.set(&json!({"replies": {"/me": {"status": 503}}}));
             provider.sign_in("1").1.assert_refused("UserInfo");
             // boundary#1378.

@@ -107,7 +107,7 @@ fn interrupt_backups(victims: Victims) {
                 "{output}"
             );
             let all = backups(host, "a");
-            assert!(all.iter().all(|it| it["problem"].is_null()));
+            assert!(all.iter().all(|backup| backup["problem"].is_null()));
             assert_same_disks(host, all.last().unwrap(), "a");
             assert_eq!(
                 run(host, "ls -d /mnt/san/dump/*/*/*/ | wc -l; virsh domstate a"),
