@@ -21,6 +21,7 @@ use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::side::Side;
+use crate::error::optional;
 use crate::migration_journal::{self as journal, Journal};
 use crate::sockets::Sockets;
 use crate::transaction::define;
@@ -41,6 +42,8 @@ pub(crate) fn settle(
     input: HandoverInput,
 ) -> Result<Option<MigrationState>> {
     let Some(Journal { state: migration, .. }) = Journal::read(&worker.state, id)? else {
+        // The other side deletes its own journal on this report, so the removal must be durable.
+        optional(worker.state.sync())?;
         return Ok(None);
     };
     // Only the worker that has received the VM can know that the transfer is complete.

@@ -36,6 +36,18 @@ fn settlement_neither_acts_on_nor_reports_an_unsynced_phase() {
 }
 
 #[test]
+fn settlement_does_not_report_an_unsynced_removal() {
+    let host = TestHost::new();
+    let migration = released_journal().state;
+    let attempt =
+        || settle(&host.worker, &migration.id, &migration.peer, HandoverInput::Interrupted);
+
+    assert_eq!(attempt(), Ok(None));
+    let (result, _) = host.machine.inject(FAILING_SYNC, attempt);
+    assert_eq!(result.unwrap_err().message, host.machine.fault_message());
+}
+
+#[test]
 fn listing_syncs_only_if_there_are_journals() {
     let host = TestHost::new();
     let state = &host.worker.state;
