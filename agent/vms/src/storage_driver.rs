@@ -98,8 +98,9 @@ pub(crate) trait StorageDriver {
     /// Stores the copy of a VM's spec. The VM has one copy for all volumes in a location.
     fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()>;
 
-    /// Returns the copy of a VM's spec, if it is readable and another host could have written it.
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value>;
+    /// Returns the copy of a VM's spec, if it is intact and another host could have written it.
+    /// Fails on an I/O error, because the copy may name another owner.
+    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>>;
 
     /// Removes the copy of a VM's spec, if it exists.
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()>;

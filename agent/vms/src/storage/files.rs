@@ -170,11 +170,15 @@ fn sync_dir_if_readable(dir: &StorageDir, subdir: &str) -> Result<()> {
     }
 }
 
-pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
+pub(crate) fn read_record(file: &FileRef) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let opened = open(file, OFlags::RDONLY)?;
     opened.take(RECORD_BYTES_MAX).read_to_end(&mut bytes).at(file.path())?;
-    match serde_json::from_slice(&bytes) {
+    Ok(bytes)
+}
+
+pub(crate) fn read_json<T: DeserializeOwned>(file: &FileRef) -> Result<T> {
+    match serde_json::from_slice(&read_record(file)?) {
         Ok(record) => Ok(record),
         Err(_) => fail!(Failed, "{} is damaged", file.path()),
     }

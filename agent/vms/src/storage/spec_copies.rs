@@ -39,7 +39,7 @@ pub(crate) fn take_over(worker: &Worker, spec: &VmSpec) -> Result<()> {
 
 /// Checks that no other host has adopted the VM, as after `virsh migrate` on a shared storage.
 pub(crate) fn check_owner(worker: &Worker, id: &VmId, volume: &Volume) -> Result<()> {
-    let Some(copy) = worker.driver(volume).read_shared_spec_copy(id) else { return Ok(()) };
+    let Some(copy) = worker.driver(volume).read_shared_spec_copy(id)? else { return Ok(()) };
 
     // Renaming a node changes its name, and reinstalling its host changes the host's ID. So it is
     // enough that one of the two matches.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use peerage_guest::vm::{ByteSize, VmId};
+use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
 use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
@@ -113,7 +113,7 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn is_in_use(&self) -> Result<bool> {
-        Ok(files::is_locked(&files::open(self.file, OFlags::RDONLY)?))
+        files::is_locked(&files::open(self.file, OFlags::RDONLY)?, &self.file.path())
     }
 
     fn check_unclaimed(&self) -> Result<()> {
@@ -151,12 +151,22 @@ impl StorageDriver for DirectoryDriver<'_> {
         files::write_json(&self.spec_file(vm), copy)
     }
 
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value> {
-        match optional(files::read_json(&self.spec_file(vm))) {
-            Ok(copy) => copy,
+    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+        let bytes = match optional(files::read_record(&self.spec_file(vm))) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(None),
+            // The storage is available, so the copy is not a regular file. No node has written it.
+            Err(error) if error.kind == VmErrorKind::Refused && self.exists().is_ok() => {
+                warn!(%vm, %error, "ignoring the copy of the spec");
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        match serde_json::from_slice(&bytes) {
+            Ok(copy) => Ok(Some(copy)),
             Err(error) => {
-                warn!(%vm, %error, "cannot read the copy of the spec");
-                None
+                warn!(%vm, %error, "ignoring a damaged copy of the spec");
+                Ok(None)
             }
         }
     }

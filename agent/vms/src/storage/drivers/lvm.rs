@@ -146,7 +146,7 @@ impl StorageDriver for LvmDriver<'_> {
     }
 
     fn is_in_use(&self) -> Result<bool> {
-        Ok(files::is_locked(&self.open_device(OFlags::RDONLY)?))
+        files::is_locked(&self.open_device(OFlags::RDONLY)?, &self.volume.path())
     }
 
     fn check_unclaimed(&self) -> Result<()> {
@@ -192,9 +192,9 @@ impl StorageDriver for LvmDriver<'_> {
         device.sync_all().at(volume.path())
     }
 
-    fn read_shared_spec_copy(&self, _vm: &VmId) -> Option<Value> {
+    fn read_shared_spec_copy(&self, _vm: &VmId) -> Result<Option<Value>> {
         // Only this host reaches the group.
-        None
+        Ok(None)
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

@@ -5,14 +5,20 @@ use std::fs::File;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
+use rustix::io::Errno;
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::mount_table;
 
 /// Returns whether another process has locked a file or a device. QEMU holds fcntl locks while it
 /// has an image open, and a share passes them between hosts.
-pub(crate) fn is_locked(file: &File) -> bool {
-    matches!(fcntl_getlk(file, &FlockType::WriteLock.into()), Ok(Some(_)))
+pub(crate) fn is_locked(file: &File, path: &str) -> Result<bool> {
+    match fcntl_getlk(file, &FlockType::WriteLock.into()) {
+        Ok(lock) => Ok(lock.is_some()),
+        // The file system has no locks.
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => fail!(Failed, "cannot tell whether {path} is in use: {error}"),
+    }
 }
 
 /// Checks that QEMU's image locks work, and that on NFS they reach the other hosts.
@@ -36,4 +42,19 @@ pub(crate) fn check_locks(file: &FileRef) -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{Mode, OFlags, open};
+
+    use super::*;
+
+    #[test]
+    fn failed_lock_query_does_not_count_as_unlocked() {
+        // The kernel refuses a query on a descriptor that only names a path.
+        let file = File::from(open("/", OFlags::PATH, Mode::empty()).unwrap());
+        let error = is_locked(&file, "disk0").unwrap_err();
+        assert!(error.message.starts_with("cannot tell whether disk0 is in use"), "{error}");
+    }
 }

@@ -125,8 +125,8 @@ impl StorageDriver for FaultyDriver<'_> {
         self.call("write_spec_copy", || self.inner.write_spec_copy(vm, copy))
     }
 
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Option<Value> {
-        self.inner.read_shared_spec_copy(vm)
+    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+        self.call("read_shared_spec_copy", || self.inner.read_shared_spec_copy(vm))
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

@@ -163,8 +163,8 @@ impl StorageDriver for FakeLvm<'_> {
         fs::write(self.spec_file(vm)?, copy.to_string()).at(vm)
     }
 
-    fn read_shared_spec_copy(&self, _: &VmId) -> Option<Value> {
-        None
+    fn read_shared_spec_copy(&self, _: &VmId) -> Result<Option<Value>> {
+        Ok(None)
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {
