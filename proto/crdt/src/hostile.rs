@@ -226,40 +226,6 @@ fn write_after_huge_causal_context_is_accepted() {
     assert_eq!(current_value(&node), Some(&json!(9)));
 }
 
-/// A document has so many concurrent writes that a new write cannot list them all without exceeding
-/// the reference limit. The document must stay writable.
-#[test]
-#[ignore = "slow: `tests/run --system` runs it"]
-fn document_with_many_siblings_stays_writable() {
-    let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
-    let values = |value: &'static str| fields().map(move |field| (field, json!(value)));
-    let mut attacker = new_replica(M);
-    let honest = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 3000);
-    let concurrent: Vec<SignedChange> = (0..40)
-        .map(|incarnation| {
-            let writer = Writer { incarnation, ..honest.dot.writer };
-            let dot = Dot { writer, seq: 1 };
-            let set = values("much").collect();
-            SignedChange::sign(Change { dot, set, ..Change::clone(&honest) }, &node_key(M))
-        })
-        .collect();
-    let unset = Edit { unset: fields().collect(), ..Edit::default() };
-    let over = Edit { set: values("less").collect(), ..Edit::default() };
-    let removal = Edit { remove: true, ..Edit::default() };
-    for (edit, left) in [(over, 2_000), (unset, 0), (removal, 0)] {
-        let mut here = new_replica(0);
-        let mut there = new_replica(1);
-        concurrent.iter().for_each(|change| receive_change(&mut here, change));
-        let change = write_and_commit(&mut here, &test_path(), edit, 9000);
-        concurrent.iter().chain([&change]).for_each(|change| receive_change(&mut there, change));
-        for node in [&here, &there] {
-            let shown = node.document(&test_path()).unwrap().fields();
-            assert_eq!(shown.filter(|(_, value, _)| **value == "less").count(), left);
-            assert_eq!(node.document(&test_path()).unwrap().live_field_count(), left);
-        }
-    }
-}
-
 /// Two changes with the same dot must not leave nodes permanently diverged with equal digests.
 #[test]
 fn equivocation_converges_and_is_attributed() {
@@ -499,4 +465,45 @@ fn record_with_many_writers_stays_writable() {
     let values = ["removed", "name"].map(|field| (field.parse().unwrap(), json!("by honest")));
     write_and_commit(&mut honest, &at, Edit { set: values.into(), ..Edit::default() }, 2000);
     assert_eq!(honest.document(&at).unwrap().value("name"), Some(&json!("by honest")));
+}
+
+mod long {
+    use super::*;
+
+    /// A document has so many concurrent writes that a new write cannot list them all without exceeding
+    /// the reference limit. The document must stay writable.
+    #[test]
+    #[ignore = "slow: `tests/run --long` runs it"]
+    fn document_with_many_siblings_stays_writable() {
+        let fields = || (0..2_000).map(|n| format!("f{n}").parse::<Field>().unwrap());
+        let values = |value: &'static str| fields().map(move |field| (field, json!(value)));
+        let mut attacker = new_replica(M);
+        let honest = write_and_commit(&mut attacker, &test_path(), set_field_edit(0, 1), 3000);
+        let concurrent: Vec<SignedChange> = (0..40)
+            .map(|incarnation| {
+                let writer = Writer { incarnation, ..honest.dot.writer };
+                let dot = Dot { writer, seq: 1 };
+                let set = values("much").collect();
+                SignedChange::sign(Change { dot, set, ..Change::clone(&honest) }, &node_key(M))
+            })
+            .collect();
+        let unset = Edit { unset: fields().collect(), ..Edit::default() };
+        let over = Edit { set: values("less").collect(), ..Edit::default() };
+        let removal = Edit { remove: true, ..Edit::default() };
+        for (edit, left) in [(over, 2_000), (unset, 0), (removal, 0)] {
+            let mut here = new_replica(0);
+            let mut there = new_replica(1);
+            concurrent.iter().for_each(|change| receive_change(&mut here, change));
+            let change = write_and_commit(&mut here, &test_path(), edit, 9000);
+            concurrent
+                .iter()
+                .chain([&change])
+                .for_each(|change| receive_change(&mut there, change));
+            for node in [&here, &there] {
+                let shown = node.document(&test_path()).unwrap().fields();
+                assert_eq!(shown.filter(|(_, value, _)| **value == "less").count(), left);
+                assert_eq!(node.document(&test_path()).unwrap().live_field_count(), left);
+            }
+        }
+    }
 }

@@ -266,25 +266,6 @@ async fn node_responds_to_peers_with_a_wider_subset() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: `tests/run --system` runs it"]
-async fn an_idle_node_among_hundreds_sends_few_bytes() {
-    for of in [96, 192] {
-        let net = Arc::new(Net::default());
-        let members = (0..of).map(node_id).collect();
-        let nodes: Vec<Node> = (0..of).map(|n| start_node(&net, n, 1, &members)).collect();
-        tokio::time::sleep(Duration::from_secs(40)).await;
-        for node in &nodes {
-            assert_eq!(node.node_meta.all().borrow().len(), nodes.len() - 1);
-        }
-        tokio::time::sleep(QUIET_PAUSE).await;
-        let before = net.bytes.load(Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_secs(60)).await;
-        let bytes = (net.bytes.load(Ordering::Relaxed) - before) as f64 / f64::from(of) / 60.0;
-        assert!(bytes < 900.0, "{of} nodes: {bytes} bytes per node and second");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn idle_cluster_sends_few_messages() {
     let (net, nodes) = start_cluster(32);
     wait_for_all_metadata(&nodes).await;
@@ -324,4 +305,27 @@ fn node_id(n: u32) -> NodeId {
 /// Returns a metadata table for node number `n`.
 fn metadata_table_for_node(n: u32) -> NodeMetaTable {
     NodeMetaTable::new(test_keypair(n), DataCenterId([1; 16]), 1, &NodeMeta::default())
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow: `tests/run --long` runs it"]
+    async fn an_idle_node_among_hundreds_sends_few_bytes() {
+        for of in [96, 192] {
+            let net = Arc::new(Net::default());
+            let members = (0..of).map(node_id).collect();
+            let nodes: Vec<Node> = (0..of).map(|n| start_node(&net, n, 1, &members)).collect();
+            tokio::time::sleep(Duration::from_secs(40)).await;
+            for node in &nodes {
+                assert_eq!(node.node_meta.all().borrow().len(), nodes.len() - 1);
+            }
+            tokio::time::sleep(QUIET_PAUSE).await;
+            let before = net.bytes.load(Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            let bytes = (net.bytes.load(Ordering::Relaxed) - before) as f64 / f64::from(of) / 60.0;
+            assert!(bytes < 900.0, "{of} nodes: {bytes} bytes per node and second");
+        }
+    }
 }

@@ -41,46 +41,6 @@ fn populated_cluster() -> Fleet {
 }
 
 #[test]
-fn live_updates_preserve_pending_input() {
-    let fleet = populated_cluster();
-    let browser = Browser::start_signed_in(&fleet[0]);
-    browser.open_page("/settings/storages/nas1");
-    browser.type_into("[id='field-server']", "-half");
-    let nodes = || browser.run_script("return document.querySelectorAll('*').length").as_u64();
-    let before = nodes();
-    let mut slowest = Duration::ZERO;
-    for round in 0..10 {
-        let value = format!("round-{round}");
-        let begun = Instant::now();
-        fleet[1].set_fields("storages/nas1", json!({ "share": value }));
-        let shown = || {
-            let script = "return document.getElementById('field-share')?.value ?? ''";
-            browser.run_script(script).as_str().unwrap_or_default().to_owned()
-        };
-        until("the change shows", SOON, shown, |shown| *shown == value);
-        slowest = slowest.max(begun.elapsed());
-    }
-    eprintln!("the slowest of ten changes took {slowest:?} to another node's open page");
-    let typed = browser.run_script("return document.activeElement.value");
-    assert_eq!(typed, "192.0.2.91-half", "what is half typed stays, and has the focus");
-    let more = nodes().unwrap_or_default().saturating_sub(before.unwrap_or_default());
-    assert!(more < 80, "the page has grown by {more} elements");
-
-    // Change two fields from another node. The one whose input equals the stored value must take
-    // the new value. The one with unsaved input must show a warning instead.
-    browser.fill_input("[id='field-share']", "round-9");
-    fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
-    browser.wait_for_text(".overtaken", "This field was changed");
-    let value = || browser.run_script("return document.getElementById('field-share').value");
-    until("the untouched field follows", SOON, value, |value| value == "theirs");
-    browser.click(".foot .btn.primary");
-    let diff = browser.wait_for_text(".diff", "192.0.2.91-half");
-    assert!(diff.contains("192.0.2.55") && diff.contains("This field was changed"), "{diff}");
-    assert!(!diff.contains("share"), "{diff}");
-    browser.assert_no_errors();
-}
-
-#[test]
 fn ui_is_keyboard_navigable_and_shows_local_times() {
     let fleet = Fleet::create(2);
     let browser = Browser::start_signed_in(&fleet[0]);
@@ -478,5 +438,45 @@ mod long {
         until("it is saved", SOON, server, |server| server == "192.0.2.8");
         browser.click(".receipt button");
         browser.wait_for_text(".receipt", "is undone");
+    }
+
+    #[test]
+    fn live_updates_preserve_pending_input() {
+        let fleet = populated_cluster();
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.open_page("/settings/storages/nas1");
+        browser.type_into("[id='field-server']", "-half");
+        let nodes = || browser.run_script("return document.querySelectorAll('*').length").as_u64();
+        let before = nodes();
+        let mut slowest = Duration::ZERO;
+        for round in 0..10 {
+            let value = format!("round-{round}");
+            let begun = Instant::now();
+            fleet[1].set_fields("storages/nas1", json!({ "share": value }));
+            let shown = || {
+                let script = "return document.getElementById('field-share')?.value ?? ''";
+                browser.run_script(script).as_str().unwrap_or_default().to_owned()
+            };
+            until("the change shows", SOON, shown, |shown| *shown == value);
+            slowest = slowest.max(begun.elapsed());
+        }
+        eprintln!("the slowest of ten changes took {slowest:?} to another node's open page");
+        let typed = browser.run_script("return document.activeElement.value");
+        assert_eq!(typed, "192.0.2.91-half", "what is half typed stays, and has the focus");
+        let more = nodes().unwrap_or_default().saturating_sub(before.unwrap_or_default());
+        assert!(more < 80, "the page has grown by {more} elements");
+
+        // Change two fields from another node. The one whose input equals the stored value must take
+        // the new value. The one with unsaved input must show a warning instead.
+        browser.fill_input("[id='field-share']", "round-9");
+        fleet[1].set_fields("storages/nas1", json!({"server": "192.0.2.55", "share": "theirs"}));
+        browser.wait_for_text(".overtaken", "This field was changed");
+        let value = || browser.run_script("return document.getElementById('field-share').value");
+        until("the untouched field follows", SOON, value, |value| value == "theirs");
+        browser.click(".foot .btn.primary");
+        let diff = browser.wait_for_text(".diff", "192.0.2.91-half");
+        assert!(diff.contains("192.0.2.55") && diff.contains("This field was changed"), "{diff}");
+        assert!(!diff.contains("share"), "{diff}");
+        browser.assert_no_errors();
     }
 }

@@ -26,66 +26,6 @@ fn check_page(browser: &Browser, name: &str) {
     assert_eq!(page_problems(browser, DisplayMode::Plain), [""; 0], "{name}");
 }
 
-#[test]
-fn cluster_is_created_and_the_issuing_page_follows_joins() {
-    let [first, second, third] = ["pve-1", "pve-2", "pve-3"].map(Agent::start);
-    let mut browser = Browser::start_signed_in(&first);
-    browser.save_screenshot("start-plain");
-    browser.fill_field("Name", " ");
-    browser.click_text("Create");
-    browser.wait_for_field_error("Name", "name");
-    browser.fill_field("Name", "Harbour Lab");
-    browser.click_text("Create");
-
-    browser.wait_for_text("h1", "Add an Administrator");
-    for (password, error) in [("short", Some("15")), (PASSWORD, None)] {
-        browser.fill_field("Password", password);
-        browser.fill_field("Repeat the password", password);
-        browser.click_text("Add");
-        error.inspect(|error| browser.wait_for_field_error("Password", error));
-    }
-    browser.wait_for_text("h1", "Cluster");
-    browser.click("button[popovertarget].primary");
-    browser.fill_field("Number of nodes", "two");
-    browser.click_text("Create Join Information");
-    browser.wait_for_field_error("Number of nodes", "at least 1");
-    browser.fill_field("Number of nodes", "1");
-    browser.click_text("Create Join Information");
-    let token = browser.wait_for_text("#string", "peerage1-");
-    check_page(&browser, "join-information-made");
-    third.run_cli(&["join", &token]).assert_exit(0);
-    let progress = browser.wait_for_text("#progress", "pve-3 has joined");
-    assert!(progress.contains("used up"), "{progress}");
-    browser.click_text("New Join Information");
-    browser.click_text("Create Join Information");
-    browser.wait_for_text("#progress", "Waiting for a node");
-    let (used_up, token) = (token, browser.wait_for_text("#string", "peerage1-"));
-
-    browser.sign_in(&second);
-    let paste = |text: &str| {
-        browser.click("#token");
-        browser.run_script("document.activeElement.select()");
-        browser.send_devtools_command("Input.insertText", json!({ "text": text }));
-    };
-    paste(&token[..60]);
-    browser.wait_for_text(".err", "Join Information");
-    paste(&used_up);
-    assert!(
-        browser.wait_for_text(".checks .failing", "used up").contains("Cluster > Join Information")
-    );
-    browser.click("form header a");
-    paste(&token);
-    browser.wait_for_text(".checks", "The seed reaches this node");
-    assert_eq!(browser.count_elements(".checks .pass"), 6, "{:?}", browser.element_text(".checks"));
-    browser.save_screenshot("join-plain");
-    browser.fill_input("#name", "pve-9");
-    browser.click("button[name='join']");
-    browser.wait_for_text_within(LATER, ".tile", "3 of 3 online");
-    browser.sign_in_with_password(&second, "admin", PASSWORD);
-    browser.wait_for_text(".tree", "pve-9");
-    browser.assert_no_errors();
-}
-
 fn add_nfs_storage(browser: &Browser) {
     open_section(browser, "Storage");
     browser.click_text("Add");
@@ -348,5 +288,72 @@ mod long {
         check_page(&browser, "node-shutdown");
         browser.click("#plan button");
         browser.wait_for_text_within(LATER, "#rollout", "still online after its shutdown command");
+    }
+
+    #[test]
+    fn cluster_is_created_and_the_issuing_page_follows_joins() {
+        let [first, second, third] = ["pve-1", "pve-2", "pve-3"].map(Agent::start);
+        let mut browser = Browser::start_signed_in(&first);
+        browser.save_screenshot("start-plain");
+        browser.fill_field("Name", " ");
+        browser.click_text("Create");
+        browser.wait_for_field_error("Name", "name");
+        browser.fill_field("Name", "Harbour Lab");
+        browser.click_text("Create");
+
+        browser.wait_for_text("h1", "Add an Administrator");
+        for (password, error) in [("short", Some("15")), (PASSWORD, None)] {
+            browser.fill_field("Password", password);
+            browser.fill_field("Repeat the password", password);
+            browser.click_text("Add");
+            error.inspect(|error| browser.wait_for_field_error("Password", error));
+        }
+        browser.wait_for_text("h1", "Cluster");
+        browser.click("button[popovertarget].primary");
+        browser.fill_field("Number of nodes", "two");
+        browser.click_text("Create Join Information");
+        browser.wait_for_field_error("Number of nodes", "at least 1");
+        browser.fill_field("Number of nodes", "1");
+        browser.click_text("Create Join Information");
+        let token = browser.wait_for_text("#string", "peerage1-");
+        check_page(&browser, "join-information-made");
+        third.run_cli(&["join", &token]).assert_exit(0);
+        let progress = browser.wait_for_text("#progress", "pve-3 has joined");
+        assert!(progress.contains("used up"), "{progress}");
+        browser.click_text("New Join Information");
+        browser.click_text("Create Join Information");
+        browser.wait_for_text("#progress", "Waiting for a node");
+        let (used_up, token) = (token, browser.wait_for_text("#string", "peerage1-"));
+
+        browser.sign_in(&second);
+        let paste = |text: &str| {
+            browser.click("#token");
+            browser.run_script("document.activeElement.select()");
+            browser.send_devtools_command("Input.insertText", json!({ "text": text }));
+        };
+        paste(&token[..60]);
+        browser.wait_for_text(".err", "Join Information");
+        paste(&used_up);
+        assert!(
+            browser
+                .wait_for_text(".checks .failing", "used up")
+                .contains("Cluster > Join Information")
+        );
+        browser.click("form header a");
+        paste(&token);
+        browser.wait_for_text(".checks", "The seed reaches this node");
+        assert_eq!(
+            browser.count_elements(".checks .pass"),
+            6,
+            "{:?}",
+            browser.element_text(".checks")
+        );
+        browser.save_screenshot("join-plain");
+        browser.fill_input("#name", "pve-9");
+        browser.click("button[name='join']");
+        browser.wait_for_text_within(LATER, ".tile", "3 of 3 online");
+        browser.sign_in_with_password(&second, "admin", PASSWORD);
+        browser.wait_for_text(".tree", "pve-9");
+        browser.assert_no_errors();
     }
 }

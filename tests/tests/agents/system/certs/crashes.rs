@@ -25,22 +25,6 @@ const CALLS: [AcmeResource; 5] = [
 /// stays up to respond to the CA and the test.
 const NAMED: [&str; 2] = ["pve-2", "pve-3"];
 
-#[test]
-fn crash_needs_at_most_one_new_order_if_ca_does_not_reuse_orders() {
-    let ca_features = CaFeatures { has_ari: false, reuses_orders: false, ..CaFeatures::default() };
-    let Some(mut site) = AcmeSite::with_options(
-        3,
-        SiteOptions { proxy_options: ca_features, ..SiteOptions::default() },
-    ) else {
-        return;
-    };
-    kill_ordering_nodes_around_each_acme_request(&mut site, 2);
-    let cert = kill_node_during_deploy(&mut site);
-    kill_nodes_after_next_key_is_committed(&mut site, cert);
-    let orders = site.front.requests_to_resource(AcmeResource::NewOrder);
-    assert!(orders.iter().all(|order| order.payload.get("replaces").is_none()), "{orders:?}");
-}
-
 fn kill_ordering_nodes_around_each_acme_request(site: &mut AcmeSite, orders_max: usize) {
     let cases = CALLS
         .iter()
@@ -161,5 +145,22 @@ mod long {
         let Some(mut site) = AcmeSite::with_nodes(3) else { return };
         kill_ordering_nodes_around_each_acme_request(&mut site, 1);
         kill_node_with_queued_order(&mut site);
+    }
+
+    #[test]
+    fn crash_needs_at_most_one_new_order_if_ca_does_not_reuse_orders() {
+        let ca_features =
+            CaFeatures { has_ari: false, reuses_orders: false, ..CaFeatures::default() };
+        let Some(mut site) = AcmeSite::with_options(
+            3,
+            SiteOptions { proxy_options: ca_features, ..SiteOptions::default() },
+        ) else {
+            return;
+        };
+        kill_ordering_nodes_around_each_acme_request(&mut site, 2);
+        let cert = kill_node_during_deploy(&mut site);
+        kill_nodes_after_next_key_is_committed(&mut site, cert);
+        let orders = site.front.requests_to_resource(AcmeResource::NewOrder);
+        assert!(orders.iter().all(|order| order.payload.get("replaces").is_none()), "{orders:?}");
     }
 }

@@ -11,14 +11,6 @@ use super::cert_dns_name;
 
 const HOUR_MS: u64 = 3_600_000;
 
-#[test]
-fn issued_certificates_match_settings() {
-    let Some(site) = AcmeSite::with_nodes(2) else { return };
-    each_node_gets_its_name_and_its_addresses(&site);
-    key_type_and_profile_reach_the_ca(&site);
-    a_revoked_certificate_is_replaced_with_a_new_key(&site);
-}
-
 fn each_node_gets_its_name_and_its_addresses(site: &AcmeSite) {
     let agent = &site.fleet[1];
     agent.run_cli(&["cert", "add", "own", &cert_dns_name("{node}")]).assert_exit(0);
@@ -135,4 +127,17 @@ fn certbot_directory_is_imported_without_order() {
     agent.wait_for_renewed_cert(&imported);
     let order = site.front.requests_to_resource(AcmeResource::NewOrder).remove(1);
     assert_eq!(order.payload.get("replaces"), None, "another account ordered the old one");
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    #[test]
+    fn issued_certificates_match_settings() {
+        let Some(site) = AcmeSite::with_nodes(2) else { return };
+        each_node_gets_its_name_and_its_addresses(&site);
+        key_type_and_profile_reach_the_ca(&site);
+        a_revoked_certificate_is_replaced_with_a_new_key(&site);
+    }
 }

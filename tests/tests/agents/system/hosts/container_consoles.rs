@@ -15,36 +15,6 @@ fn running_guest(other: &Host, engine: &str, name: &str) -> String {
     format!("pve-1/{engine}:{name}")
 }
 
-#[test]
-fn every_engine_runs_shells_and_commands() {
-    let Some(kit) = HostKit::with_engines() else { return };
-    let site = Site::with_cluster(&kit, 2);
-    let (host, other) = (&site[0], &site[1]);
-    host.cli(&["helper", "allow", "guests,consoles", "--yes"]).assert_exit(0);
-    let guests = Vec::from_iter(ENGINES.iter().filter(|it| it.name != "libvirt").map(|engine| {
-        host.run_engine_command(engine.create);
-        running_guest(other, engine.name, engine.guest)
-    }));
-    for guest in &guests {
-        let output = exec(other, guest, "true");
-        if guest.contains("lxc") || guest.contains("incus") {
-            output.assert_exit(255).assert_stderr_contains(&["it is privileged"]);
-        } else {
-            output.assert_exit(0);
-        }
-    }
-    containers_that_reach_the_host_are_refused(host, other);
-
-    host.cli(&["helper", "allow", "shell", "--yes"]).assert_exit(0);
-    for guest in &guests {
-        eprintln!("--- {guest}");
-        command_passes_its_streams(other, guest);
-        shell_is_interactive_and_ends_with_its_client(host, other, guest);
-    }
-    node_shell_is_outside_the_sandbox(host, other);
-    console_ends_with_its_permission_or_its_container(host, other);
-}
-
 fn containers_that_reach_the_host_are_refused(host: &Host, other: &Host) {
     for (engine, unmask) in [
         ("docker", "--security-opt systempaths=unconfined"),
@@ -168,4 +138,40 @@ fn console_ends_with_its_permission_or_its_container(host: &Host, other: &Host) 
         || host.shell("pgrep -af '[@]console' || true"),
         String::is_empty,
     );
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    #[test]
+    fn every_engine_runs_shells_and_commands() {
+        let Some(kit) = HostKit::with_engines() else { return };
+        let site = Site::with_cluster(&kit, 2);
+        let (host, other) = (&site[0], &site[1]);
+        host.cli(&["helper", "allow", "guests,consoles", "--yes"]).assert_exit(0);
+        let guests =
+            Vec::from_iter(ENGINES.iter().filter(|it| it.name != "libvirt").map(|engine| {
+                host.run_engine_command(engine.create);
+                running_guest(other, engine.name, engine.guest)
+            }));
+        for guest in &guests {
+            let output = exec(other, guest, "true");
+            if guest.contains("lxc") || guest.contains("incus") {
+                output.assert_exit(255).assert_stderr_contains(&["it is privileged"]);
+            } else {
+                output.assert_exit(0);
+            }
+        }
+        containers_that_reach_the_host_are_refused(host, other);
+
+        host.cli(&["helper", "allow", "shell", "--yes"]).assert_exit(0);
+        for guest in &guests {
+            eprintln!("--- {guest}");
+            command_passes_its_streams(other, guest);
+            shell_is_interactive_and_ends_with_its_client(host, other, guest);
+        }
+        node_shell_is_outside_the_sandbox(host, other);
+        console_ends_with_its_permission_or_its_container(host, other);
+    }
 }

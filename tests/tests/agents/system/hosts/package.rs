@@ -51,52 +51,6 @@ fn upgrade_in_turn(hosts: usize) {
     assert_eq!(configured.unit_property("NeedDaemonReload"), "no");
 }
 
-#[test]
-fn remove_keeps_data_and_purge_leaves_only_user() {
-    let Some(kit) = HostKit::detect() else { return };
-    let site = Site::with_cluster(&kit, 2);
-    let (first, second) = (&site[0], &site[1]);
-    first.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
-    site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
-    let node = second.cli(&["status", "--json"]).json()["node"]["id"].clone();
-
-    second.run(&["dpkg", "--remove", "peerage"]).assert_exit(0);
-    let seen = || first.event_messages("stopped", "pve-2");
-    until("the agent stopped gracefully", SOON, seen, |reported| !reported.is_empty());
-    second.shell("! test -e /usr/bin/peerage && ! systemctl --quiet is-active peerage");
-    second.shell("test -s /var/lib/peerage/journal && test -e /etc/peerage/peerage.toml");
-
-    second.install();
-    site.wait_all_alive();
-    assert_eq!(second.cli(&["status", "--json"]).json()["node"]["id"], node, "who it was");
-    assert_eq!(second.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
-
-    // Create a join token file in the configuration directory. Purging must delete it too, since it
-    // is a secret.
-    second.shell("touch /etc/peerage/join");
-    second.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
-    for gone in ["/var/lib/peerage", "/etc/peerage", "/run/peerage", "/usr/bin/peerage"] {
-        assert_eq!(second.run(&["test", "-e", gone]).code, 1, "{gone} is left");
-    }
-    assert_eq!(second.shell("find /etc/systemd /var/lib/systemd -name '*peerage*'"), "");
-    second.shell("getent passwd peerage");
-    assert_eq!(second.shell("systemctl --failed --plain --no-legend"), "");
-
-    // After reinstallation the host is a new, standalone node.
-    second.install();
-    second.wait_ready();
-    let status = second.cli(&["status", "--json"]).json();
-    assert!(status["datacenter"].is_null() && status["node"]["id"] != node, "{status}");
-    first.cli(&["remove", "pve-2"]).assert_exit(0);
-    invite_and_join(first, second);
-    until(
-        "it reads again",
-        LATER,
-        || second.document_fields("storages/nas1"),
-        |read| !read.is_null(),
-    );
-}
-
 fn invite_and_join(seed: &Host, host: &Host) {
     let token = seed.cli(&["invite"]).assert_exit(0).stdout;
     host.cli(&["join", token.trim(), "--yes"]).assert_exit(0);
@@ -203,5 +157,51 @@ mod long {
     #[test]
     fn rolling_upgrade_keeps_data_and_configuration() {
         upgrade_in_turn(3);
+    }
+
+    #[test]
+    fn remove_keeps_data_and_purge_leaves_only_user() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 2);
+        let (first, second) = (&site[0], &site[1]);
+        first.set_fields("storages/nas1", json!({ "server": "10.0.0.9" })).unwrap();
+        site.wait_for_fields("storages/nas1", &json!({ "server": "10.0.0.9" }));
+        let node = second.cli(&["status", "--json"]).json()["node"]["id"].clone();
+
+        second.run(&["dpkg", "--remove", "peerage"]).assert_exit(0);
+        let seen = || first.event_messages("stopped", "pve-2");
+        until("the agent stopped gracefully", SOON, seen, |reported| !reported.is_empty());
+        second.shell("! test -e /usr/bin/peerage && ! systemctl --quiet is-active peerage");
+        second.shell("test -s /var/lib/peerage/journal && test -e /etc/peerage/peerage.toml");
+
+        second.install();
+        site.wait_all_alive();
+        assert_eq!(second.cli(&["status", "--json"]).json()["node"]["id"], node, "who it was");
+        assert_eq!(second.document_fields("storages/nas1"), json!({ "server": "10.0.0.9" }));
+
+        // Create a join token file in the configuration directory. Purging must delete it too, since it
+        // is a secret.
+        second.shell("touch /etc/peerage/join");
+        second.run(&["dpkg", "--purge", "peerage"]).assert_exit(0);
+        for gone in ["/var/lib/peerage", "/etc/peerage", "/run/peerage", "/usr/bin/peerage"] {
+            assert_eq!(second.run(&["test", "-e", gone]).code, 1, "{gone} is left");
+        }
+        assert_eq!(second.shell("find /etc/systemd /var/lib/systemd -name '*peerage*'"), "");
+        second.shell("getent passwd peerage");
+        assert_eq!(second.shell("systemctl --failed --plain --no-legend"), "");
+
+        // After reinstallation the host is a new, standalone node.
+        second.install();
+        second.wait_ready();
+        let status = second.cli(&["status", "--json"]).json();
+        assert!(status["datacenter"].is_null() && status["node"]["id"] != node, "{status}");
+        first.cli(&["remove", "pve-2"]).assert_exit(0);
+        invite_and_join(first, second);
+        until(
+            "it reads again",
+            LATER,
+            || second.document_fields("storages/nas1"),
+            |read| !read.is_null(),
+        );
     }
 }

@@ -16,31 +16,6 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// Volume size in MB, enough for several seconds of writes.
 const VOLUME_MEGABYTES: u64 = 64;
 
-#[test]
-fn acknowledged_writes_survive_power_cuts() {
-    let Some(kit) = HostKit::detect() else { return };
-    let mut site = Site::powered_off(&kit, 3);
-    site.iter_mut().for_each(|host| host.add_data_volume(VOLUME_MEGABYTES));
-    site.power_on();
-    site.form_cluster();
-
-    let writers = start_writers(&site, "first");
-    site[2].power_cut();
-    site.wait_for_state("pve-3", &["down"], LATER);
-    let mut acknowledged: Vec<_> = writers.into_iter().flat_map(Writer::stop).collect();
-    site[2].power_on();
-    site[2].wait_booted();
-    site.wait_all_alive();
-    site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
-
-    let writers = self::start_writers(&site, "second");
-    site.iter_mut().for_each(Host::power_cut);
-    acknowledged.extend(writers.into_iter().flat_map(Writer::stop));
-    site.power_on();
-    site.wait_all_alive();
-    site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
-}
-
 /// Restarts one agent after the other. Checks that each announces its stop, and that no write is
 /// lost.
 fn restart_each_agent_during_writes(site: &Site) {
@@ -205,5 +180,30 @@ mod long {
                 host.name()
             );
         }
+    }
+
+    #[test]
+    fn acknowledged_writes_survive_power_cuts() {
+        let Some(kit) = HostKit::detect() else { return };
+        let mut site = Site::powered_off(&kit, 3);
+        site.iter_mut().for_each(|host| host.add_data_volume(VOLUME_MEGABYTES));
+        site.power_on();
+        site.form_cluster();
+
+        let writers = start_writers(&site, "first");
+        site[2].power_cut();
+        site.wait_for_state("pve-3", &["down"], LATER);
+        let mut acknowledged: Vec<_> = writers.into_iter().flat_map(Writer::stop).collect();
+        site[2].power_on();
+        site[2].wait_booted();
+        site.wait_all_alive();
+        site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
+
+        let writers = self::start_writers(&site, "second");
+        site.iter_mut().for_each(Host::power_cut);
+        acknowledged.extend(writers.into_iter().flat_map(Writer::stop));
+        site.power_on();
+        site.wait_all_alive();
+        site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
     }
 }

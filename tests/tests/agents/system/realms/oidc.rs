@@ -16,40 +16,6 @@ fn now_s() -> u64 {
 }
 
 #[test]
-fn wrong_id_tokens_are_refused() {
-    with_site(2, |site| {
-        let provider = Provider::start(site, &json!({}));
-        site.ok(ADD_REALM);
-        for (forged, cause) in [
-            (json!({"claims": {"aud": "other"}}), "audience"),
-            (json!({"claims": {"aud": ["urn:peerage", "other"], "azp": "other"}}), "audience"),
-            (json!({"claims": {"iss": "https://localhost:9443"}}), "another issuer"),
-            (json!({"claims": {"nonce": "other"}}), "nonce"),
-            (json!({"claims": {"nonce": null}}), "nonce"),
-            (json!({"claims": {"exp": now_s() - 121}}), "has expired"),
-            (json!({"claims": {"exp": null}}), "has expired"),
-            (json!({"claims": {"iat": now_s() + 3000}}), "not valid yet"),
-            (json!({"claims": {"sub": "2"}}), "no claims about this user"),
-            (json!({"claims": {"sub": "", "groups": []}}), "claim sub is missing"),
-            (json!({"key": "other"}), "signature"),
-            (json!({"header": {"alg": "ES256"}}), "signature"),
-            (json!({"header": {"alg": "none"}}), "unsupported algorithm none"),
-            (json!({"header": {"alg": "HS256"}}), "unsupported algorithm HS256"),
-            (json!({"header": {"crit": ["b64"]}}), "no signed ID token"),
-        ] {
-            provider.set(&json!({"forged": forged}));
-            provider.sign_in("1").1.assert_refused(cause);
-        }
-        assert!(site.user_names().is_empty());
-
-        // warpgate#929: several audiences. flask-oidc#7: a clock that is a little off.
-        let claims = json!({"aud": ["project", "urn:peerage"], "iat": now_s() + 60});
-        provider.set(&json!({"forged": {"claims": claims, "header": {"kid": null}}}));
-        assert_eq!(site.session_status(&provider.session_of("1")), 200);
-    });
-}
-
-#[test]
 fn callback_works_once_and_only_in_its_own_browser() {
     with_site(2, |site| {
         let (provider, ada, eve) =
@@ -129,51 +95,6 @@ fn subject_identifies_a_user_and_no_name_takes_one_over() {
         site.ok("realm set sso --issuer https://localhost:9443/other --secret-stdin")
             .assert_stderr_contains(&["another issuer"]);
         assert_eq!(site.session_status(&boss), 401);
-    });
-}
-
-#[test]
-fn checks_name_the_cause() {
-    with_site(2, |site| {
-        let (provider, _hung) =
-            (Provider::start(site, &json!({})), TcpListener::bind("127.0.0.1:1443").unwrap());
-        for (change, start, text) in [
-            ("--comment fine", "ok redirect", "/sign-in/sso/callback"),
-            ("--issuer https://localhost:9443", "FAILED issuer", "is https://localhost:9443/,"),
-            ("--issuer https://localhost:9443/x", "FAILED issuer", "not a discovery document"),
-            ("--issuer https://127.0.0.1:9443/", "FAILED certificate", "not valid for name"),
-            ("--issuer https://localhost:1443", "FAILED connection", "did not answer"),
-            ("--client-id other", "WARNING client", "refused the client ID"),
-            (
-                "--public-url https://DC.example.org:443/",
-                "FAILED redirect",
-                "https://dc.example.org/sign-in/sso/callback",
-            ),
-        ] {
-            site.ok(ADD_REALM);
-            site.ok(&format!("realm set sso {change} --secret-stdin"));
-            site.assert_finding("sso", start, text);
-            site.ok("realm remove sso");
-        }
-        site.ok(&format!("{ADD_REALM} --groups-claim roles"));
-        let plain = json!({"body": {"token_endpoint": "http://localhost:9443/token"}});
-        provider.set(&json!({"replies": {"/.well-known/openid-configuration": plain}}));
-        site.assert_finding("sso", "FAILED issuer", "no https:// URL as its token_endpoint");
-        for (error, start) in
-            [("invalid_code", "ok client"), ("unauthorized_client", "FAILED client")]
-        {
-            provider
-                .set(&json!({"replies": {"/token": {"status": 403, "body": {"error": error}}}}));
-            site.assert_finding("sso", start, "client ID");
-        }
-        provider.set(&json!({"clock": 3600}));
-        assert_diagnosed(&site.fleet[0], &[], "FAILED", "sso (clock)");
-        provider.set(&json!({}));
-        provider.session_of("1");
-        site.assert_finding("sso", "WARNING sign-in", "the claim roles is missing");
-        site.ok("realm set sso --groups-claim groups");
-        provider.session_of("1");
-        assert!(!site.ok("realm test sso").stdout.contains("WARNING"));
     });
 }
 
@@ -266,6 +187,86 @@ mod long {
             provider.set(&json!({"accounts": {"1": {"groups": []}}}));
             provider.session_of("1");
             assert_eq!(site.token_status(&token), 401);
+        });
+    }
+
+    #[test]
+    fn wrong_id_tokens_are_refused() {
+        with_site(2, |site| {
+            let provider = Provider::start(site, &json!({}));
+            site.ok(ADD_REALM);
+            for (forged, cause) in [
+                (json!({"claims": {"aud": "other"}}), "audience"),
+                (json!({"claims": {"aud": ["urn:peerage", "other"], "azp": "other"}}), "audience"),
+                (json!({"claims": {"iss": "https://localhost:9443"}}), "another issuer"),
+                (json!({"claims": {"nonce": "other"}}), "nonce"),
+                (json!({"claims": {"nonce": null}}), "nonce"),
+                (json!({"claims": {"exp": now_s() - 121}}), "has expired"),
+                (json!({"claims": {"exp": null}}), "has expired"),
+                (json!({"claims": {"iat": now_s() + 3000}}), "not valid yet"),
+                (json!({"claims": {"sub": "2"}}), "no claims about this user"),
+                (json!({"claims": {"sub": "", "groups": []}}), "claim sub is missing"),
+                (json!({"key": "other"}), "signature"),
+                (json!({"header": {"alg": "ES256"}}), "signature"),
+                (json!({"header": {"alg": "none"}}), "unsupported algorithm none"),
+                (json!({"header": {"alg": "HS256"}}), "unsupported algorithm HS256"),
+                (json!({"header": {"crit": ["b64"]}}), "no signed ID token"),
+            ] {
+                provider.set(&json!({"forged": forged}));
+                provider.sign_in("1").1.assert_refused(cause);
+            }
+            assert!(site.user_names().is_empty());
+
+            // warpgate#929: several audiences. flask-oidc#7: a clock that is a little off.
+            let claims = json!({"aud": ["project", "urn:peerage"], "iat": now_s() + 60});
+            provider.set(&json!({"forged": {"claims": claims, "header": {"kid": null}}}));
+            assert_eq!(site.session_status(&provider.session_of("1")), 200);
+        });
+    }
+
+    #[test]
+    fn checks_name_the_cause() {
+        with_site(2, |site| {
+            let (provider, _hung) =
+                (Provider::start(site, &json!({})), TcpListener::bind("127.0.0.1:1443").unwrap());
+            for (change, start, text) in [
+                ("--comment fine", "ok redirect", "/sign-in/sso/callback"),
+                ("--issuer https://localhost:9443", "FAILED issuer", "is https://localhost:9443/,"),
+                ("--issuer https://localhost:9443/x", "FAILED issuer", "not a discovery document"),
+                ("--issuer https://127.0.0.1:9443/", "FAILED certificate", "not valid for name"),
+                ("--issuer https://localhost:1443", "FAILED connection", "did not answer"),
+                ("--client-id other", "WARNING client", "refused the client ID"),
+                (
+                    "--public-url https://DC.example.org:443/",
+                    "FAILED redirect",
+                    "https://dc.example.org/sign-in/sso/callback",
+                ),
+            ] {
+                site.ok(ADD_REALM);
+                site.ok(&format!("realm set sso {change} --secret-stdin"));
+                site.assert_finding("sso", start, text);
+                site.ok("realm remove sso");
+            }
+            site.ok(&format!("{ADD_REALM} --groups-claim roles"));
+            let plain = json!({"body": {"token_endpoint": "http://localhost:9443/token"}});
+            provider.set(&json!({"replies": {"/.well-known/openid-configuration": plain}}));
+            site.assert_finding("sso", "FAILED issuer", "no https:// URL as its token_endpoint");
+            for (error, start) in
+                [("invalid_code", "ok client"), ("unauthorized_client", "FAILED client")]
+            {
+                provider.set(
+                    &json!({"replies": {"/token": {"status": 403, "body": {"error": error}}}}),
+                );
+                site.assert_finding("sso", start, "client ID");
+            }
+            provider.set(&json!({"clock": 3600}));
+            assert_diagnosed(&site.fleet[0], &[], "FAILED", "sso (clock)");
+            provider.set(&json!({}));
+            provider.session_of("1");
+            site.assert_finding("sso", "WARNING sign-in", "the claim roles is missing");
+            site.ok("realm set sso --groups-claim groups");
+            provider.session_of("1");
+            assert!(!site.ok("realm test sso").stdout.contains("WARNING"));
         });
     }
 }

@@ -68,26 +68,6 @@ fn only_an_administrators_own_change_of_a_ca_reaches_the_realms() {
     });
 }
 
-#[test]
-fn restored_cluster_has_the_realm_its_secret_and_its_users() {
-    with_site(1, |site| {
-        let (_slapd, file) = (start_directory(site), site.folder.path().join("backup"));
-        site.ok(ADD_REALM);
-        site.session_of("joe@corp");
-        site.ok("grant add --to user:joe@corp --role Auditor --path /");
-        site.ok(&format!("backup {} --passphrase-stdin", file.display()));
-        site.shell(&format!("! grep -rF '{SECRET}' {}", site.fleet[0].data().display()), "");
-
-        site.fleet = Fleet::start_standalone(1);
-        site.ok(&format!("restore {} --passphrase-stdin --yes", file.display()));
-
-        assert_eq!(
-            ["joe@corp", "ada@corp"].map(|it| site.session_status(&site.session_of(it))),
-            [200, 200]
-        );
-    });
-}
-
 mod long {
     use super::*;
 
@@ -140,6 +120,26 @@ mod long {
             site.fleet[1].restart();
             site.fleet.wait_converged();
             assert_eq!([&ada, &bob].map(|it| status_on(it, site.origin(1))), [200, 401]);
+        });
+    }
+
+    #[test]
+    fn restored_cluster_has_the_realm_its_secret_and_its_users() {
+        with_site(1, |site| {
+            let (_slapd, file) = (start_directory(site), site.folder.path().join("backup"));
+            site.ok(ADD_REALM);
+            site.session_of("joe@corp");
+            site.ok("grant add --to user:joe@corp --role Auditor --path /");
+            site.ok(&format!("backup {} --passphrase-stdin", file.display()));
+            site.shell(&format!("! grep -rF '{SECRET}' {}", site.fleet[0].data().display()), "");
+
+            site.fleet = Fleet::start_standalone(1);
+            site.ok(&format!("restore {} --passphrase-stdin --yes", file.display()));
+
+            assert_eq!(
+                ["joe@corp", "ada@corp"].map(|it| site.session_status(&site.session_of(it))),
+                [200, 200]
+            );
         });
     }
 }
