@@ -230,12 +230,27 @@ fn check_type(section: &Section, of_type: Option<&'static Type>, values: &[Value
 
 #[test]
 #[ignore = "slow: `tests/run --system` runs it"]
-fn every_accepted_value_can_be_applied() {
-    let values = candidate_values();
+fn examples_and_a_sample_of_accepted_values_can_be_applied() {
+    // Each string appears in five forms, so a stride of seven meets all of them.
+    let sample: Vec<Value> = candidate_values().into_iter().step_by(7).collect();
+    check_all_fields(&sample);
+}
+
+fn check_all_fields(values: &[Value]) {
     let mut failures = Vec::new();
     for section in SECTIONS {
         let types = section.types.iter().map(Some).chain(section.types.is_empty().then_some(None));
-        failures.extend(types.flat_map(|of_type| check_type(section, of_type, &values)));
+        failures.extend(types.flat_map(|of_type| check_type(section, of_type, values)));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `tests/run --long` runs it"]
+    fn every_accepted_value_can_be_applied() {
+        check_all_fields(&candidate_values());
+    }
 }

@@ -55,38 +55,50 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST certs/{name}/revoke",
 ];
 
+/// Calls one operation on a cluster.
+type Check = fn(&Cluster) -> Pin<Box<dyn Future<Output = ()> + '_>>;
+
 #[test]
 #[ignore = "slow: `tests/run --system` runs it"]
-fn every_operation_responds_on_a_member_or_standalone() {
-    type Check = fn(&Cluster) -> Pin<Box<dyn Future<Output = ()> + '_>>;
-    // Wrap each check in a closure that creates its future. Creating all the futures in one stack
-    // frame would overflow the stack.
-    macro_rules! each {
-        ($($operation:ty),*) => { [$((
-            leaves_cluster_unchanged::<$operation>(),
-            (|cluster| Box::pin(check_operation::<$operation>(cluster))) as Check,
-        )),*] };
-    }
-    let run_in_new_cluster = |checks: &[Check]| {
-        // A new runtime ends the tasks of the previous cluster.
-        Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-            let cluster = Cluster::start().await;
-            for check in checks {
-                check(&cluster).await;
-            }
-        });
-    };
+fn every_read_only_operation_responds() {
+    // Starting a cluster is what takes the time, so these operations share one.
+    run_in_new_cluster(&Checks::all().read_only);
+}
 
-    // Starting a cluster is what takes the time, so the operations share one where they can.
-    let mut sharing = Vec::new();
-    for (can_share, check) in operations!(each) {
-        if can_share {
-            sharing.push(check);
-        } else {
-            run_in_new_cluster(&[check]);
+#[derive(Default)]
+struct Checks {
+    read_only: Vec<Check>,
+    mutating: Vec<Check>,
+}
+
+impl Checks {
+    fn all() -> Self {
+        let mut checks = Self::default();
+        macro_rules! each {
+            ($($operation:ty),*) => { $(
+                // The closure creates the future. Creating all the futures in one stack frame
+                // would overflow the stack.
+                let check: Check = |cluster| Box::pin(check_operation::<$operation>(cluster));
+                if leaves_cluster_unchanged::<$operation>() {
+                    checks.read_only.push(check);
+                } else {
+                    checks.mutating.push(check);
+                }
+            )* };
         }
+        operations!(each);
+        checks
     }
-    run_in_new_cluster(&sharing);
+}
+
+fn run_in_new_cluster(checks: &[Check]) {
+    // A new runtime ends the tasks of the previous cluster.
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let cluster = Cluster::start().await;
+        for check in checks {
+            check(&cluster).await;
+        }
+    });
 }
 
 #[test]
@@ -266,6 +278,18 @@ impl<T: Item> CallableShape for Streamed<T> {
         match first {
             Some(peerage_proto::api::events::StreamEntry::Item(item)) => Ok(item),
             _ => panic!("{} has ended, or begins with a gap", O::PATH),
+        }
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow: `tests/run --long` runs it"]
+    fn every_mutating_operation_responds_on_a_member_or_standalone() {
+        for check in Checks::all().mutating {
+            run_in_new_cluster(&[check]);
         }
     }
 }

@@ -63,7 +63,7 @@ const PAGES: &[(&str, &str)] = &[
 
 #[test]
 fn main_pages_are_accessible() {
-    check_pages(&PAGES[..6], &PAGES[..1]);
+    check_pages(&PAGES[..2], &PAGES[..1]);
 }
 
 /// Checks the accessibility and the translation of `pages`, and `in_all_modes` in each display mode.

@@ -199,7 +199,7 @@ mod long {
         site.wait_all_alive();
         site.iter().for_each(|host| wait_for_documents(host, &acknowledged));
 
-        let writers = self::start_writers(&site, "second");
+        let writers = start_writers(&site, "second");
         site.iter_mut().for_each(Host::power_cut);
         acknowledged.extend(writers.into_iter().flat_map(Writer::stop));
         site.power_on();

@@ -63,6 +63,11 @@ pub(super) fn wait_for_boot(serial: &mut TerminalSession) {
 
 #[test]
 fn serial_port_and_screen_work_through_another_node() {
+    use_consoles(|_, _, _| {});
+}
+
+/// Uses the serial port and the screen, and then calls `go_on` with the VM's host and the other.
+fn use_consoles(go_on: fn(&Browser, &Host, &Host)) {
     let Some(kit) = HostKit::with_engines() else { return };
     let mut site = Site::with_cluster(&kit, 2);
     let network = site.network().host(1).clone();
@@ -91,8 +96,7 @@ fn serial_port_and_screen_work_through_another_node() {
         let browser = sign_in(other);
         screen_shows_the_guest_and_takes_keys(&browser, &page, host, other);
         assert_eq!(ports(), ports_before);
-        serial_page_reconnects(&browser, host, other);
-        shell_page_keeps_up_with_its_output(&browser, host, other);
+        go_on(&browser, host, other);
     });
 }
 
@@ -265,4 +269,17 @@ fn shell_page_keeps_up_with_its_output(browser: &Browser, host: &Host, other: &H
     browser.assert_no_errors();
     other.cli(&["user", "sign-out", "ada"]).assert_exit(0);
     browser.wait_for_text("[data-state=closed] #console-error", "session");
+}
+
+#[cfg(feature = "system")]
+mod long {
+    use super::*;
+
+    #[test]
+    fn terminal_pages_reconnect_and_keep_up_with_their_output() {
+        use_consoles(|browser, host, other| {
+            serial_page_reconnects(browser, host, other);
+            shell_page_keeps_up_with_its_output(browser, host, other);
+        });
+    }
 }

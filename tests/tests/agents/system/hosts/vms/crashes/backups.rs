@@ -14,6 +14,7 @@ use crate::system::hosts::vms::site::{prints, run, try_run, wait_for};
 /// Which processes a test kills.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Victims {
+    /// The worker, at every third step.
     Worker,
     /// The worker at every step, and the agent and libvirtd in turn.
     All,
@@ -45,10 +46,10 @@ fn interrupt_each_step(
         "systemctl kill -s KILL --kill-whom main libvirtd",
     ];
     for round in 2.. {
-        if victims == Victims::Worker && round % 2 == 1 {
+        let step = round / 2;
+        if victims == Victims::Worker && (round % 2 == 1 || step % 3 != 1) {
             continue;
         }
-        let step = round / 2;
         let fault =
             if round % 2 == 0 { &format!("pkill -KILL {WORKER}") } else { others[step % 2] };
         prepare(host, round);

@@ -9,11 +9,16 @@ use super::stepping::{WORKER, WRAPPER, interrupt};
 use crate::system::hosts::vms::site::{SMALL, hardware, remains, run, vm_site, wait_for};
 
 #[test]
-fn worker_is_killed() {
-    interrupt_each_step(&format!("pkill -KILL {WORKER}"));
+fn worker_is_killed_at_every_third_step() {
+    interrupt_steps(&format!("pkill -KILL {WORKER}"), 3);
 }
 
 fn interrupt_each_step(fault: &str) {
+    interrupt_steps(fault, 1);
+}
+
+/// Injects the fault at one of every `stride` steps.
+fn interrupt_steps(fault: &str, stride: usize) {
     let Some(site) = vm_site(1) else { return };
     let host = &site[0];
     fs::write(host.path("/usr/local/sbin/systemd-run"), WRAPPER).unwrap();
@@ -30,7 +35,7 @@ fn interrupt_each_step(fault: &str) {
     let change = "peerage guest set pve-1/a --add-disk 4M --remove-disk disk0 --yes";
     let mut counts = [0; 3];
     // An atomic write has two fsyncs, so this stops before and after each rename.
-    for step in 1.. {
+    for step in (1..).step_by(stride) {
         let before = counts;
         for (command, count) in [&create, change, remove].into_iter().zip(&mut counts) {
             *count += usize::from(interrupt(host, command, step, fault));
@@ -47,7 +52,7 @@ fn interrupt_each_step(fault: &str) {
             break;
         }
     }
-    assert!(counts.iter().all(|count| *count >= 5), "too few steps: {counts:?}");
+    assert!(counts.iter().all(|count| count * stride >= 5), "too few steps: {counts:?}");
 }
 
 /// Waits for the recovery, and returns whether the VM exists.
@@ -101,5 +106,10 @@ mod long {
     #[test]
     fn job_is_cancelled() {
         interrupt_each_step("peerage task cancel $task");
+    }
+
+    #[test]
+    fn worker_is_killed() {
+        interrupt_each_step(&format!("pkill -KILL {WORKER}"));
     }
 }
