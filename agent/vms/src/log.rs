@@ -1,4 +1,5 @@
 //! The worker's log. It goes to standard error, which is the helper's stream to the journal.
+//! journald files it under the worker's transient unit, with the helper's identifier.
 //! Standard output is the channel to the agent.
 //!
 //! The agent's logger does not fit. The worker's transient unit has no `JOURNAL_STREAM` by which to

@@ -4,7 +4,7 @@ use peerage_tests::hosts::Host;
 use serde_json::json;
 
 use super::site::{
-    SMALL, assert_boots, disk_path, hardware, prints, refuses, remains, run, vm_site,
+    SMALL, assert_boots, disk_path, hardware, prints, refuses, remains, run, vm_site, wait_for,
 };
 
 #[test]
@@ -45,6 +45,8 @@ pub(super) fn run_life_cycle(from: &Host, host: &Host) {
     assert_eq!(web["nets"][0]["mtu"], 1450);
     prints(host, "cat /mnt/nas1/images/*/*.json", web["id"].as_str().unwrap());
     prints(host, "blkid -p /var/lib/peerage-vms/*.img", " LABEL=\"CIDATA\"");
+    let committed = format!("transaction committed vm={}", web["id"].as_str().unwrap());
+    wait_for(host, "journalctl -t peerage -g vm=", &committed);
 
     change(from, host);
     clone(from, host);
