@@ -8,10 +8,10 @@ use super::populated_cluster;
 /// Names and paths of a member's web UI pages. The second tier checks the first six.
 const PAGES: &[(&str, &str)] = &[
     ("summary", "/"),
+    ("add-storage", "/add/storage?type=nfs"),
     ("cluster", "/cluster"),
     ("node", "/nodes/pve-2"),
     ("network", "/network?open=network/dmz"),
-    ("add-storage", "/add/storage?type=nfs"),
     ("permissions", "/permissions?user=ada&right=settings.modify&path=/settings/storages"),
     ("storage", "/storage?open=storage/nas2"),
     ("tasks", "/tasks"),

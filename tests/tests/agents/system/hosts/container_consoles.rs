@@ -5,6 +5,42 @@ use peerage_tests::hosts::{ENGINES, Host, HostKit, Site};
 use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
 
+#[test]
+fn every_engine_runs_commands() {
+    use_consoles(|_, _, _| {});
+}
+
+/// Runs commands in a container of each engine. Calls `check_more` with its host, the other host
+/// and the container's name.
+fn use_consoles(check_more: fn(&Host, &Host, &str)) {
+    let Some(kit) = HostKit::with_engines() else { return };
+    let site = Site::with_cluster(&kit, 2);
+    let (host, other) = (&site[0], &site[1]);
+    host.cli(&["helper", "allow", "guests,consoles", "--yes"]).assert_exit(0);
+    let guests = Vec::from_iter(ENGINES.iter().filter(|it| it.name != "libvirt").map(|engine| {
+        host.run_engine_command(engine.create);
+        running_guest(other, engine.name, engine.guest)
+    }));
+    for guest in &guests {
+        let output = exec(other, guest, "true");
+        if guest.contains("lxc") || guest.contains("incus") {
+            output.assert_exit(255).assert_stderr_contains(&["it is privileged"]);
+        } else {
+            output.assert_exit(0);
+        }
+    }
+    containers_that_reach_the_host_are_refused(host, other);
+
+    host.cli(&["helper", "allow", "shell", "--yes"]).assert_exit(0);
+    for guest in &guests {
+        eprintln!("--- {guest}");
+        command_passes_its_streams(other, guest);
+        check_more(host, other, guest);
+    }
+    node_shell_is_outside_the_sandbox(host, other);
+    console_ends_with_its_permission_or_its_container(host, other);
+}
+
 fn exec(other: &Host, guest: &str, script: &str) -> ProcessOutput {
     other.cli(&["guest", "exec", guest, "--", "sh", "-c", script])
 }
@@ -145,33 +181,7 @@ mod long {
     use super::*;
 
     #[test]
-    fn every_engine_runs_shells_and_commands() {
-        let Some(kit) = HostKit::with_engines() else { return };
-        let site = Site::with_cluster(&kit, 2);
-        let (host, other) = (&site[0], &site[1]);
-        host.cli(&["helper", "allow", "guests,consoles", "--yes"]).assert_exit(0);
-        let guests =
-            Vec::from_iter(ENGINES.iter().filter(|it| it.name != "libvirt").map(|engine| {
-                host.run_engine_command(engine.create);
-                running_guest(other, engine.name, engine.guest)
-            }));
-        for guest in &guests {
-            let output = exec(other, guest, "true");
-            if guest.contains("lxc") || guest.contains("incus") {
-                output.assert_exit(255).assert_stderr_contains(&["it is privileged"]);
-            } else {
-                output.assert_exit(0);
-            }
-        }
-        containers_that_reach_the_host_are_refused(host, other);
-
-        host.cli(&["helper", "allow", "shell", "--yes"]).assert_exit(0);
-        for guest in &guests {
-            eprintln!("--- {guest}");
-            command_passes_its_streams(other, guest);
-            shell_is_interactive_and_ends_with_its_client(host, other, guest);
-        }
-        node_shell_is_outside_the_sandbox(host, other);
-        console_ends_with_its_permission_or_its_container(host, other);
+    fn every_engine_runs_interactive_shells() {
+        use_consoles(shell_is_interactive_and_ends_with_its_client);
     }
 }

@@ -73,9 +73,10 @@ fn cut_steps(fault: Fault, stride: usize) -> Option<BTreeSet<String>> {
                 inject(&mut site, side, fault);
             }
             try_run(&site[side], &format!("pkill -CONT {WORKER}"));
-            command.wait().unwrap();
+            let status = command.wait().unwrap();
             owner = assert_one_owner(&site, stored, fault == Fault::PowerCut);
             if !was_stopped {
+                assert!(status.success() && owner == target, "an undisturbed migration has failed");
                 break;
             }
             outcomes.insert(owner == target);
