@@ -100,8 +100,8 @@ impl<'w> Transaction<'w> {
                 self.finish_unsynced_commit()?;
                 fail!(
                     Failed,
-                    "the change is made, but an error occurred while it was saved: {cause}; it \
-                     is saved now, so do not repeat it, and check this host's system disk"
+                    "the change is made, but the first attempt to save it failed: {cause}; check \
+                     this host's system disk"
                 );
             }
             self.roll_back(&cause)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::{VmErrorKind, VmId, VmOutcome};
 use peerage_helper::vms::{PERMIT_EXTENSION, RECORD_EXTENSION};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::{from_value, json};
 
 use super::fakes::host::TestHost;
@@ -14,6 +15,7 @@ use super::fakes::machine::Fault;
 use crate::backup_export::Export;
 use crate::disk_metadata::DiskEditor;
 use crate::migration_journal::Journal;
+use crate::operations::remove::{Disks, remove};
 use crate::state::{FREEZE, LockMode, ORIGINAL_XML, SNAPSHOT_INTENT};
 
 #[test]
@@ -35,6 +37,25 @@ fn volume_that_is_reported_as_kept_survives_a_retried_discard() {
     assert!(host.take_output().contains("is kept"));
     assert_eq!(settle(json!("interrupted")), VmOutcome::Migrations(Vec::new()));
     assert!(fs::exists(volume).unwrap());
+}
+
+#[test]
+fn unreadable_spec_copy_blocks_a_removal_until_it_is_deleted() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    let files = host.machine.save().files;
+    let is_copy = |path: &&String| path.contains("/dir/images/") && path.ends_with(".json");
+    let copy = files.keys().find(is_copy).unwrap();
+    // Opening a socket fails even for root.
+    fs::remove_file(copy).unwrap();
+    mknodat(CWD, copy, FileType::Socket, Mode::RUSR, 0).unwrap();
+
+    let error = remove(&host.worker, &id, "web", Disks::Delete).unwrap_err();
+    assert!(error.message.starts_with("cannot tell which node owns"), "{error}");
+    assert!(error.message.contains(copy), "{error}");
+    fs::remove_file(copy).unwrap();
+    assert_eq!(host.read_as_guest("web"), ["web 0"]);
+    remove(&host.worker, &id, "web", Disks::Delete).unwrap();
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
-use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, FileRef, StorageDir};
 use peerage_vm::storage::DiskSource;
+use peerage_vm::{Result, fail};
 use rustix::fs::{IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 use serde_json::Value;
 use tracing::warn;
@@ -160,7 +160,12 @@ impl StorageDriver for DirectoryDriver<'_> {
                 warn!(%vm, %error, "ignoring the copy of the spec");
                 return Ok(None);
             }
-            Err(error) => return Err(error),
+            Err(why) if why.kind == VmErrorKind::Refused => return Err(why),
+            Err(why) => fail!(
+                Failed,
+                "cannot tell which node owns the VM: {why}; repair the storage, or delete that \
+                 file if no other node has the VM"
+            ),
         };
         match serde_json::from_slice(&bytes) {
             Ok(copy) => Ok(Some(copy)),

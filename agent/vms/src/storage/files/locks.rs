@@ -17,7 +17,10 @@ pub(crate) fn is_locked(file: &File, path: &str) -> Result<bool> {
         Ok(lock) => Ok(lock.is_some()),
         // The file system has no locks.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
-        Err(error) => fail!(Failed, "cannot tell whether {path} is in use: {error}"),
+        Err(error) => fail!(
+            Failed,
+            "cannot tell whether {path} is in use: {error}; repair its storage, or use --keep-disks"
+        ),
     }
 }
 
