@@ -206,7 +206,15 @@ impl Hypervisor for Libvirt {
     }
 
     fn destroy(&self, id: &VmId) -> Result<()> {
-        self.call(async |admin| admin.destroy(id).await)
+        let Err(error) = self.call(async |admin| admin.destroy(id).await) else { return Ok(()) };
+        // libvirt can kill QEMU, and then fail the call because the domain no longer runs.
+        match self.state(id) {
+            Ok(Some(state)) if state.live_xml.is_none() => {
+                tracing::warn!(vm = %id, %error, "the domain has stopped despite an error");
+                Ok(())
+            }
+            _ => Err(error),
+        }
     }
 
     fn backup_jobs(&self) -> &dyn BackupJobs {
