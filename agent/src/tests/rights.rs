@@ -508,10 +508,12 @@ mod system {
 
     use super::*;
 
-    #[tokio::test]
-    #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --system` runs it")]
-    async fn permissions_hold_for_local_users_too() {
-        check_permission_matrix(true).await;
+    mod long {
+        #[tokio::test]
+        #[cfg_attr(not(feature = "system"), ignore = "needs root: `tests/run --long` runs it")]
+        async fn permissions_hold_for_local_users_too() {
+            super::check_permission_matrix(true).await;
+        }
     }
 
     #[tokio::test]

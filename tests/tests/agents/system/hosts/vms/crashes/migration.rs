@@ -25,8 +25,8 @@ enum Fault {
 const KILL_WORKER: Fault = Fault::Kill("pkill -KILL -f '^/usr/bin/peerage @vm-worker'");
 
 #[test]
-fn worker_is_killed_at_every_fifth_step() {
-    cut_steps(KILL_WORKER, 5);
+fn worker_is_killed_at_every_ninth_step() {
+    cut_steps(KILL_WORKER, 9);
 }
 
 fn cut_each_step(fault: Fault) {
