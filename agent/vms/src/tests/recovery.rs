@@ -51,7 +51,7 @@ fn unreadable_spec_copy_blocks_a_removal_until_it_is_deleted() {
     mknodat(CWD, copy, FileType::Socket, Mode::RUSR, 0).unwrap();
 
     let error = remove(&host.worker, &id, "web", Disks::Delete).unwrap_err();
-    assert!(error.message.starts_with("cannot tell which node owns"), "{error}");
+    assert!(error.message.starts_with("cannot determine which node owns"), "{error}");
     assert!(error.message.contains(copy), "{error}");
     fs::remove_file(copy).unwrap();
     assert_eq!(host.read_as_guest("web"), ["web 0"]);

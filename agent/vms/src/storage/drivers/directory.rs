@@ -163,7 +163,7 @@ impl StorageDriver for DirectoryDriver<'_> {
             Err(why) if why.kind == VmErrorKind::Refused => return Err(why),
             Err(why) => fail!(
                 Failed,
-                "cannot tell which node owns the VM: {why}; repair the storage, or delete that \
+                "cannot determine which node owns the VM: {why}; repair the storage, or delete that \
                  file if no other node has the VM"
             ),
         };

@@ -17,10 +17,9 @@ pub(crate) fn is_locked(file: &File, path: &str) -> Result<bool> {
         Ok(lock) => Ok(lock.is_some()),
         // The file system has no locks.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
-        Err(error) => fail!(
-            Failed,
-            "cannot tell whether {path} is in use: {error}; repair its storage, or use --keep-disks"
-        ),
+        Err(error) => {
+            fail!(Failed, "cannot determine whether {path} is in use: {error}; repair its storage")
+        }
     }
 }
 
@@ -58,6 +57,6 @@ mod tests {
         // The kernel refuses a query on a descriptor that only names a path.
         let file = File::from(open("/", OFlags::PATH, Mode::empty()).unwrap());
         let error = is_locked(&file, "disk0").unwrap_err();
-        assert!(error.message.starts_with("cannot tell whether disk0 is in use"), "{error}");
+        assert!(error.message.starts_with("cannot determine whether disk0 is in use"), "{error}");
     }
 }
