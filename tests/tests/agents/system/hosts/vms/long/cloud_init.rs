@@ -43,6 +43,10 @@ fn cloud_init_sets_up_two_vms_that_reach_each_other_over_vxlan() {
             |it| it.0 == 0,
         );
     }
+    // On a slow host, the guest stops waiting for its serial port, and then starts no login there.
+    let start_login = r#"{"execute": "guest-exec",
+        "arguments": {"path": "systemctl", "arg": ["start", "serial-getty@ttyS0"]}}"#;
+    run(&site[1], &format!("virsh qemu-agent-command vm2 '{start_login}'"));
     let mut second = console(from, "pve-2/vm2");
     second.type_text("\r").expect("vm2 login:");
     second.type_text("admin\r").expect("Password:").type_text("#0: 12\r").expect("admin@vm2");
