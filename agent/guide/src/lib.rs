@@ -34,6 +34,7 @@ topics![
     "migration",
     "snapshots",
     "vm-backups",
+    "recovery",
     "consoles",
     "permissions",
     "realms",

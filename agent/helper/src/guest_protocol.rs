@@ -28,6 +28,7 @@ impl GuestRequest {
         match self {
             Self::GuestOperation { .. } => Some(Feature::GuestOperations),
             Self::Console { .. } => Some(Feature::Consoles),
+            Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),
             Self::Vm { .. } => Some(Feature::Vms),
             Self::Features => None,
         }

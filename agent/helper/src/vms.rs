@@ -26,6 +26,9 @@ pub const PERMIT_EXTENSION: &str = "adopt";
 /// The extension of a migration's record.
 pub const MIGRATION_EXTENSION: &str = "migration";
 
+/// The extension of the mark of a VM whose QEMU is frozen, because another host has taken it over.
+pub const FROZEN_EXTENSION: &str = "owner.frozen";
+
 const STATE_DIR: &str = "/var/lib/peerage-vms";
 
 /// Other users can reach a file in the state directory, but cannot list the directory.
@@ -100,6 +103,12 @@ pub(crate) fn is_managed(allowlist_path: &Path, source: Source, id: &str) -> boo
     source.engine == Engine::Libvirt
         && id.parse::<VmId>().is_ok()
         && state_dir(allowlist_path).join(format!("{id}.{RECORD_EXTENSION}")).exists()
+}
+
+/// Returns whether the VM with this UUID is frozen, because another host has taken it over.
+pub(crate) fn is_frozen(allowlist_path: &Path, id: &str) -> bool {
+    id.parse::<VmId>().is_ok()
+        && state_dir(allowlist_path).join(format!("{id}.{FROZEN_EXTENSION}")).exists()
 }
 
 /// Returns whether a migration locks the VM with this UUID.

@@ -26,6 +26,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST vms/{node}/{uuid}/clone",
     "POST vms/{node}/{uuid}/remove",
     "POST vms/adopt",
+    "POST hosts/{node}/recoverable-vms/{uuid}/recover",
     "POST guests/{node}/{engine}/{key}/migrate",
     "POST vms/{node}/{uuid}/resolve-migration",
     "GET guests/{node}/{engine}/{key}/snapshots",

@@ -121,6 +121,8 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "backup-jobs/{job}/run", "guest.backup", "/"),
     ("DELETE", "backup-jobs/{job}", "guest.backup", "/"),
     ("POST", "vms/adopt", "guest.create", "/nodes/self"),
+    ("GET", "hosts/{node}/recoverable-vms", "guest.recover", "/nodes/x"),
+    ("POST", "hosts/{node}/recoverable-vms/{uuid}/recover", "guest.recover", "/nodes/x"),
     ("GET", "hosts/{node}/log", "node.logs", "/nodes/x"),
     ("GET", "doctor", "node.audit", "/nodes/self"),
     ("GET", "updates", "node.audit", "any"),

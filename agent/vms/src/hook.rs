@@ -24,6 +24,7 @@ use crate::host_system::{HostSystem as _, LocalSystem};
 use crate::log;
 use crate::migration_journal;
 use crate::open_files::check_open_files;
+use crate::ownership::reading::Records;
 use crate::snapshots::is_rolling_back;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
 use crate::storage::drivers::HostDrivers;
@@ -54,11 +55,23 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     // peerage does not manage a domain that has no record.
     let Some(record) = state.read(&id)? else { return Ok(()) };
     let spec = check_startable(&state, &id, &record, &domain)?;
+    // The check is repeated once QEMU has locked the disks, in case of a takeover in between.
+    check_owner(&state, spec, &domain)?;
     if is_preparing {
         prepare(spec, &domain, record.qemu_user)
     } else {
         finish_start(&state, &id, spec, &domain)
     }
+}
+
+/// Checks the owner records beside the disks. An incoming VM stays paused until its handover.
+fn check_owner(state: &StateDir, spec: &VmSpec, domain: &Domain) -> Result<()> {
+    let id = &spec.id;
+    if migration_journal::find_lock(state, id)? == Some(MigrationPhase::Receiving) {
+        return Ok(());
+    }
+    let disks = spec.disks.iter().filter(|disk| !disk.is_detached || domain.uses(disk));
+    Records::read(&HostDrivers, id, disks).complete()?.check_may_start(state, id)
 }
 
 /// Returns the VM's spec, unless a migration or an interrupted operation forbids a start.

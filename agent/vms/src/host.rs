@@ -28,6 +28,8 @@ pub(crate) struct Host<'w> {
     worker: &'w Worker,
     /// The volumes of the VM that is changed, or restored in place.
     replaced: Vec<VolumeId>,
+    /// The series of names that the volumes of that VM are in.
+    name_series: usize,
     pub(crate) capabilities: Capabilities,
 }
 
@@ -38,6 +40,7 @@ impl<'w> Host<'w> {
         Ok(Self {
             worker,
             replaced: Vec::new(),
+            name_series: 0,
             capabilities: Capabilities::parse(&xml, domain_capabilities)?,
         })
     }
@@ -48,7 +51,8 @@ impl<'w> Host<'w> {
             Some(spec) => spec.disks.iter().map(Disk::volume_id).collect(),
             None => Vec::new(),
         };
-        Self { replaced, ..self }
+        let name_series = current.map(VmSpec::name_series).unwrap_or_default();
+        Self { replaced, name_series, ..self }
     }
 
     /// Returns the limits, processors, storages and networks that a VM can have here.
@@ -152,7 +156,9 @@ impl PlanHost for Host<'_> {
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
         let preferred = locations::disk_volume(self.worker, storage, vm, index)?;
         // A restore creates its volumes while the old ones still exist, so it needs other names.
-        let unused = preferred.alternatives().find(|volume| !self.replaced.contains(&volume.id()));
+        let unused = preferred
+            .names_from_series(self.name_series)
+            .find(|volume| !self.replaced.contains(&volume.id()));
         let volume = unused.unwrap_or(preferred);
 
         self.check_creatable(&volume, vm, index)?;

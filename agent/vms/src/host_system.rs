@@ -1,10 +1,14 @@
 //! What the worker needs of the host besides libvirt and the storages. It is a trait so that a test
 //! needs no root, and touches no system directory.
 
+use std::fs;
+
+use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bridges::{HostBridge, list_bridges};
+use crate::error::AtPath as _;
 use crate::state::StateDir;
 use crate::{hook_script, libvirt};
 
@@ -32,6 +36,9 @@ pub(crate) trait HostSystem {
 
     /// Returns the process of a running domain.
     fn qemu_pid(&self, name: &str) -> Option<Pid>;
+
+    /// Stops a domain's QEMU with SIGSTOP, without libvirt. Returns whether the domain has one.
+    fn freeze_qemu(&self, id: &VmId) -> Result<bool>;
 
     fn bridges(&self) -> Result<Vec<HostBridge>>;
 
@@ -70,7 +77,28 @@ impl HostSystem for LocalSystem {
         libvirt::qemu_pid(name)
     }
 
+    fn freeze_qemu(&self, id: &VmId) -> Result<bool> {
+        let Some(pid) = find_qemu(id) else { return Ok(false) };
+        kill_process(pid, Signal::STOP).at("QEMU")?;
+        Ok(true)
+    }
+
     fn bridges(&self) -> Result<Vec<HostBridge>> {
         list_bridges()
     }
+}
+
+/// Finds a QEMU among libvirt's PID files by its `-uuid`, since a domain can be renamed with virsh.
+fn find_qemu(id: &VmId) -> Option<Pid> {
+    let argument = format!("\0-uuid\0{id}\0");
+    for entry in fs::read_dir(format!("{RUNTIME_DIR}/qemu")).ok()?.flatten() {
+        if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(".pid")
+            && let Some(pid) = libvirt::qemu_pid(name)
+            && let Ok(command_line) = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero()))
+            && String::from_utf8_lossy(&command_line).contains(&argument)
+        {
+            return Some(pid);
+        }
+    }
+    None
 }

@@ -25,6 +25,7 @@ mod migration;
 mod migration_journal;
 mod open_files;
 mod operations;
+mod ownership;
 mod process;
 mod snapshots;
 mod sockets;
@@ -32,6 +33,7 @@ mod state;
 mod state_files;
 mod storage;
 mod storage_driver;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transaction;

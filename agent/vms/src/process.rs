@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use peerage_guest::vm::{VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
+use peerage_guest::vm::{OwnershipRequest, VmDetails, VmErrorKind, VmEvent, VmOutcome, VmRequest};
 use peerage_helper::vms::{WorkerInput, create_state_dir, read_policy, state_dir};
 use peerage_vm::Result;
 
@@ -24,7 +24,7 @@ use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{backup, log, migration, snapshots};
+use crate::{backup, log, migration, ownership, snapshots, takeover};
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,7 +71,11 @@ fn serve(
     let policy =
         read_policy(&allowlist_path, &request).map_err(|why| VmErrorKind::NotAllowed.error(why))?;
     let state = StateDir(state_dir(&allowlist_path));
-    if !request.is_read_only() && request != VmRequest::Recover {
+    let is_housekeeping = matches!(
+        request,
+        VmRequest::Recover | VmRequest::Ownership(OwnershipRequest::Check { .. })
+    );
+    if !request.is_read_only() && !is_housekeeping {
         create_state_dir(&allowlist_path).at(state.0.display())?;
     }
     let images = QemuImgTool { channel: channel.clone(), stall_timeout: policy.stall_timeout() };
@@ -102,6 +106,15 @@ pub(crate) fn dispatch(
         }
         VmRequest::RemoveImage(image) => images::remove(worker, &image).map(VmOutcome::Image),
         VmRequest::Recover => recover::recover(worker),
+        VmRequest::Ownership(OwnershipRequest::Check { group, confirmed }) => {
+            ownership::check::check(worker, &group, &confirmed).map(VmOutcome::Owners)
+        }
+        VmRequest::Ownership(OwnershipRequest::List(storage)) => {
+            takeover::scan::list(worker, &storage).map(VmOutcome::StoredVms)
+        }
+        VmRequest::Ownership(OwnershipRequest::TakeOver(order)) => {
+            takeover::take_over(worker, &order).map(vm_outcome)
+        }
         VmRequest::Send(departure) => {
             migration::send(worker, &departure, frames).map(VmOutcome::Checked)
         }

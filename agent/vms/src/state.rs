@@ -1,6 +1,7 @@
 //! The state directory, which only root can write: a record, a lock and a cloud-init disk for each
 //! VM, and a journal for each operation that a recovery may have to finish.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -39,6 +40,10 @@ pub(crate) const FREEZE: &str = "freeze";
 pub(crate) const SNAPSHOT_INTENT: &str = "intent";
 /// The UEFI variables and TPM state that a restore writes after its commit.
 pub(crate) const STAGED_FIRMWARE: &str = "firmware";
+/// The snapshots that a takeover gives to libvirt after its commit.
+pub(crate) const STAGED_SNAPSHOTS: &str = "staged-snapshots";
+/// What this host knows of its ownership. It is also the prefix of the related extensions.
+pub(crate) const OWNER: &str = "owner";
 /// The prefix of the extension of the file that is saved with each snapshot.
 pub(crate) const SAVED_PREFIX: &str = "snapshot-";
 /// A file has this extension until it is complete and is renamed into place.
@@ -187,6 +192,14 @@ impl StateDir {
         Ok(())
     }
 
+    /// Returns the extensions of a VM's files that start with `prefix`.
+    pub(crate) fn extensions(&self, id: &VmId, prefix: &str) -> Result<BTreeSet<String>> {
+        let stem = format!("{id}.");
+        let names = self.names()?;
+        let all = names.iter().filter_map(|name| name.strip_prefix(&stem));
+        Ok(all.filter(|extension| extension.starts_with(prefix)).map(str::to_owned).collect())
+    }
+
     /// Creates or replaces a file atomically.
     pub(crate) fn write_file(&self, id: &VmId, extension: &str, bytes: &[u8]) -> Result<()> {
         let path = self.path(id, extension);
@@ -198,7 +211,15 @@ impl StateDir {
     /// Removes the files of a VM or an upload, except for a tombstone. The record, the upload's
     /// journal and the lock file go last, because a recovery finds unfinished work by them.
     pub(crate) fn remove(&self, id: &VmId) -> Result<()> {
-        let prefixes = [EXPORT, FREEZE, SNAPSHOT_INTENT, STAGED_FIRMWARE, SAVED_PREFIX];
+        let prefixes = [
+            EXPORT,
+            FREEZE,
+            SNAPSHOT_INTENT,
+            STAGED_FIRMWARE,
+            STAGED_SNAPSHOTS,
+            SAVED_PREFIX,
+            OWNER,
+        ];
         self.remove_files(id, |extension| {
             prefixes.iter().any(|prefix| extension.starts_with(prefix))
         })?;

@@ -64,6 +64,21 @@ impl StateFiles {
         self.write_to(&all_locations(worker, spec), spec)
     }
 
+    /// Writes the firmware state durably, and leaves the files that these contents lack.
+    pub(crate) fn write_firmware(&self, worker: &Worker, spec: &VmSpec) -> Result<()> {
+        self.write_to(&firmware_locations(worker, spec), spec)
+    }
+
+    /// Checks that untrusted contents can be written for a VM.
+    pub(crate) fn check_for(&self, spec: &VmSpec) -> Result<()> {
+        for (kind, name) in FIRMWARE_FILES {
+            if let Some(base64) = self.0.get(&kind) {
+                decode_and_check(kind, base64, name, spec)?;
+            }
+        }
+        Ok(())
+    }
+
     fn write_to(&self, locations: &[(Kind, FileRef)], spec: &VmSpec) -> Result<()> {
         for (kind, file) in locations {
             if let Some(base64) = self.0.get(kind) {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Volume};
 use serde_json::Value;
@@ -61,6 +62,9 @@ pub(crate) trait StorageDriver {
     /// Deletes the volume. Succeeds if it is already gone.
     fn remove(&self) -> Result<()>;
 
+    /// Gives the volume another name in its location, durably. The name is free, or its own.
+    fn rename(&self, name: &str) -> Result<()>;
+
     /// Removes what was created to contain the volume, if that is empty. A leftover is harmless.
     fn remove_empty_parent(&self);
 
@@ -75,6 +79,9 @@ pub(crate) trait StorageDriver {
 
     /// Returns whether a QEMU on any host is seen to have the volume open.
     fn is_in_use(&self) -> Result<bool>;
+
+    /// Returns when [`Self::is_in_use`] stops seeing the QEMU of a dead host.
+    fn lock_recovery(&self) -> Result<LockRecovery>;
 
     /// Checks that no linked clone or CD drive on any host depends on the volume.
     fn check_unclaimed(&self) -> Result<()>;
@@ -98,12 +105,56 @@ pub(crate) trait StorageDriver {
     /// Stores the copy of a VM's spec. The VM has one copy for all volumes in a location.
     fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()>;
 
-    /// Returns the copy of a VM's spec, if it is intact and another host could have written it.
-    /// Fails on an I/O error, because the copy may name another owner.
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>>;
+    /// Returns the copy of a VM's spec, if it is intact. Fails on an I/O error, because the copy
+    /// may name another owner.
+    fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>>;
 
     /// Removes the copy of a VM's spec, if it exists.
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()>;
+
+    /// Returns each VM with a spec copy on the volume's storage, and a volume in the copy's location.
+    /// None of the volumes need exist.
+    fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>>;
+
+    /// Returns a VM's owner records in the volume's location, without touching the storage. Returns
+    /// `None` only if no other host can reach the volume.
+    fn owner_records(&self, vm: &VmId) -> Option<Box<dyn RecordStore>>;
+}
+
+/// The parts of one VM's owner records in one location. Only root may be able to read them.
+pub(crate) trait RecordStore {
+    /// Returns the names of all parts. Fails if the storage is unavailable.
+    fn names(&self) -> Result<Vec<PartName>>;
+
+    /// Returns a part, if it exists.
+    fn read(&self, name: &PartName) -> Result<Option<Vec<u8>>>;
+
+    /// Stores a part atomically and durably.
+    fn write(&self, name: &PartName, bytes: &[u8], if_exists: IfExists) -> Result<()>;
+
+    /// Removes a part, if it exists.
+    fn remove(&self, name: &PartName) -> Result<()>;
+}
+
+/// The name of an object in a [`RecordStore`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PartName {
+    pub(crate) generation: u64,
+    pub(crate) part: String,
+}
+
+impl PartName {
+    pub(crate) fn new(generation: u64, part: impl Into<String>) -> Self {
+        Self { generation, part: part.into() }
+    }
+}
+
+/// What a write does if its name is taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    Replace,
+    /// It fails with `Exists`, even if another host has created the name at the same moment.
+    Fail,
 }
 
 /// Named, empty objects on a storage, which every host that shares the storage sees. A migration

@@ -58,9 +58,12 @@ use tracing::{info, warn};
 use crate::durable;
 use crate::error::{AtPath as _, interrupted, optional};
 use crate::hypervisor::parse_live_domain;
+use crate::ownership;
+use crate::ownership::local::LocalOwnership;
+use crate::snapshots::staged::record_staged;
 use crate::state::{Record, SEED};
 use crate::state_files;
-use crate::storage::{dependents, spec_copies, volumes};
+use crate::storage::{dependents, volumes};
 use crate::worker::Worker;
 
 /// A transaction whose intent is on disk. The caller holds the VM's lock.
@@ -200,11 +203,13 @@ impl<'w> Transaction<'w> {
 
         define(worker, spec)?;
         pin_firmware(worker, spec)?;
-        // The storages keep a copy of the spec next to the disks. `settle` normally writes the
-        // copies, but it does nothing after a creation.
+        // The storages keep an owner record next to the disks. `settle` normally writes the
+        // records, but it does nothing after a creation.
         let is_creation = self.begun_record.spec.is_none();
         if is_creation {
-            spec_copies::write(worker, spec)?;
+            LocalOwnership { generation: 1, stores_secrets: true }
+                .write(&worker.state, &spec.id)?;
+            ownership::publish(worker, spec)?;
         }
         worker.channel.check_cancelled()
     }
@@ -215,6 +220,9 @@ pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
     let Some(Record { spec, other: Some(discarded), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
+    if let Some(spec) = &spec {
+        ownership::check_may_use(worker, id, &spec.disks)?;
+    }
     info!(vm = %id, "settling the transaction");
     let settled = match spec {
         Some(spec) => apply_spec(worker, id, spec, &discarded, qemu_user),
@@ -248,6 +256,13 @@ fn apply_spec(
     state_files::apply_staged(worker, &spec)?;
     // The definition changes before the deletion, so that it never names a deleted volume.
     redefine(worker, &spec, &garbage)?;
+    record_staged(worker, id)?;
+    // So does the owner record. On a full storage, only the attempt after the deletion can succeed.
+    if !garbage.is_empty()
+        && let Err(error) = ownership::publish(worker, &spec)
+    {
+        warn!(vm = %id, %error, "cannot update the owner record yet");
+    }
     delete_garbage(worker, discarded, Some(&spec))?;
 
     // An interrupted growth may have left the data of deleted volumes in a disk's new space.
@@ -289,14 +304,16 @@ fn refuse_running(discarded: &VmSpec) -> Result<()> {
     fail!(Refused, "{} is running with disks that are to be deleted: stop it", discarded.name)
 }
 
-/// Deletes the volumes, the copies of the spec and the claims that only `discarded` needs.
+/// Deletes the volumes, the owner records and the claims that only `discarded` needs.
 fn delete_garbage(worker: &Worker, discarded: &VmSpec, committed: Option<&VmSpec>) -> Result<()> {
     for disk in garbage_disks(discarded, committed) {
+        // Another host may have taken the VM over since the transaction was interrupted.
+        ownership::check_not_lost(worker, &discarded.id, disk)?;
         info!(vm = %discarded.id, volume = disk.path(), "deleting a volume");
         worker.channel.report(format_args!("deleting the volume {}", disk.path()));
         worker.driver(&disk.chain.volume).remove()?;
     }
-    spec_copies::remove_stale(worker, discarded, committed)?;
+    ownership::remove_stale(worker, discarded, committed)?;
     dependents::release(discarded, committed)?;
     Ok(())
 }
@@ -314,12 +331,12 @@ fn uses_any(domain: &Domain, disks: &[&Disk]) -> bool {
     disks.iter().any(|disk| domain.uses(disk))
 }
 
-/// Updates the disks' permissions, the copies of the spec, and the claims. A failure is only a
+/// Updates the disks' permissions, the owner records, and the claims. A failure is only a
 /// warning: the VM is whole without these, and a full storage must not block its next change.
 fn update_storages(worker: &Worker, spec: &VmSpec, qemu_user: QemuUser) {
     let results = [
         volumes::give_to_qemu(worker, spec, qemu_user),
-        spec_copies::write(worker, spec),
+        ownership::publish(worker, spec),
         dependents::claim(&[spec], &worker.context.node),
     ];
     for why in results.into_iter().filter_map(Result::err) {

@@ -11,6 +11,7 @@ use peerage_vm::{Result, fail};
 
 use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
+use crate::ownership::local::LocalOwnership;
 use crate::storage::volumes;
 use crate::worker::Worker;
 
@@ -157,7 +158,8 @@ impl Vm {
     /// Returns what users see of the VM. It touches no storage.
     pub(crate) fn details(&self, worker: &Worker) -> Result<VmDetails> {
         let warnings = self.warnings(worker);
-        spec_details(&self.spec, warnings, self.live.as_ref())
+        let store_secrets = LocalOwnership::read(&worker.state, &self.spec.id)?.stores_secrets;
+        Ok(VmDetails { store_secrets, ..spec_details(&self.spec, warnings, self.live.as_ref())? })
     }
 
     fn warnings(&self, worker: &Worker) -> Vec<String> {

@@ -9,10 +9,18 @@ use crate::state::{LOCK_TIMEOUT, LockMode, SNAPSHOT_INTENT};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{backup_export, snapshots};
+use crate::{backup_export, ownership, snapshots};
 
 /// Locks a VM against starts and other operations, and first ends an interrupted operation.
+/// Fails if another host owns the VM.
 pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm, File)> {
+    let (vm, lock) = lock_definition(worker, id, mode)?;
+    ownership::check_may_use(worker, id, &vm.spec.disks)?;
+    Ok((vm, lock))
+}
+
+/// Like [`lock_vm`], but does not read the owner records, whose storage may be gone.
+pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm, File)> {
     if is_unfinished(worker, id, &Vm::load(worker, id)?)? && !worker.context.is_dry_run {
         let _lock = worker.state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
         settle(worker, id)?;

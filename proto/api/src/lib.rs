@@ -68,6 +68,7 @@ pub mod target;
 pub mod tasks;
 pub mod updates;
 pub mod vm_backups;
+pub mod vm_recovery;
 pub mod vms;
 pub mod wait;
 

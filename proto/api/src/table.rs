@@ -61,6 +61,8 @@ macro_rules! operations {
             $crate::vms::CloneVm,
             $crate::vms::RemoveVm,
             $crate::vms::AdoptVm,
+            $crate::vm_recovery::ListRecoverableVms,
+            $crate::vm_recovery::RecoverVm,
             $crate::migration::MigrateGuest,
             $crate::migration::ListMigrations,
             $crate::migration::ResolveMigration,

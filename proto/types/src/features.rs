@@ -25,6 +25,8 @@ pub enum Feature {
     GuestOperations,
     /// Migrates VMs.
     Migration,
+    /// Keeps owner records, and recovers the VMs of dead hosts.
+    VmOwners,
     /// Manages VMs and images.
     Vms,
     /// Shares the topics of its notices.
@@ -44,7 +46,7 @@ const ADDED_IN_0_3: &[Feature] =
     &[Feature::Consoles, Feature::GuestOperations, Feature::Migration, Feature::Vms];
 
 /// The features since 0.3.
-const ADVERTISED: &[Feature] = &[Feature::NoticeTopics];
+const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners];
 
 impl Feature {
     /// Returns the name, which is part of the wire format and of the API.
@@ -58,6 +60,7 @@ impl Feature {
             Self::Consoles => "consoles",
             Self::GuestOperations => "guest-operations",
             Self::Migration => "migration",
+            Self::VmOwners => "owners",
             Self::Vms => "vms",
             Self::NoticeTopics => "topics",
         }

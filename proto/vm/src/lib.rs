@@ -1,8 +1,8 @@
 //! The spec of a VM, and everything that follows from it without I/O: the plan of an operation, the
 //! domain XML for libvirt, the cloud-init disk, and the checks of image headers.
 //!
-//! Only the helper's worker uses this crate. A spec comes from outside only in a migration or a
-//! restore, which check and rebuild it.
+//! Only the helper's worker uses this crate. A spec comes from outside only in a migration, a
+//! takeover or a restore, which check and rebuild it.
 
 pub mod backup;
 pub mod capabilities;
@@ -14,7 +14,9 @@ pub mod image_header;
 pub mod migration;
 pub mod models;
 pub mod mounts;
+mod name_series;
 mod obstacles;
+pub mod ownership;
 mod paths;
 pub mod plan;
 pub mod render;

@@ -10,6 +10,19 @@ const LOCAL_LOCKS: [&str; 4] = ["nolock", "local_lock=all", "local_lock=posix", 
 /// How the type names of network and cluster file systems begin.
 const REMOTE_TYPES: [&str; 7] = ["nfs", "cifs", "smb", "ceph", "fuse.", "gfs2", "ocfs2"];
 
+/// When the locks of a dead host end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockRecovery {
+    /// With the host, as on a local file system.
+    Immediate,
+    /// When its lease expires, as on NFS 4 and on cluster file systems.
+    AfterLease,
+    /// When it or the server restarts, as on NFS 3.
+    AtRestart,
+    /// Other hosts may not see its locks at all, as on SMB with `nobrl` and on FUSE.
+    Unknown,
+}
+
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount<'t> {
@@ -47,6 +60,17 @@ impl<'t> Mount<'t> {
     /// then no longer write that header.
     pub fn has_mandatory_locks(&self) -> bool {
         matches!(self.type_name, "cifs" | "smb3") && !self.has("nobrl")
+    }
+
+    /// Returns when the locks of a dead host end.
+    pub fn lock_recovery(&self) -> LockRecovery {
+        match self.type_name {
+            "nfs4" | "ceph" | "gfs2" | "ocfs2" => LockRecovery::AfterLease,
+            "nfs" => LockRecovery::AtRestart,
+            "fuse" | "9p" | "virtiofs" => LockRecovery::Unknown,
+            _ if self.is_remote() => LockRecovery::Unknown,
+            _ => LockRecovery::Immediate,
+        }
     }
 
     /// Returns whether it has an option.

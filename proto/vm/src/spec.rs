@@ -407,6 +407,7 @@ impl VmSpec {
             boot: self.boot.clone(),
             onboot: self.onboot,
             protection: self.protection,
+            store_secrets: false,
             template: self.template,
             cloud_init: self.cloud_init.as_ref().map(CloudInit::to_details),
             pending: Vec::new(),

@@ -16,7 +16,7 @@ use super::{HelperServer, respond};
 use crate::console::ConsoleSpec;
 use crate::guest_protocol::{ConsoleTarget, GuestRequest};
 use crate::guests::EngineAccess;
-use crate::vms::{is_managed, is_migrating};
+use crate::vms::{is_frozen, is_managed, is_migrating};
 
 /// Maximum number of open consoles. Their windows together fit that of one mesh connection.
 pub(super) const CONSOLES_MAX: usize = 48;
@@ -54,6 +54,12 @@ impl HelperServer {
         configured_path: Option<PathBuf>,
     ) -> Result<GuestOutcome, GuestError> {
         let access = match operation {
+            GuestOperation::Power(order) if is_frozen(&self.allowlist_path, &order.id) => {
+                return Err(GuestError::failed(
+                    "another node has taken the VM over, and ending or resuming this copy could \
+                     damage its disks: see `peerage guide recovery`",
+                ));
+            }
             // Resuming a copy that does not own the VM would run it twice.
             GuestOperation::Power(order)
                 if order.action != Action::Kill

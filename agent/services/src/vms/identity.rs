@@ -12,11 +12,12 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_crdt::{Actor, Edit, Path, Replica};
 use peerage_guest::vm::VmId;
 use peerage_model::access::{AuditStamp, Grant, Subject};
-use peerage_model::guests::{Engine, GuestKey};
+use peerage_model::guests::{Engine, GuestKey, Health};
 use peerage_model::vm_backups::BackupRecord;
 use peerage_node::membership::Membership;
 use peerage_node::replica::{Edits, TransactionError, Views, WriteFailure};
 use peerage_types::id::NodeId;
+use tracing::warn;
 
 use super::Vms;
 
@@ -24,6 +25,15 @@ use super::Vms;
 #[derive(Debug, thiserror::Error)]
 #[error("the permissions and tags of a removed VM cannot be deleted yet: {0}")]
 pub(super) struct IdentityError(WriteFailure);
+
+/// Whether other nodes have a VM.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    Listed,
+    /// A node, or its libvirt, does not answer.
+    Unknown,
+    Absent,
+}
 
 pub(super) fn guest_key(id: &VmId) -> GuestKey {
     GuestKey { engine: Engine::Libvirt, key: id.to_string() }
@@ -53,6 +63,65 @@ impl Vms {
         })
     }
 
+    /// Returns the nodes under which the replica has a migration, a grant or a tag of a VM.
+    pub fn recorded_hosts(&self, vm: &VmId) -> BTreeSet<NodeId> {
+        let Some(membership) = self.0.node.membership() else { return BTreeSet::new() };
+        let access = membership.replica.views().borrow().access.clone();
+        let mut hosts = access.pve_hosts().vms().all(vm.as_str());
+
+        let suffix = format!("/guests/{}/{vm}", Engine::Libvirt);
+        for grant in access.grants() {
+            if let Some(node_path) = grant.place.as_str().strip_suffix(&suffix)
+                && let Ok(host) = node_path.trim_start_matches("/nodes/").parse()
+            {
+                hosts.insert(host);
+            }
+        }
+        let labels = membership.marks();
+        for member in membership.roster().all() {
+            if !labels.tags_of_guest(&member.id, Engine::Libvirt, vm.as_str()).is_empty() {
+                hosts.insert(member.id);
+            }
+        }
+        hosts
+    }
+
+    /// Makes the permissions and the tags that a VM has under `hosts` apply on this node.
+    ///
+    /// # Errors
+    /// The replica cannot be written.
+    pub async fn link_hosts(&self, vm: &VmId, hosts: &BTreeSet<NodeId>) -> Result<(), ApiError> {
+        let Some(membership) = self.0.node.membership() else { return Ok(()) };
+        for host in hosts.iter().filter(|host| **host != membership.me) {
+            let access = membership.replica.views().borrow().access.clone();
+            if access.pve_hosts().vms().edit(vm.as_str(), membership.me, *host).is_some() {
+                self.extend_identity_to_peer(&membership, vm, *host).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives this host's VMs the permissions and tags that they had before it joined with a new
+    /// identity. A former ID that is still a member may belong to the original of a cloned host.
+    pub(super) async fn link_former_identities(&self, former_ids: &[String]) {
+        let Some(membership) = self.0.node.membership() else { return };
+        let roster = membership.roster();
+        let mut former: BTreeSet<NodeId> = former_ids.iter().flat_map(|id| id.parse()).collect();
+        former.retain(|id| roster.member(id).is_some() && !roster.is_current(id));
+        if former.is_empty() {
+            return;
+        }
+
+        for guest in &self.0.guests.inventory().guests {
+            if guest.engine == Engine::Libvirt
+                && let Ok(vm) = guest.id.parse()
+                && let Err(error) = self.link_hosts(&vm, &former).await
+            {
+                warn!(%vm, %error, "cannot link the VM to this node's former identity");
+            }
+        }
+    }
+
     /// Deletes the history, grants, tags and backup records of removed VMs. A repeated call writes
     /// nothing to the replica.
     pub(super) async fn end_identities(&self, removed: Vec<GuestKey>) -> Result<(), IdentityError> {
@@ -70,8 +139,9 @@ impl Vms {
         let mut gone_everywhere = Vec::new();
         for guest in removed {
             let mut others = access.pve_hosts().hosts_of(&me, guest.engine, &guest.key);
-            others.retain(|host| *host != me);
-            if !self.is_listed_on_any(&others, &guest).await {
+            others.retain(|host| *host != me && membership.roster().is_current(host));
+            // If a node does not answer, the recovery at the agent's next start asks again.
+            if self.presence_on(&others, &guest).await == Presence::Absent {
                 gone_everywhere.push(guest);
             }
         }
@@ -84,18 +154,31 @@ impl Vms {
     }
 
     /// Refreshes the inventories of `hosts`, and returns whether one of them has the guest.
-    async fn is_listed_on_any(&self, hosts: &[NodeId], guest: &GuestKey) -> bool {
+    pub(super) async fn presence_on(&self, hosts: &[NodeId], guest: &GuestKey) -> Presence {
         if hosts.is_empty() {
-            return false;
+            return Presence::Absent;
         }
         for host in hosts {
             self.0.guests.refresh(*host);
         }
         let listings = self.0.guests.fetch_guests(hosts).await;
-        hosts
-            .iter()
-            .filter_map(|host| listings.get(host))
-            .any(|listing| listing.inventory.guest(guest).is_some())
+        let mut presence = Presence::Absent;
+        for host in hosts {
+            let Some(listing) = listings.get(host).filter(|listing| listing.age.is_none()) else {
+                presence = Presence::Unknown;
+                continue;
+            };
+            if listing.inventory.guest(guest).is_some() {
+                return Presence::Listed;
+            }
+            let mut sources = listing.inventory.sources.iter();
+            if !sources
+                .any(|status| status.source.engine == guest.engine && status.health == Health::Ok)
+            {
+                presence = Presence::Unknown;
+            }
+        }
+        presence
     }
 }
 

@@ -35,6 +35,7 @@ impl Vms {
                 ("guest.remove", Privilege::GuestModify)
             }
             VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
+            VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
             VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
             VmRequest::Backup(BackupRequest::Restore(_, RestoreOptions { in_place, .. })) => (
                 "guest.restore",
@@ -104,6 +105,7 @@ fn describe_success(request: &VmRequest, name: &str) -> String {
         VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
             format!("the VM {name} was removed")
         }
+        VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
         VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
         VmRequest::Backup(_) => format!("the VM {name} was restored"),
         _ => format!("the VM {name} was created"),

@@ -8,6 +8,7 @@ mod identity;
 mod job;
 mod migration;
 mod migration_options;
+mod owner_checks;
 mod recovery;
 mod settings;
 mod snapshots;

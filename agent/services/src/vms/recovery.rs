@@ -74,16 +74,22 @@ impl Vms {
 
     /// Recovers now if this host has ever had VMs or images, and then on request. Never returns.
     pub async fn run_recovery(self) {
-        let marker: Vec<bool> = self.0.guests.cache().read_items(MARKER).await;
-        let has_run_workers =
-            !marker.is_empty() || state_dir(Path::new(DEFAULT_ALLOWLIST)).exists();
-        if has_run_workers {
+        if self.has_run_workers().await {
             self.recover(Trigger::Startup).await;
         }
         loop {
             self.0.recovery.requested.notified().await;
             self.recover(Trigger::Request).await;
         }
+    }
+
+    /// Returns whether this host has ever had VMs or images.
+    pub(super) async fn has_run_workers(&self) -> bool {
+        if state_dir(Path::new(DEFAULT_ALLOWLIST)).exists() {
+            return true;
+        }
+        let marker: Vec<bool> = self.0.guests.cache().read_items(MARKER).await;
+        !marker.is_empty()
     }
 
     /// Writes the [`MARKER`] once, so that the agent runs a recovery whenever it starts.

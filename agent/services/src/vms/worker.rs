@@ -12,7 +12,8 @@ use peerage_api::{ApiError, ErrorCause, ErrorCode, HumanDuration, RequestError, 
 use peerage_base::task::spawn;
 use peerage_guest::GuestError;
 use peerage_guest::vm::{
-    VmContext, VmDetails, VmError, VmErrorKind, VmEvent, VmHost, VmOutcome, VmRequest,
+    OwnershipRequest, VmContext, VmDetails, VmError, VmErrorKind, VmEvent, VmHost, VmOutcome,
+    VmRequest,
 };
 use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
@@ -46,6 +47,8 @@ impl QueryLimits {
                 let storages: Vec<_> = disks.chain(images).collect();
                 storages.join(",")
             }
+            VmRequest::Ownership(OwnershipRequest::List(storage)) => storage.clone(),
+            VmRequest::Ownership(OwnershipRequest::TakeOver(order)) => order.vm.storage.clone(),
             VmRequest::Backup(request) => request.storage().to_owned(),
             VmRequest::Change(id, _)
             | VmRequest::ChangeSnapshots(id, _)

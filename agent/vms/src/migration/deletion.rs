@@ -13,9 +13,10 @@ use peerage_vm::spec::{Disk, VmSpec};
 use tracing::{info, warn};
 
 use super::side::Side;
+use crate::ownership;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
-use crate::storage::{dependents, spec_copies};
+use crate::storage::dependents;
 
 impl Side<'_> {
     /// Deletes this side's copy: its QEMU, its definition, its files, and last its stored spec.
@@ -69,13 +70,14 @@ impl Side<'_> {
         state_files::remove(worker, spec)
     }
 
-    /// Removes the copies of the spec that are kept beside the disks, and the claims that protect
+    /// Removes the owner records that are kept beside the disks, and the claims that protect
     /// the VM's images from deletion. Both stay wherever the new owner may use them: on shared
     /// storages, and for `skipped_disks`.
     fn remove_source_metadata(&self, spec: &VmSpec, skipped_disks: Vec<Disk>) -> Result<()> {
         let mut used_by_new_owner = self.spec_on_shared_storages(spec);
         used_by_new_owner.disks.extend(skipped_disks);
-        spec_copies::remove_stale(self.worker, spec, Some(&used_by_new_owner))?;
+        ownership::release(self.worker, &used_by_new_owner)?;
+        ownership::remove_stale(self.worker, spec, Some(&used_by_new_owner))?;
         dependents::release(spec, Some(&used_by_new_owner))
     }
 

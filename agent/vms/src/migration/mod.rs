@@ -80,4 +80,5 @@ mod tests;
 pub(crate) use self::settlement::settle;
 pub(crate) use self::source::send;
 pub(crate) use self::target::receive;
+pub(crate) use self::target_host::TargetHost;
 pub(crate) use crate::migration_journal::list;

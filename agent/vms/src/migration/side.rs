@@ -16,9 +16,10 @@ use tracing::{info, warn};
 use super::link::{Link, Message};
 use crate::error::interrupted;
 use crate::migration_journal::Journal;
+use crate::ownership::{self, Authority};
 use crate::state::Record;
 use crate::storage::cleanup_marks::CleanupMark;
-use crate::storage::{dependents, spec_copies, volumes};
+use crate::storage::{dependents, volumes};
 use crate::worker::Worker;
 
 /// This host's side of a migration. The caller holds the migration's lock.
@@ -115,24 +116,22 @@ impl<'a> Side<'a> {
 
     /// Records on the storages that this node owns the VM. It claims the images that the VM uses,
     /// so that no host deletes them, gives QEMU access to the disks, and names this node in the
-    /// copies of the spec that are kept beside the disks.
+    /// owner records that are kept beside the disks.
     ///
     /// Returns the VM's spec. If this host has none, does nothing and returns `None`.
     pub(super) fn record_ownership(&self) -> Result<Option<VmSpec>> {
         let record = self.worker.state.read(self.vm())?;
         let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };
+        let authority =
+            if self.is_decided_by_operator { Authority::Operator } else { Authority::Handover };
+        ownership::acquire(self.worker, &spec, authority)?;
         dependents::claim(&[&spec], &self.worker.context.node)?;
 
-        // These two failures are only warnings. The VM is complete without the updates, and a full
-        // storage must not keep the migration from ending.
-        let disks_updated = volumes::give_to_qemu(self.worker, &spec, qemu_user);
-        let copies_updated = spec_copies::take_over(self.worker, &spec);
-        if let Err(why) = disks_updated {
+        // These two failures are only warnings, because the VM is complete without the updates.
+        if let Err(why) = volumes::give_to_qemu(self.worker, &spec, qemu_user) {
             self.worker.channel.warn_of_error(self.vm(), &why);
         }
-        if let Err(why) = copies_updated {
-            self.worker.channel.warn_of_error(self.vm(), &why);
-        }
+        ownership::publish_or_warn(self.worker, &spec);
         Ok(Some(spec))
     }
 }

@@ -13,6 +13,7 @@ use peerage_guest::vm::{
     MigrationState, VmError, VmEvent, VmId,
 };
 use peerage_vm::Result;
+use peerage_vm::format::Stored as _;
 use peerage_vm::migration::{Offer, advance};
 use rustix::fs::OFlags;
 use tracing::warn;
@@ -23,6 +24,7 @@ use super::source_checks::{check_disks_can_be_deleted, check_vm};
 use super::source_transfer::Transfer;
 use crate::host::Host;
 use crate::migration_journal::{self as journal, Journal, boot_id};
+use crate::ownership::local::LocalOwnership;
 use crate::sockets::Sockets;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::storage::probes::Probes;
@@ -188,6 +190,7 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     }
     let qemu_user = Host::new(worker)?.capabilities.qemu_user.uid;
 
+    let local = LocalOwnership::read(&worker.state, &spec.id)?;
     Ok(Offer {
         id: VmId::from_random(rand::random()),
         running: vm.live.as_ref().map(|live| live.running_spec(&spec)),
@@ -197,6 +200,9 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         cd_sizes,
         qemu_user,
         qemu_version: worker.hypervisor.migration().qemu_version()?,
+        format: spec.lowest_format(),
+        generation: local.generation.try_into().unwrap_or(u32::MAX),
+        stores_secrets: local.stores_secrets,
         spec,
     })
 }

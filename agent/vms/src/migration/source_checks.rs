@@ -9,7 +9,8 @@ use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::libvirt::qemu_pid;
-use crate::storage::{dependents, spec_copies};
+use crate::ownership;
+use crate::storage::dependents;
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 
@@ -108,7 +109,7 @@ pub(super) fn check_disks_can_be_deleted(
     }
 
     for disk in &spec.disks {
-        spec_copies::check_owner(worker, &spec.id, &disk.chain.volume)?;
+        ownership::check_may_delete(worker, &spec.id, disk)?;
     }
     Ok(())
 }

@@ -26,6 +26,7 @@ use super::target_host::TargetHost;
 use super::target_transfer::{Transfer, write_record};
 use crate::migration_journal::{self as journal, Journal, boot_id};
 use crate::operations::create::{NAMES_TIMEOUT, check_room};
+use crate::ownership::local::LocalOwnership;
 use crate::sockets::Sockets;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::state_files;
@@ -72,7 +73,8 @@ pub(crate) fn receive(
     let journal = first_journal(peer, &offer, &arrival, shared);
     let mut side = Side::begin(worker, &link, journal)?;
     let qemu_user = host.qemu_user();
-    if let Err(cause) = reservation.store_spec_and_unlock(worker, &arrival.spec, qemu_user) {
+    if let Err(cause) = reservation.store_spec_and_unlock(worker, &offer, &arrival.spec, qemu_user)
+    {
         abort(&link, &mut side, &cause)?;
         return Err(cause);
     }
@@ -123,10 +125,16 @@ impl Reservation {
     fn store_spec_and_unlock(
         self,
         worker: &Worker,
+        offer: &Offer,
         spec: &VmSpec,
         qemu_user: QemuUser,
     ) -> Result<()> {
-        write_record(worker, spec, qemu_user)
+        write_record(worker, spec, qemu_user)?;
+        // From now on, the source's record counts as outdated here. So this host is not locked out
+        // if an operator keeps its copy while the storage cannot be written.
+        let generation = if offer.generation == 0 { 0 } else { u64::from(offer.generation) + 1 };
+        let local = LocalOwnership { generation, stores_secrets: offer.stores_secrets };
+        local.write(&worker.state, &spec.id)
     }
 }
 

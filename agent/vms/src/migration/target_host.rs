@@ -17,7 +17,7 @@ use crate::migration_journal as journal;
 use crate::storage::{locations, probes};
 use crate::worker::Worker;
 
-pub(super) struct TargetHost<'a> {
+pub(crate) struct TargetHost<'a> {
     worker: &'a Worker,
     host: Host<'a>,
     offer: &'a Offer,
@@ -27,13 +27,17 @@ pub(super) struct TargetHost<'a> {
 
 impl<'a> TargetHost<'a> {
     pub(super) fn new(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
-        let free_memory = unreserved_memory(worker)?;
-        let host = Host::new(worker)?;
-        let qemu_version = worker.hypervisor.migration().qemu_version()?;
-        Ok(Self { worker, host, offer, qemu_version, free_memory })
+        let host = Self::without_source(worker, offer)?;
+        Ok(Self { qemu_version: worker.hypervisor.migration().qemu_version()?, ..host })
     }
 
-    pub(super) fn qemu_user(&self) -> QemuUser {
+    /// Returns the facts for a takeover, which compares no versions.
+    pub(crate) fn without_source(worker: &'a Worker, offer: &'a Offer) -> Result<Self> {
+        let free_memory = unreserved_memory(worker)?;
+        Ok(Self { worker, host: Host::new(worker)?, offer, qemu_version: 0, free_memory })
+    }
+
+    pub(crate) fn qemu_user(&self) -> QemuUser {
         self.host.capabilities.qemu_user
     }
 }

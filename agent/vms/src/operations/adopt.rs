@@ -17,8 +17,9 @@ use super::adopted_spec::derive_spec;
 use crate::error::interrupted;
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
+use crate::ownership::{self, Authority};
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record};
-use crate::storage::{dependents, spec_copies};
+use crate::storage::dependents;
 use crate::transaction::{define, settle};
 use crate::vm::{Vm, spec_details};
 use crate::worker::Worker;
@@ -28,9 +29,7 @@ const PERMIT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Adopts a domain, or the changes that root has made to a managed one.
 pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
-    let permit_age = worker.state.age(id, PERMIT_EXTENSION);
-    let has_permit = permit_age.is_some_and(|age| age <= PERMIT_LIFETIME);
-    if !has_permit {
+    if !has_permit(worker, id) {
         fail!(NotAllowed, "only root on the VM's host can adopt it, with `peerage guest adopt`");
     }
 
@@ -42,6 +41,12 @@ pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.remove(id)?;
     }
     adopted
+}
+
+/// Returns whether root has just permitted the adoption or the takeover of a VM.
+pub(crate) fn has_permit(worker: &Worker, id: &VmId) -> bool {
+    let permit_age = worker.state.age(id, PERMIT_EXTENSION);
+    permit_age.is_some_and(|age| age <= PERMIT_LIFETIME)
 }
 
 fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
@@ -69,6 +74,8 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
     }
 
+    // Another host may own the disks, as after `virsh migrate`.
+    ownership::acquire(worker, &spec, Authority::Operator)?;
     commit_and_define(worker, &spec, qemu_user, old_record.as_ref(), &state.xml)?;
     if let Err(why) = clean_up(worker, &spec, old) {
         fail!(
@@ -122,9 +129,6 @@ fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Re
 
 /// Removes what the storages have recorded about the VM's past, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
-    // The storages keep copies of the spec, which another host may have written. `settle` would
-    // not replace those, so all copies are removed first.
-    spec_copies::remove_stale(worker, spec, None)?;
     if let Some(old) = old {
         // The images that only the old spec has used no longer need protection from deletion.
         dependents::release(old, Some(spec))?;

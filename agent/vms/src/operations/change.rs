@@ -16,6 +16,8 @@ use super::remove::check_deletable;
 use crate::disk_metadata::DiskEditor;
 use crate::host::Host;
 use crate::open_files::check_open_files;
+use crate::ownership;
+use crate::ownership::local::{LocalOwnership, set_stores_secrets};
 use crate::state::LockMode;
 use crate::storage::{dependents, space, volumes};
 use crate::transaction::Transaction;
@@ -39,9 +41,17 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     check_data_loss(worker, &vm, &plan.spec, changes)?;
     let warnings = removal_warnings(&vm, &plan.spec, changes);
     plan.warnings.extend(warnings);
+    let has_records = |disk: &Disk| worker.driver(&disk.chain.volume).owner_records(id).is_some();
+    if changes.store_secrets == Some(true) && !plan.spec.disks.iter().any(has_records) {
+        let warning =
+            "the secrets are stored only once the VM has a disk on a directory or a share";
+        plan.warnings.push(warning.to_owned());
+    }
 
     if worker.context.is_dry_run {
-        return preview(&plan, live, changes);
+        let current = LocalOwnership::read(&worker.state, id)?.stores_secrets;
+        let store_secrets = changes.store_secrets.unwrap_or(current);
+        return Ok(VmDetails { store_secrets, ..preview(&plan, live, changes)? });
     }
     apply(worker, &host, &vm, plan, changes)?;
     Vm::load(worker, id)?.details(worker)
@@ -77,6 +87,11 @@ fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChan
         warn_if_not_applied(worker, &old.id, result);
     }
     announce_growth(worker, vm, &new);
+
+    if let Some(stores_secrets) = changes.store_secrets {
+        set_stores_secrets(&worker.state, &new.id, stores_secrets)?;
+        ownership::publish(worker, &new)?;
+    }
     Ok(())
 }
 

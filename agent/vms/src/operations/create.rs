@@ -88,7 +88,7 @@ pub(crate) fn build(
         ));
     }
     if worker.context.is_dry_run {
-        return plan_details(&plan, None);
+        return Ok(VmDetails { store_secrets: true, ..plan_details(&plan, None)? });
     }
     for warning in &plan.warnings {
         worker.channel.warn(warning);

@@ -12,11 +12,12 @@ use peerage_vm::{Result, fail};
 use tracing::info;
 
 use crate::error::interrupted;
+use crate::ownership;
 use crate::state::{LockMode, Record, SEED, TOMBSTONE};
-use crate::storage::{dependents, spec_copies};
+use crate::storage::dependents;
 use crate::transaction::settle;
 use crate::vm::Vm;
-use crate::vm_lock::lock_vm;
+use crate::vm_lock::lock_definition;
 use crate::worker::Worker;
 
 /// What becomes of the volumes of a removed VM.
@@ -33,7 +34,7 @@ pub(crate) fn remove(
     confirmation: &str,
     disks: Disks,
 ) -> Result<VmDetails> {
-    let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+    let (vm, _lock) = lock_definition(worker, id, LockMode::Exclusive)?;
     check_removable(&vm, confirmation)?;
 
     // Everything in this spec will be deleted, so disks that are to be kept are taken out of it.
@@ -108,7 +109,8 @@ fn report_kept_volumes(worker: &Worker, vm: &Vm) {
 /// Checks that these disks exist, that nothing else uses them, and that no other host has adopted
 /// them. This runs before the commit, so that a refusal leaves the VM intact.
 pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<()> {
-    for volume in disks.iter().map(|disk| &disk.chain.volume) {
+    for disk in disks {
+        let volume = &disk.chain.volume;
         let driver = worker.driver(volume);
         // A file that is missing may only be on a file system that is not mounted.
         if let Err(why) = driver.activate() {
@@ -123,7 +125,7 @@ pub(crate) fn check_deletable(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Re
                 volume.path()
             );
         }
-        spec_copies::check_owner(worker, id, volume)?;
+        ownership::check_may_delete(worker, id, disk)?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 use crate::disk_metadata::DiskEditor;
 use crate::freeze::while_frozen;
 use crate::host::Host;
+use crate::ownership::publish_or_warn;
 use crate::snapshots::intent::{self, Action};
 use crate::snapshots::list::{SavedVm, libvirt_snapshots, list, read_snapshot};
 use crate::state::{LockMode, SNAPSHOT_INTENT};
@@ -60,6 +61,9 @@ pub(crate) fn change(worker: &Worker, id: &VmId, change: &SnapshotChange) -> Res
         }
         SnapshotChange::Rollback(_) => return roll_back(worker, &vm, name, lock),
         SnapshotChange::Remove(_) => remove(worker, id, name)?,
+    }
+    if !worker.context.is_dry_run {
+        publish_or_warn(worker, &vm.spec);
     }
     Vm::load(worker, id)?.details(worker)
 }
@@ -213,7 +217,10 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
         ));
     }
     intent::begin(worker, id, Action::Rollback, name)?;
+    // The owner record shows a takeover whether the disks may be from different times.
+    publish_or_warn(worker, &vm.spec);
     intent::finish(worker, id)?;
+    publish_or_warn(worker, &new_spec);
 
     // libvirt runs peerage's hook at a start, and the hook fails unless it gets the VM's lock.
     drop(lock);

@@ -20,6 +20,7 @@ use tracing::{info, warn};
 use super::list::{LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
+use crate::ownership::check_may_use;
 use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
 use crate::transaction::settle;
 use crate::vm::Vm;
@@ -79,6 +80,7 @@ pub(crate) fn finish(worker: &Worker, id: &VmId) -> Result<()> {
 
 fn carry_out(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
     let vm = Vm::load(worker, id)?;
+    check_may_use(worker, id, &vm.spec.disks)?;
     // The intent's writer may have failed to sync it, and no disk may change before it is durable.
     worker.state.sync()?;
     match action {

@@ -15,7 +15,7 @@ use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 
 /// Maximum number of snapshots of a VM. Each has a file in the state directory.
-const SNAPSHOTS_MAX: usize = 100;
+pub(crate) const SNAPSHOTS_MAX: usize = 100;
 
 /// The hardware description and the firmware state of a VM at the time of a snapshot. They are
 /// stored in the state directory, in a file named `UUID.extension`.

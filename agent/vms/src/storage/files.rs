@@ -19,7 +19,7 @@ use peerage_helper::nofollow::{
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
-use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, unlinkat};
+use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -111,6 +111,14 @@ pub(crate) fn list(dir: &StorageDir, subdir: &str) -> Result<Vec<String>> {
     let mut names = list_names(&opened).at(dir.file(subdir).path())?;
     names.sort();
     Ok(names)
+}
+
+/// Renames a file within its directory, durably.
+pub(crate) fn rename(file: &FileRef, new_name: &str) -> Result<()> {
+    let (subdir, name) = file.split();
+    let dir = open_dir(&file.dir, subdir, IfMissing::Fail)?;
+    renameat(&dir, name, &dir, new_name).at(file.path())?;
+    sync_parent(file)
 }
 
 /// Removes a file durably, if it exists.

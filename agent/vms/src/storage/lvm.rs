@@ -90,6 +90,17 @@ pub(crate) fn snapshot(volume: &LogicalVolume, origin_name: &str) -> Result<()> 
         .map(drop)
 }
 
+pub(crate) fn rename(volume: &LogicalVolume, new_name: &str) -> Result<()> {
+    run(&["lvrename", &volume.group, &volume.name, new_name]).map(drop)
+}
+
+/// Returns the names of the volumes in the same thin pool as `volume`, or in no pool like it.
+pub(crate) fn neighbors(volume: &LogicalVolume) -> Result<Vec<String>> {
+    let own_pool = volume.pool.as_deref().unwrap_or_default();
+    let rows: Vec<[String; 2]> = query_rows("lvs", "lv_name,pool_lv", &volume.group)?;
+    Ok(rows.into_iter().filter(|[_, pool]| pool == own_pool).map(|[name, _]| name).collect())
+}
+
 pub(crate) fn extend(volume: &LogicalVolume, size: ByteSize) -> Result<()> {
     run(&["lvextend", "--size", &format!("{}b", size.0), &full_name(volume)]).map(drop)
 }

@@ -15,5 +15,4 @@ pub(crate) mod lvm;
 pub(crate) mod probes;
 pub(crate) mod qemu_img;
 pub(crate) mod space;
-pub(crate) mod spec_copies;
 pub(crate) mod volumes;

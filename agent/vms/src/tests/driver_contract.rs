@@ -74,7 +74,7 @@ fn unavailable_storage_is_not_a_missing_volume() {
         driver.free_bytes().unwrap_err();
         if let Some(markers) = driver.markers() {
             markers.exists("mark").unwrap_err();
-            driver.read_shared_spec_copy(&VmId::from_random(1)).unwrap_err();
+            driver.read_spec_copy(&VmId::from_random(1)).unwrap_err();
         }
     });
 }
@@ -87,7 +87,7 @@ fn spec_copy_is_readable_where_it_can_be_shared_and_leaves_nothing() {
         driver.write_spec_copy(&vm, &json!("first")).unwrap();
         driver.write_spec_copy(&vm, &json!("second")).unwrap();
         if driver.markers().is_some() {
-            assert_eq!(driver.read_shared_spec_copy(&vm), Ok(Some(json!("second"))));
+            assert_eq!(driver.read_spec_copy(&vm), Ok(Some(json!("second"))));
         }
 
         driver.remove_spec_copy(&vm).unwrap();

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use peerage_guest::vm::VmErrorKind;
+use peerage_guest::vm::{VmErrorKind, VmId};
 use serde_json::Value;
 
 use super::fakes::host::TestHost;
@@ -177,6 +177,11 @@ impl Sweep<'_> {
             let old = self.old.files.get(path).and_then(Option::as_deref);
             let new = state.files.get(path).and_then(Option::as_deref);
             if old == new || HARMLESS_FILES.iter().any(|ending| path.ends_with(ending)) {
+                continue;
+            }
+            // The periodic check completes the owner records of a VM that exists.
+            let is_of_vm = |id: &VmId| path.contains(&format!("{id}.gen-"));
+            if state.domains.keys().any(is_of_vm) {
                 continue;
             }
             let description = self.describe_file(path, new, state);

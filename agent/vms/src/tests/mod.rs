@@ -8,6 +8,7 @@ mod formats;
 mod operations;
 mod recovery;
 mod syncs;
+mod takeover;
 mod volume_ids;
 
 pub(crate) use fakes::host::TestHost;

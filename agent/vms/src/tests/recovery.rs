@@ -44,7 +44,8 @@ fn unreadable_spec_copy_blocks_a_removal_until_it_is_deleted() {
     let host = TestHost::new();
     let id = host.create("web", "linux", &["dir"]);
     let files = host.machine.save().files;
-    let is_copy = |path: &&String| path.contains("/dir/images/") && path.ends_with(".json");
+    let is_copy =
+        |path: &&String| path.contains("/dir/images/") && path.ends_with(&format!("{id}.json"));
     let copy = files.keys().find(is_copy).unwrap();
     // Opening a socket fails even for root.
     fs::remove_file(copy).unwrap();

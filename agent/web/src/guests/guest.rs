@@ -87,6 +87,7 @@ async fn render_guest_page(
                     (view.messages().migration.migrate)
                 }
             }
+            (vms::render_recover_button(view, Some(guest)))
             (vms::render_vm_menu(view, guest, guest.engine_state == TEMPLATE_STATUS))
         }
         div.stack {

@@ -115,7 +115,10 @@ fn render_guest_list(
         }
     };
 
-    let create = render_create_button(view, node.map(|node| node.id.as_str()));
+    let create = html! {
+        (super::vms::render_recover_button(view, None))
+        (render_create_button(view, node.map(|node| node.id.as_str())))
+    };
     let page = match node {
         None => view.render_section_page(Page::Guests, &facts, &create, &content),
         Some(node) => {

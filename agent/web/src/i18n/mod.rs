@@ -54,6 +54,7 @@ mod template;
 mod translator;
 mod updates;
 mod vm_backups;
+mod vm_recovery;
 mod vms;
 
 use peerage_model::settings::Help;
@@ -183,6 +184,7 @@ pub(super) struct MessageCatalog {
     pub(super) vms: vms::Vms,
     pub(super) migration: migration::Migration,
     pub(super) vm_backups: vm_backups::VmBackups,
+    pub(super) vm_recovery: vm_recovery::VmRecovery,
 }
 
 static ENGLISH: MessageCatalog = MessageCatalog {
@@ -216,6 +218,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     vms: vms::ENGLISH,
     migration: migration::ENGLISH,
     vm_backups: vm_backups::ENGLISH,
+    vm_recovery: vm_recovery::ENGLISH,
 };
 
 static CHINESE: MessageCatalog = MessageCatalog {
@@ -249,6 +252,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     vms: vms::CHINESE,
     migration: migration::CHINESE,
     vm_backups: vm_backups::CHINESE,
+    vm_recovery: vm_recovery::CHINESE,
 };
 
 #[cfg(test)]

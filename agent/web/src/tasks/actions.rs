@@ -73,6 +73,8 @@ const VERBS: &[Label] = &[
     ("reboot", "reboot", "重新開機"),
     ("reconnect", "reconnect", "重新連線"),
     ("recover", "recover", "修復"),
+    ("check-owner", "check owner", "檢查擁有者"),
+    ("take-over", "take over", "接管"),
     ("remove", "remove", "移除"),
     ("rename", "rename", "重新命名"),
     ("request", "request renewal", "要求更新"),

@@ -49,6 +49,9 @@ pub struct VmDetails {
     pub onboot: bool,
     /// Whether it and its disks are protected from removal.
     pub protection: bool,
+    /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks.
+    #[serde(default)]
+    pub store_secrets: bool,
     /// Whether it is a template.
     pub template: bool,
     /// What cloud-init sets up.
@@ -140,6 +143,8 @@ pub enum HardwareItem {
     Onboot,
     /// Whether it is protected from removal.
     Protection,
+    /// Whether its secrets are kept beside its disks.
+    Secrets,
     /// Any other item, such as the device `disk1`, or a field of a newer version.
     #[serde(untagged)]
     Named(String),
@@ -163,6 +168,7 @@ impl HardwareItem {
             Self::Boot => "boot",
             Self::Onboot => "onboot",
             Self::Protection => "protection",
+            Self::Secrets => "secrets",
             Self::Named(name) => name,
         }
     }

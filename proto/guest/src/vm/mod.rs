@@ -11,6 +11,7 @@ pub mod fields;
 mod migration;
 mod names;
 pub mod options;
+mod ownership;
 mod protocol;
 mod size;
 pub mod snapshot;
@@ -33,6 +34,10 @@ pub use names::{BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, 
 pub use options::{
     CloneOptions, CloudInitOptions, DiskGrowth, DiskOptions, Firmware, NicChange, NicOptions,
     OsType, VmChanges, VmOptions,
+};
+pub use ownership::{
+    OwnerFinding, OwnerFindingKind, OwnerReport, OwnershipRequest, StoredVm, Takeover,
+    TakeoverOptions,
 };
 pub use protocol::{FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};

@@ -16,6 +16,7 @@ use super::migration::{
 };
 use super::names::{ImageRef, VmId, VmName};
 use super::options::{CloneOptions, VmChanges, VmOptions};
+use super::ownership::{OwnerReport, OwnershipRequest, StoredVm};
 use super::snapshot::{SnapshotChange, SnapshotList};
 use super::storage::VmStorage;
 
@@ -76,6 +77,8 @@ pub enum VmRequest {
     RemoveImage(ImageRef),
     /// Finishes or undoes what dead workers have left, and returns [`VmOutcome::Recovered`].
     Recover,
+    /// Works on the owner records beside the disks.
+    Ownership(OwnershipRequest),
     /// Migrates a VM to another node, or only checks that. Returns [`VmOutcome::Checked`].
     Send(Departure),
     /// Takes the target's part in a migration from the node with this ID. Returns
@@ -116,6 +119,7 @@ impl VmRequest {
                 | Self::Show(_)
                 | Self::ListImages(_)
                 | Self::ListMigrations
+                | Self::Ownership(OwnershipRequest::List(_))
                 | Self::ListSnapshots(_)
                 | Self::Backup(BackupRequest::List(..))
         )
@@ -138,6 +142,10 @@ pub enum VmOutcome {
     Checked(MigrationChecks),
     /// The records of migrations.
     Migrations(Vec<MigrationState>),
+    /// The state of this host's owner records.
+    Owners(OwnerReport),
+    /// The VMs that have a record on a storage.
+    StoredVms(Vec<StoredVm>),
     /// The snapshots of a VM.
     Snapshots(SnapshotList),
     /// The backups on a storage.

@@ -108,6 +108,9 @@ privileges! {
     /// Making and restoring backups of a VM, which discloses its data.
     GuestBackup: "guest.backup", Guest, Action,
         roles [VmAdministrator], also_denied_by [GuestOperator, Operator];
+    /// Taking over the VM of a dead host, which destroys its data if that host still runs it.
+    GuestRecover: "guest.recover", Guest, Action,
+        roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
 }
 
 /// A row of the table.

@@ -37,6 +37,11 @@ impl VmHosts {
         Some((path, edit))
     }
 
+    /// Returns all nodes that have hosted a VM.
+    pub fn all(&self, uuid: &str) -> BTreeSet<NodeId> {
+        self.0.get(uuid).cloned().unwrap_or_default()
+    }
+
     /// Reads the hosts of one VM again, if `path` is the record of a VM.
     pub(super) fn reload(&mut self, replica: &Replica, path: &Path) {
         let Some(uuid) = path.as_str().strip_prefix(ROOT) else { return };

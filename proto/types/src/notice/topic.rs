@@ -41,6 +41,8 @@ pub enum NoticeTopic {
     Joins,
     /// A certificate of this node cannot be ordered or deployed, or is about to expire.
     Certificates,
+    /// The owner record of a VM names another node, or cannot be updated.
+    VmOwner,
     /// The migration of a VM is in doubt, so the VM may run nowhere.
     Migration,
     /// A guest engine on this node hangs or returns errors.
@@ -87,6 +89,7 @@ impl NoticeTopic {
         Self::Name,
         Self::Joins,
         Self::Certificates,
+        Self::VmOwner,
         Self::Migration,
         Self::Engines,
         Self::VmRecovery,
@@ -140,6 +143,7 @@ impl NoticeTopic {
             Self::Name => "name",
             Self::Joins => "joins",
             Self::Certificates => "certificates",
+            Self::VmOwner => "vm-owner",
             Self::Migration => "migration",
             Self::Engines => "engines",
             Self::VmRecovery => "vm-recovery",
@@ -183,6 +187,7 @@ impl NoticeTopic {
             Self::Resources => "all resources of this node are within their limits again",
             Self::Rollout => "this node no longer reports a failed rollout",
             Self::Backups => "scheduled backups no longer fail on this node",
+            Self::VmOwner => "the owner records agree with the VMs of this node again",
             Self::Migration => "no migration of a VM is in doubt on this node any more",
             Self::VmRecovery => "the interrupted work on VMs and images is finished or undone",
             Self::VmBackups => "no backup of a VM is failing or overdue on this node any more",

@@ -6,7 +6,7 @@ mod convergence;
 mod cookie;
 mod handover;
 
-pub use arrival::{Arrival, ArrivalHost, Capacity, Offer, plan_arrival};
+pub use arrival::{Arrival, ArrivalHost, Capacity, Offer, plan_arrival, plan_takeover};
 pub use convergence::{Convergence, ConvergenceError, Sample};
 pub use cookie::{downtime_ms, sanitize_cookie};
 pub use handover::{Action, Participant, advance};

@@ -193,7 +193,7 @@ fn set_boot_order(spec: &mut VmSpec, order: &[String]) -> Result<()> {
 
 /// Drops the devices that are gone from the boot order. If the disks have changed and the order
 /// names none of them, the first disk goes to its front.
-fn repair_boot_order(spec: &mut VmSpec, old: &VmSpec) {
+pub(crate) fn repair_boot_order(spec: &mut VmSpec, old: &VmSpec) {
     let devices = bootable_devices(spec);
     spec.boot.retain(|device| devices.contains(device));
 

@@ -11,6 +11,7 @@ mod nics;
 mod restore;
 
 pub use change::plan_change;
+pub(crate) use change::repair_boot_order;
 pub use clone::plan_clone;
 pub use create::plan_creation;
 pub use draft::{DISKS_MAX, EMULATION_WARNING, Fill, NICS_MAX, Plan};

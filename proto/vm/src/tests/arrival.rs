@@ -118,7 +118,7 @@ fn stopped(options: Value) -> Offer {
         cd_sizes: spec.cd.iter().map(|image| (image.label(), ByteSize::gib(40))).collect(),
         qemu_user: 1,
         qemu_version: 7_002_000,
-        spec,
+        ..Offer::of_stopped_vm(spec)
     }
 }
 

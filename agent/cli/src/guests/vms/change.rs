@@ -67,6 +67,10 @@ pub struct SetArgs {
     /// Whether it and its disks are protected from removal
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     protection: Option<bool>,
+    /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
+    /// unencrypted, so that `guest recover` brings them back
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    store_secrets: Option<bool>,
     /// Whether it is a template, which cannot start, and can have linked clones
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     template: Option<bool>,
@@ -94,6 +98,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         boot: args.boot,
         onboot: args.onboot,
         protection: args.protection,
+        store_secrets: args.store_secrets,
         template: args.template,
         force: args.force,
         // Flags such as `--memory` and `--cores` have already been parsed into this value.

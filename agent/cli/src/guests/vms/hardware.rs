@@ -60,6 +60,7 @@ fn hardware_table(node: &str, vm: &VmDetails) -> Table {
     add("boot", &vm.boot.join(","));
     add("onboot", &vm.onboot.to_string());
     add("protection", &vm.protection.to_string());
+    add("secrets", if vm.store_secrets { "also on the storage" } else { "only on the host" });
     add("template", &vm.template.to_string());
     if let Some(cloud_init) = &vm.cloud_init {
         add("cloud-init", &format_cloud_init(cloud_init));

@@ -28,6 +28,7 @@ pub(super) enum VmAction {
     Change,
     Remove,
     Adopt,
+    Recover,
 }
 
 impl VmAction {
@@ -37,6 +38,7 @@ impl VmAction {
             Self::Change => "changed",
             Self::Remove => "removed",
             Self::Adopt => "adopted",
+            Self::Recover => "recovered",
         }
     }
 
@@ -48,7 +50,9 @@ impl VmAction {
                  addresses are examples"
             ),
             Self::Remove => format!("dry run: {guest} would be {done} with these disks"),
-            Self::Change | Self::Adopt => format!("dry run: {guest} would be {done} like this"),
+            Self::Change | Self::Adopt | Self::Recover => {
+                format!("dry run: {guest} would be {done} like this")
+            }
         }
     }
 }
@@ -101,7 +105,7 @@ impl JobArgs {
 
 /// Says how to use a new VM, and which changes wait for a restart.
 fn print_next_steps(action: VmAction, guest: &str, result: &VmResult, console: &mut Console) {
-    if action == VmAction::Create {
+    if matches!(action, VmAction::Create | VmAction::Recover) {
         let next_step = if result.running {
             format!("{guest} is running; see `peerage guest console {guest}`")
         } else {

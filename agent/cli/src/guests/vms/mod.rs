@@ -11,6 +11,7 @@ mod devices;
 mod hardware;
 mod hardware_flags;
 mod job;
+mod recover;
 mod remove;
 mod restore;
 
@@ -47,6 +48,12 @@ pub enum VmCommand {
     Remove(remove::RemoveArgs),
     /// Let peerage manage an existing libvirt VM; run it as root on the VM's host
     Adopt(adopt::AdoptArgs),
+    /// Bring the VM of a dead host back from shared storage, or list such VMs
+    ///
+    /// The VM keeps its UUID, MAC addresses, disks, tags and permissions. Without arguments, this
+    /// lists the VMs on this node's storages that no living member has. See `peerage guide
+    /// recovery`.
+    Recover(Box<recover::RecoverArgs>),
     /// Back up a running or stopped VM, or list, verify and delete backups
     ///
     /// Root on its host must have run `peerage helper allow backups`. The files are not encrypted. See
@@ -77,6 +84,7 @@ pub(super) async fn run_vm_command(
         VmCommand::BackupJob(command) => {
             backup_job::run_job_command(command, client, console).await
         }
+        VmCommand::Recover(args) => recover::recover_vm(*args, client, console).await,
         VmCommand::Adopt(args) => adopt::adopt_vm(args, client, console).await,
     }
 }

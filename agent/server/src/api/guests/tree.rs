@@ -113,8 +113,15 @@ impl Agent {
         let policy = self.sign_in.rights().policy();
         let marks = self.node_and_guest_labels();
         let now_ms = self.now_ms();
-        let builder =
-            TreeBuilder { policy: &policy, caller, target, marks: &marks, hosts: &hosts, now_ms };
+        let builder = TreeBuilder {
+            policy: &policy,
+            caller,
+            target,
+            marks: &marks,
+            hosts: &hosts,
+            node_guests,
+            now_ms,
+        };
         tree_nodes
             .into_iter()
             .filter_map(|stem| builder.build_branch(node_guests.get(&stem.id), stem))
@@ -131,6 +138,7 @@ struct TreeBuilder<'d> {
     /// For each cluster member that is itself a VM or container: the node that hosts it, and its
     /// guest key there.
     hosts: &'d BTreeMap<NodeId, (NodeId, GuestKey)>,
+    node_guests: &'d BTreeMap<NodeId, NodeGuests>,
     now_ms: u64,
 }
 
@@ -186,6 +194,10 @@ impl TreeBuilder<'_> {
             let mut api_guest = self.guest_to_api(&branch, guest, status, load);
             api_guest.member = member.map(|(member, _)| self.policy.roster.name_of(member));
             let hosts = self.policy.access.pve_hosts().hosts_of(&node, guest.engine, guest.key());
+            // The last known list of a dead node still has the VMs that were recovered elsewhere.
+            if branch.state == MemberState::Down && self.is_listed_now(&hosts[1..], guest) {
+                continue;
+            }
             let assigned_tags = self.marks.tags_across(&hosts, guest.engine, guest.key());
             api_guest
                 .tags
@@ -201,6 +213,14 @@ impl TreeBuilder<'_> {
             engines.map(|status| self.engine_status_to_api(status, sees_all)).collect();
         branch.guests = guests;
         (sees_all || !sources.is_empty()).then_some(branch)
+    }
+
+    /// Returns whether the current inventory of one of `hosts` has a libvirt VM.
+    fn is_listed_now(&self, hosts: &[NodeId], guest: &rules::Guest) -> bool {
+        let mut known = hosts.iter().filter_map(|host| self.node_guests.get(host));
+        guest.engine == rules::Engine::Libvirt
+            && known
+                .any(|list| list.age.is_none() && list.inventory.guest(&guest.full_key()).is_some())
     }
 
     fn guest_to_api(

@@ -12,8 +12,10 @@ mod clone;
 mod create;
 mod mac_addresses;
 mod names;
+mod orphans;
 mod placement;
 mod planner;
+mod recover;
 mod rejections;
 mod restore;
 

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use peerage_guest::vm::{ByteSize, VmErrorKind, VmId};
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::{LockRecovery, Mount};
 use peerage_vm::plan::Fill;
-use peerage_vm::spec::{Chain, FileRef, StorageDir};
+use peerage_vm::spec::{Chain, FileRef, StorageDir, Volume};
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::fs::{IFlags, OFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 use serde_json::Value;
 use tracing::warn;
 
+use super::record_files::{RecordFiles, find_spec_copies};
 use crate::error::{AtPath as _, optional};
 use crate::image_tool::Layer;
 use crate::storage::chain::open_verified;
 use crate::storage::claims::DIR;
 use crate::storage::{claims, files, space};
-use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
+use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver};
 
 /// The type of a Btrfs file system (statfs(2)).
 const BTRFS_MAGIC: u32 = 0x9123_683e;
@@ -88,6 +90,10 @@ impl StorageDriver for DirectoryDriver<'_> {
         files::remove(self.file)
     }
 
+    fn rename(&self, name: &str) -> Result<()> {
+        files::rename(self.file, name)
+    }
+
     fn remove_empty_parent(&self) {
         files::remove_parent(self.file);
     }
@@ -114,6 +120,13 @@ impl StorageDriver for DirectoryDriver<'_> {
 
     fn is_in_use(&self) -> Result<bool> {
         files::is_locked(&files::open(self.file, OFlags::RDONLY)?, &self.file.path())
+    }
+
+    fn lock_recovery(&self) -> Result<LockRecovery> {
+        match Mount::containing(&files::mount_table()?, &self.file.path()) {
+            Some(mount) => Ok(mount.lock_recovery()),
+            None => Ok(LockRecovery::Unknown),
+        }
     }
 
     fn check_unclaimed(&self) -> Result<()> {
@@ -147,11 +160,20 @@ impl StorageDriver for DirectoryDriver<'_> {
         context.images.measure(&self.open(chain)?)
     }
 
+    fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>> {
+        find_spec_copies(self.file)
+    }
+
+    fn owner_records(&self, vm: &VmId) -> Option<Box<dyn RecordStore>> {
+        let is_on_storage = self.file.dir.storage.is_some();
+        if is_on_storage { Some(Box::new(RecordFiles::new(self.file, vm))) } else { None }
+    }
+
     fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()> {
         files::write_json(&self.spec_file(vm), copy)
     }
 
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+    fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
         let bytes = match optional(files::read_record(&self.spec_file(vm))) {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Ok(None),

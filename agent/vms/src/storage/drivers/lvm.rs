@@ -4,14 +4,15 @@
 //! with other hosts therefore have nothing to do here.
 
 use std::fs::File;
-use std::io::{Seek as _, SeekFrom, Write as _};
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
 use peerage_guest::vm::{ByteSize, ImageFormat, VmId};
 use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
-use peerage_vm::spec::{Chain, LogicalVolume};
+use peerage_vm::spec::{Chain, LogicalVolume, Volume};
 use peerage_vm::storage::DiskSource;
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use serde_json::Value;
@@ -20,7 +21,7 @@ use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::image_tool::Layer;
 use crate::storage::{files, lvm};
-use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
+use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver};
 
 /// A copy of the VM's spec is kept beside its disks, as zero-padded JSON in a volume of this size.
 const SPEC_VOLUME_SIZE: ByteSize = ByteSize::mib(1);
@@ -127,6 +128,10 @@ impl StorageDriver for LvmDriver<'_> {
         lvm::remove(self.volume)
     }
 
+    fn rename(&self, name: &str) -> Result<()> {
+        if name == self.volume.name { Ok(()) } else { lvm::rename(self.volume, name) }
+    }
+
     fn remove_empty_parent(&self) {
         // A volume is directly in its group.
     }
@@ -192,9 +197,38 @@ impl StorageDriver for LvmDriver<'_> {
         device.sync_all().at(volume.path())
     }
 
-    fn read_shared_spec_copy(&self, _vm: &VmId) -> Result<Option<Value>> {
-        // Only this host reaches the group.
-        Ok(None)
+    fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+        let volume = self.spec_volume(vm);
+        let driver = LvmDriver { volume: &volume };
+        if !driver.exists()? {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        let device = driver.open_device(OFlags::RDONLY)?;
+        device.take(SPEC_VOLUME_SIZE.0).read_to_end(&mut bytes).at(volume.path())?;
+        let json = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
+        Ok(serde_json::from_slice(json).ok())
+    }
+
+    fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>> {
+        let mut found = Vec::new();
+        for name in lvm::neighbors(self.volume)? {
+            if let Some(rest) = name.strip_prefix("vm-")
+                && let Some(uuid) = rest.strip_suffix("-spec")
+                && let Ok(id) = uuid.parse()
+            {
+                found.push((id, Volume::Logical(self.volume.clone())));
+            }
+        }
+        Ok(found)
+    }
+
+    fn owner_records(&self, _vm: &VmId) -> Option<Box<dyn RecordStore>> {
+        None
+    }
+
+    fn lock_recovery(&self) -> Result<LockRecovery> {
+        Ok(LockRecovery::Immediate)
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

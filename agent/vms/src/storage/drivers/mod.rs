@@ -2,6 +2,7 @@
 
 mod directory;
 mod lvm;
+mod record_files;
 
 use peerage_vm::spec::Volume;
 

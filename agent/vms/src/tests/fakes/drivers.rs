@@ -5,6 +5,7 @@ use std::sync::Arc;
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Volume};
 use serde_json::Value;
@@ -14,7 +15,7 @@ use super::machine::Machine;
 use crate::image_tool::Layer;
 use crate::storage::drivers::HostDrivers;
 use crate::storage_driver::{
-    DiskAccess, DriverContext, MarkerStore, StorageDriver, StorageDrivers,
+    DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver, StorageDrivers,
 };
 
 pub(super) struct TestDrivers(pub(super) Arc<Machine>);
@@ -121,12 +122,28 @@ impl StorageDriver for FaultyDriver<'_> {
         self.call("measure_copy", || self.inner.measure_copy(context, chain))
     }
 
+    fn rename(&self, name: &str) -> Result<()> {
+        self.call("rename_volume", || self.inner.rename(name))
+    }
+
+    fn lock_recovery(&self) -> Result<LockRecovery> {
+        self.inner.lock_recovery()
+    }
+
+    fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>> {
+        self.call("find_spec_copies", || self.inner.find_spec_copies())
+    }
+
+    fn owner_records(&self, vm: &VmId) -> Option<Box<dyn RecordStore>> {
+        self.inner.owner_records(vm)
+    }
+
     fn write_spec_copy(&self, vm: &VmId, copy: &Value) -> Result<()> {
         self.call("write_spec_copy", || self.inner.write_spec_copy(vm, copy))
     }
 
-    fn read_shared_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
-        self.call("read_shared_spec_copy", || self.inner.read_shared_spec_copy(vm))
+    fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+        self.call("read_spec_copy", || self.inner.read_spec_copy(vm))
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

@@ -212,6 +212,11 @@ impl HostSystem for FakeSystem {
         None
     }
 
+    fn freeze_qemu(&self, id: &VmId) -> Result<bool> {
+        let domains = self.machine.domains.lock().unwrap();
+        Ok(domains.get(id).is_some_and(|domain| domain.live_xml.is_some()))
+    }
+
     fn bridges(&self) -> Result<Vec<HostBridge>> {
         Ok(Vec::new())
     }

@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::mounts::LockRecovery;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Volume};
 use peerage_vm::storage::DiskSource;
@@ -15,7 +16,7 @@ use super::images::FakeImage;
 use super::machine::Machine;
 use crate::error::{AtPath as _, optional};
 use crate::image_tool::Layer;
-use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, StorageDriver};
+use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver};
 
 pub(super) struct FakeLvm<'a> {
     pub(super) machine: &'a Machine,
@@ -163,8 +164,25 @@ impl StorageDriver for FakeLvm<'_> {
         fs::write(self.spec_file(vm)?, copy.to_string()).at(vm)
     }
 
-    fn read_shared_spec_copy(&self, _: &VmId) -> Result<Option<Value>> {
-        Ok(None)
+    fn read_spec_copy(&self, vm: &VmId) -> Result<Option<Value>> {
+        let bytes = fs::read(self.spec_file(vm)?).unwrap_or_default();
+        Ok(serde_json::from_slice(&bytes).ok())
+    }
+
+    fn find_spec_copies(&self) -> Result<Vec<(VmId, Volume)>> {
+        panic!("the fake cannot list its volumes")
+    }
+
+    fn rename(&self, _: &str) -> Result<()> {
+        panic!("the fake cannot rename a volume")
+    }
+
+    fn owner_records(&self, _vm: &VmId) -> Option<Box<dyn RecordStore>> {
+        None
+    }
+
+    fn lock_recovery(&self) -> Result<LockRecovery> {
+        Ok(LockRecovery::Immediate)
     }
 
     fn remove_spec_copy(&self, vm: &VmId) -> Result<()> {

@@ -124,6 +124,11 @@ pub(super) fn option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
         row(HardwareItem::Boot, labels.boot, html! { (vm.boot.join(comma)) }),
         row(HardwareItem::Onboot, labels.onboot, render_flag(view, vm.onboot)),
         row(HardwareItem::Protection, labels.protection, render_flag(view, vm.protection)),
+        row(
+            HardwareItem::Secrets,
+            view.messages().vm_recovery.store_secrets,
+            render_flag(view, vm.store_secrets),
+        ),
     ]
 }
 

@@ -105,7 +105,10 @@ fn render_form_element(page: &VmView, kind: EditKind<'_>, body: &Markup, button:
     let VmView { view, vm, .. } = page;
     let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
     // A change to the hardware of a running VM may have to wait for the VM's next start.
-    let is_hardware = !matches!(kind, EditKind::Onboot | EditKind::Protection | EditKind::Template);
+    let is_hardware = !matches!(
+        kind,
+        EditKind::Onboot | EditKind::Protection | EditKind::Secrets | EditKind::Template
+    );
     let may_be_pending = vm.running && is_hardware;
     html! {
         form.panel.form #edit method="post" action=(view.current_url) {

@@ -42,6 +42,13 @@ pub(super) fn render_fields(
         EditKind::Protection => {
             widgets.field("protection", labels.protection).help(labels.protection_help).checkbox()
         }
+        EditKind::Secrets => {
+            let labels = &widgets.view.messages().vm_recovery;
+            widgets
+                .field("secrets", labels.store_secrets)
+                .help(labels.store_secrets_help)
+                .checkbox()
+        }
         EditKind::Template => html! {
             (page.warning_if_running())
             p { (if vm.template { labels.to_vm_means } else { labels.to_template_means }) }

@@ -26,6 +26,7 @@ pub(super) enum EditKind<'e> {
     Boot,
     Onboot,
     Protection,
+    Secrets,
     Template,
     AddDisk,
     GrowDisk(&'e DiskDetails),
@@ -71,6 +72,7 @@ impl<'e> EditKind<'e> {
             "boot" => Self::Boot,
             "onboot" => Self::Onboot,
             "protection" => Self::Protection,
+            "secrets" => Self::Secrets,
             "template" => Self::Template,
             "add-disk" => Self::AddDisk,
             "grow-disk" => Self::GrowDisk(disk?),
@@ -103,6 +105,7 @@ impl<'e> EditKind<'e> {
             Self::Boot => save(labels.boot),
             Self::Onboot => save(labels.onboot),
             Self::Protection => save(labels.protection),
+            Self::Secrets => save(view.messages().vm_recovery.store_secrets),
             Self::Template => {
                 let action = if vm.template { labels.to_vm } else { labels.to_template };
                 FormLabels { title: action.to_owned(), button: action }
@@ -127,6 +130,7 @@ impl<'e> EditKind<'e> {
         entries.set("iso", vm.iso.as_deref().unwrap_or_default());
         entries.set("onboot", vm.onboot);
         entries.set("protection", vm.protection);
+        entries.set("secrets", vm.store_secrets);
         for (index, device) in vm.boot.iter().enumerate() {
             entries.set(&boot_field(index + 1), device);
         }
@@ -167,6 +171,7 @@ impl<'e> EditKind<'e> {
             }
             Self::Onboot => changes.onboot = Some(entries.is_on("onboot")),
             Self::Protection => changes.protection = Some(entries.is_on("protection")),
+            Self::Secrets => changes.store_secrets = Some(entries.is_on("secrets")),
             Self::Template => changes.template = Some(entries.is_on("template")),
             Self::AddDisk => changes.add_disks.push(entries.parse_disk(view)?),
             Self::GrowDisk(disk) => {

@@ -161,7 +161,8 @@ fn has_edit_form(item: &HardwareItem) -> bool {
         HardwareItem::Cdrom
         | HardwareItem::Boot
         | HardwareItem::Onboot
-        | HardwareItem::Protection => true,
+        | HardwareItem::Protection
+        | HardwareItem::Secrets => true,
         // A row can show several fields. Those without `change` are fixed when the VM is created.
         row => fields_in_row(row).iter().any(|field| field.change.is_some()),
     }

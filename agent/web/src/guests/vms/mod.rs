@@ -24,6 +24,7 @@ mod hardware;
 mod job;
 mod node_choice;
 mod offers;
+mod recover;
 mod remove;
 mod restore;
 mod review;
@@ -40,11 +41,13 @@ pub(crate) use self::backup_overview::render_backup_panels;
 pub(crate) use self::create::render_create_button;
 pub(super) use self::hardware::render_vm_menu;
 pub(super) use self::job::follow_job;
+pub(super) use self::recover::render_recover_button;
 
 pub(super) fn routes() -> Router<Agent> {
     let vm_route = |page: &str| format!("/guests/{{node}}/{{engine}}/{{key}}/{page}");
     Router::new()
         .route(create::PATH, get(create::show_form).post(create::review_or_create))
+        .route(recover::PATH, get(recover::show_page).post(recover::recover_vm))
         .route(job::PATH, get(job::show_job))
         .route(&vm_route("hardware"), get(hardware::show_hardware))
         .route(&vm_route("hardware/{edit}"), get(edit::show_form).post(edit::change_vm))

@@ -7,6 +7,7 @@ use peerage_guest::vm::{ByteSize, MigrationId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
+use crate::format::Stored as _;
 use crate::plan::PlanHost;
 use crate::spec::{Chain, VmSpec, Volume};
 
@@ -33,9 +34,36 @@ pub struct Offer {
     pub qemu_user: u32,
     /// The version of the source's QEMU: major, minor and micro, with three digits each.
     pub qemu_version: u64,
+    /// The format of the specs. Release 0.3 sends neither this nor the following fields.
+    #[serde(default)]
+    pub format: u32,
+    /// The generation in which the source got the VM.
+    #[serde(default)]
+    pub generation: u32,
+    /// Whether the VM's secrets go to its storages.
+    #[serde(default)]
+    pub stores_secrets: bool,
 }
 
 impl Offer {
+    /// Returns the offer of a stopped VM, without any facts about a source.
+    pub fn of_stopped_vm(spec: VmSpec) -> Self {
+        Self {
+            id: spec.id.clone(),
+            format: spec.lowest_format(),
+            spec,
+            running: None,
+            is_paused: false,
+            storage: None,
+            allocated: BTreeMap::new(),
+            cd_sizes: BTreeMap::new(),
+            qemu_user: 0,
+            qemu_version: 0,
+            generation: 0,
+            stores_secrets: false,
+        }
+    }
+
     /// Returns whether the VM runs while it is migrated.
     pub(super) fn is_live(&self) -> bool {
         self.running.is_some()

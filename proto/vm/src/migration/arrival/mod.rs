@@ -8,6 +8,7 @@ mod checklist;
 mod disks;
 mod hardware;
 mod inputs;
+mod takeover;
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,8 @@ use self::checklist::Checklist;
 use self::disks::place_disks;
 use self::hardware::{Hardware, localize_hardware};
 pub use self::inputs::{ArrivalHost, Capacity, Offer};
+pub use self::takeover::plan_takeover;
+use crate::format::NEWEST_FORMAT;
 use crate::spec::VmSpec;
 
 /// What a VM becomes on the target. It is valid only if no check has failed.
@@ -71,6 +74,11 @@ fn running_spec(offered: &VmSpec, checked: &VmSpec) -> VmSpec {
 }
 
 fn check_versions(host: &dyn ArrivalHost, offer: &Offer) -> MigrationCheck {
+    if offer.format > NEWEST_FORMAT {
+        return CheckKind::Versions
+            .failed("the VM's record is from a newer version of peerage: upgrade this node");
+    }
+
     let source_version = offer.qemu_version;
     let target_version = host.qemu_version();
     // The division drops the micro version.

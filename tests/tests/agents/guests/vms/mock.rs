@@ -46,6 +46,8 @@ pub(super) struct HostState {
     pub(super) workers: Vec<Value>,
     pub(super) vms: BTreeMap<String, Value>,
     pub(super) backups: Vec<Value>,
+    /// The owner records on each storage.
+    pub(super) records: Vec<Value>,
     removed: Vec<String>,
 }
 
@@ -107,6 +109,10 @@ async fn serve_helper(mut stream: UnixStream, state: Shared) -> io::Result<()> {
 
 async fn run_worker(mut socket: UnixStream, input: Value, state: Shared) -> io::Result<()> {
     let (request, context) = (&input["request"], &input["context"]);
+    if request["ownership"]["check"].is_object() {
+        let report = json!({"groups": [], "former_nodes": [], "findings": []});
+        return send(&mut socket, json!({"done": {"Ok": {"owners": report}}})).await;
+    }
     let is_job = context["is_dry_run"] == false && request.is_object() && request["show"].is_null();
     let mode = state.lock().unwrap().mode;
     state.lock().unwrap().workers.push(input.clone());
@@ -137,6 +143,12 @@ impl HostState {
         }
         if request["backup"].is_object() {
             return Ok(self.execute_backup(&request["backup"], context, is_job));
+        }
+        if request["ownership"]["list"].is_string() {
+            return Ok(json!({"stored_vms": self.records}));
+        }
+        if let Some(name) = request["ownership"]["take_over"]["vm"]["name"].as_str() {
+            return Ok(json!({"vm": new_vm(name, &json!({}))}));
         }
         if request["send"].is_object() || request["receive"].is_string() {
             return Ok(json!({"checked": {"checks": []}}));

@@ -5,6 +5,7 @@ mod jobs;
 mod mock;
 mod permissions;
 mod placement;
+mod recovery;
 
 use peerage_tests::wait::{LATER, until};
 use peerage_tests::{Agent, Fleet, ProcessOutput};

@@ -8,17 +8,17 @@ use serde_json::{Value, json};
 use super::{create_vm, fleet_with_hosts, run, wait_for_end};
 
 /// A token of the user ada.
-struct TokenClient<'f>(&'f Fleet, String);
+pub(super) struct TokenClient<'f>(pub(super) &'f Fleet, pub(super) String);
 
 impl<'f> TokenClient<'f> {
-    fn new(fleet: &'f Fleet, name: &str, scope: &str) -> Self {
+    pub(super) fn new(fleet: &'f Fleet, name: &str, scope: &str) -> Self {
         let token = run(fleet, &format!("token add {name} --user ada --scope {scope}")).stdout;
         Self(fleet, token.trim().to_owned())
     }
 
     /// Sends a dry run, and checks its status and that the response has this text.
     #[track_caller]
-    fn expect(&self, line: &str, mut body: Value, status: u16, text: &str) {
+    pub(super) fn expect(&self, line: &str, mut body: Value, status: u16, text: &str) {
         body["dry_run"] = json!(true);
         let response = request_with_token(
             &self.0[0],
@@ -30,7 +30,7 @@ impl<'f> TokenClient<'f> {
     }
 }
 
-fn grant(fleet: &Fleet, role: &str, path: &str) {
+pub(super) fn grant(fleet: &Fleet, role: &str, path: &str) {
     run(fleet, &format!("grant add --to user:ada --role {role} --path {path}"));
 }
 

@@ -9,6 +9,7 @@ mod life_cycle;
 mod long;
 mod migration;
 mod migration_site;
+mod recovery;
 mod released_vms;
 mod sequence_guest;
 mod site;

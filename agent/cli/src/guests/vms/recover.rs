@@ -1,0 +1,178 @@
+//! `peerage guest recover`, which lists the VMs of dead hosts, and brings one back from its storage.
+
+use std::any::Any;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use peerage_api::node::GetStatus;
+use peerage_api::vm_recovery::{
+    ListRecoverableVms, RecoverOptions, RecoverVm, RecoverableVm, RecoverableVms,
+};
+use peerage_api::vms::{VmId, VmName};
+use peerage_api::{ApiError, ErrorCode};
+
+use super::job::{JobArgs, VmAction};
+use crate::completion::guest_completer;
+use crate::guests::selector::{select_vm, usage_error};
+use crate::table::Table;
+use crate::{CliResult, Client, Console};
+
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// The VM, as NODE/NAME or NODE/UUID, where NODE is its dead owner
+    #[arg(requires = "target", add = guest_completer())]
+    guest: Option<String>,
+    /// The node that gets the VM
+    target: Option<String>,
+    /// Confirm that the owner's host is powered off
+    #[arg(long, requires = "guest")]
+    owner_is_off: bool,
+    /// Start the VM afterwards
+    #[arg(long, requires = "guest")]
+    start: bool,
+    /// Give the VM another name, if the target has a VM of its name
+    #[arg(long, requires = "guest")]
+    name: Option<VmName>,
+    /// Leave out the disks and network cards that the target cannot provide
+    #[arg(long, requires = "guest")]
+    skip_missing: bool,
+    /// Go on although the target reaches at most half of the remaining members
+    #[arg(long, requires = "guest")]
+    force: bool,
+    /// The helper's allowlist [default: /etc/peerage/helper.toml]
+    #[arg(long, value_name = "FILE", requires = "guest")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    job: JobArgs,
+}
+
+pub(super) async fn recover_vm(
+    args: RecoverArgs,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
+    let node = match args.target {
+        Some(target) => target,
+        None => client.call(&GetStatus {}).await?.node.id,
+    };
+    let list_request = ListRecoverableVms { node: node.clone() };
+    let list = console.with_progress("reading the storages", client.call(&list_request)).await?;
+    for problem in &list.problems {
+        console.warn(problem);
+    }
+    let Some(guest) = args.guest else { return print_list(&list, console) };
+    let Some((owner, name)) = guest.split_once('/') else {
+        let message = "name the VM with its owner, as NODE/NAME: see `peerage guest recover`";
+        return Err(usage_error(message.to_owned()).into());
+    };
+
+    let mut permit = None;
+    let uuid = match find_listed(&list, owner, name)? {
+        Some(vm) => {
+            if vm.needs_root {
+                permit = try_permit(&list.node, &vm.uuid, args.config.as_deref(), client).await;
+            }
+            vm.uuid.clone()
+        }
+        // For a VM that the cluster knows, the target can say why it is not listed.
+        None => match select_vm(&guest, client).await {
+            Ok((_, uuid)) => uuid,
+            Err(_) => return Err(not_listed_error(&list.node, &guest).into()),
+        },
+    };
+
+    let request = RecoverVm {
+        node,
+        uuid,
+        owner: owner.to_owned(),
+        owner_is_off: args.owner_is_off,
+        force: args.force,
+        options: RecoverOptions {
+            name: args.name,
+            skip_missing: args.skip_missing,
+            start: args.start,
+        },
+        dry_run: args.job.dry_run,
+    };
+    let accepted = console.with_progress("checking", client.call(&request)).await?;
+    if args.job.detach && accepted.task.is_some() {
+        // The job reads the permit after this process exits, so keep the file. It expires later.
+        std::mem::forget(permit);
+    }
+    args.job.follow_and_report(VmAction::Recover, &accepted, client, console).await
+}
+
+fn find_listed<'l>(
+    list: &'l RecoverableVms,
+    owner: &str,
+    name: &str,
+) -> Result<Option<&'l RecoverableVm>, ApiError> {
+    let name = name.strip_prefix("libvirt:").unwrap_or(name);
+    let mut matches = list.vms.iter().filter(|vm| {
+        vm.owner.eq_ignore_ascii_case(owner) && (vm.name == name || vm.uuid.as_str() == name)
+    });
+    let first = matches.next();
+    if matches.next().is_some() {
+        return Err(usage_error(format!(
+            "{owner} had several VMs named {name}: use the UUID that `peerage guest recover` lists"
+        )));
+    }
+    Ok(first)
+}
+
+fn not_listed_error(node: &str, guest: &str) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("{node} sees no VM {guest} that it could recover"))
+        .hint(format!("`peerage guest recover --node {node}` lists them"))
+}
+
+/// Writes root's permit, if this is root on the target. Otherwise the target explains its refusal.
+async fn try_permit(
+    target: &str,
+    uuid: &VmId,
+    allowlist: Option<&Path>,
+    client: &Client,
+) -> Option<Box<dyn Any>> {
+    let local = client.clone().through(None);
+    if local.call(&GetStatus {}).await.ok()?.node.name != target {
+        return None;
+    }
+    let open_allowlist = local.allowlist_opener().ok()?;
+    open_allowlist(allowlist).ok()?.permit_adoption(uuid.as_str()).ok()
+}
+
+fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
+    if console.wants_json() {
+        return console.print_json(list);
+    }
+    let node = &list.node;
+    if list.vms.is_empty() {
+        console.print_info(format_args!(
+            "no VM without a living owner was found on the storages of {node}; --node NODE reads \
+             those of another node"
+        ));
+        return Ok(());
+    }
+
+    let mut table = Table::new(&["VM", "OWNER", "STORAGE", "UUID", "NEEDS ROOT"]);
+    for vm in &list.vms {
+        let guest = format!("{}/{}", vm.owner, vm.name);
+        let needs_root = if vm.needs_root { "yes" } else { "no" };
+        table.add_row([
+            &*guest,
+            vm.owner_state.as_str(),
+            &vm.storage,
+            vm.uuid.as_str(),
+            needs_root,
+        ]);
+    }
+    console.print_table(&table)?;
+    for vm in &list.vms {
+        for warning in &vm.warnings {
+            console.warn(format_args!("{}/{}: {warning}", vm.owner, vm.name));
+        }
+    }
+    console.print_info(format_args!(
+        "once its host is powered off, run `peerage guest recover VM {node} --owner-is-off --start`"
+    ));
+    Ok(())
+}

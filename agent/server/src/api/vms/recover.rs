@@ -1,0 +1,169 @@
+//! The handlers that list and recover the VMs of dead hosts. They run on the node that gets the VM.
+
+use peerage_api::members::MemberState;
+use peerage_api::target::Target as Selector;
+use peerage_api::vm_recovery::{ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms};
+use peerage_api::vms::{ImageRef, VmDetails, VmTask, vm_resource};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
+use peerage_model::access::{Caller, Privilege};
+
+use super::orphans::Candidate;
+use super::planner::{ALL_NETWORKS, Planner};
+use crate::api::{Agent, Handle, Target};
+
+impl Handle<ListRecoverableVms> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        request: ListRecoverableVms,
+    ) -> RequestResult<RecoverableVms> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = ListRecoverableVms { node: other.id.to_string() };
+            return self.forward(caller, other, &request).await;
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let (candidates, problems) = self.find_candidates(&visibility).await?;
+        let mut vms = Vec::new();
+        for candidate in candidates {
+            if candidate.holder.is_none() && candidate.authorize(&visibility).is_ok() {
+                vms.push(candidate.listed);
+            }
+        }
+        vms.sort_by_key(|vm| (vm.owner.clone(), vm.name.clone()));
+        Ok(RecoverableVms { node: self.node.name(), vms, problems })
+    }
+}
+
+impl Handle<RecoverVm> for Agent {
+    async fn handle(&self, caller: &Caller, request: RecoverVm) -> RequestResult<VmTask> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = RecoverVm { node: other.id.to_string(), ..request };
+            return self.forward(caller, other, &request).await;
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let (candidates, problems) = self.find_candidates(&visibility).await?;
+        let Some(candidate) = candidates.into_iter().find(|vm| vm.stored.id == request.uuid) else {
+            return Err(self.no_record_error(&problems).into());
+        };
+        candidate.authorize(&visibility)?;
+        let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
+        self.check_owner_is_gone(&candidate, &request)?;
+        planner.notes.extend(self.check_not_cut_off(&candidate, &request)?);
+
+        let order = Takeover {
+            vm: candidate.stored.clone(),
+            may_be_foreign: candidate.may_be_foreign,
+            options: request.options.clone(),
+        };
+        let order = VmRequest::Ownership(OwnershipRequest::TakeOver(Box::new(order)));
+        let plan = planner.plan(&order).await?;
+        check_devices(&planner, &plan).await?;
+        if request.options.start || plan.onboot {
+            let power = Privilege::GuestPower;
+            visibility.authorize(power.on(vm_resource(&request.node, &request.uuid)))?;
+            candidate.check_not_denied(&visibility, power)?;
+        }
+
+        if !request.dry_run {
+            // This comes first, so that the VM's deny rules apply here from the start.
+            self.vms.link_hosts(&request.uuid, &candidate.hosts).await?;
+        }
+        Ok(planner.submit(order, plan, request.dry_run).await)
+    }
+}
+
+impl Agent {
+    fn no_record_error(&self, problems: &[String]) -> ApiError {
+        let node = self.node.name();
+        let message = format!("no storage that you may use on {node} has a record of the VM");
+        let error = ApiError::new(ErrorCode::NotFound, message);
+        match problems.first() {
+            Some(problem) => error.hint(problem.clone()),
+            None => error.hint(
+                "if its disks were on a local storage, restore it with `peerage guest restore`",
+            ),
+        }
+    }
+
+    /// Refuses while any member reaches the owner. SWIM declares a node down only if it answers no
+    /// indirect probe, and refutes that through no member.
+    fn check_owner_is_gone(&self, candidate: &Candidate, request: &RecoverVm) -> RequestResult<()> {
+        let name = &candidate.listed.name;
+        let owner = &candidate.listed.owner;
+        let refuse = |message: String| Err(ApiError::new(ErrorCode::Refused, message).into());
+        if let Some(holder) = &candidate.holder {
+            return refuse(format!(
+                "{holder} is online and has {name}: move it with `peerage guest migrate`, or see \
+                 `peerage guest migration list`"
+            ));
+        }
+        if !owner.eq_ignore_ascii_case(&request.owner) {
+            return refuse(format!("the owner of {name} is {owner}: see `peerage guest recover`"));
+        }
+        if candidate.owner == Some(self.node.id()) {
+            return Ok(());
+        }
+
+        match candidate.listed.owner_state {
+            OwnerState::Online => refuse(format!(
+                "{owner} owns {name} and is online: recover it on that node, and then migrate it"
+            )),
+            OwnerState::Suspect => {
+                let message = format!("{owner} has not been declared down yet: try again shortly");
+                Err(ApiError::new(ErrorCode::Busy, message).into())
+            }
+            _ if request.owner_is_off || request.dry_run => Ok(()),
+            _ => {
+                let message = format!(
+                    "{name} may still run on {owner}, and a second copy would destroy its disks"
+                );
+                let error = ApiError::new(ErrorCode::Refused, message).hint(
+                    "make sure that the host is powered off, and confirm that with --owner-is-off",
+                );
+                Err(error.at("owner_is_off"))
+            }
+        }
+    }
+
+    /// Refuses if the members that this node cannot ask about the owner may be the larger part of
+    /// the cluster. Returns a note if there are any such members.
+    fn check_not_cut_off(
+        &self,
+        candidate: &Candidate,
+        request: &RecoverVm,
+    ) -> RequestResult<Option<String>> {
+        let mut members = self.matching_nodes(&Selector::default());
+        members.retain(|member| Some(member.id) != candidate.owner);
+        let count = members.iter().filter(|member| member.state != MemberState::Alive).count();
+        if count == 0 || candidate.owner == Some(self.node.id()) {
+            return Ok(None);
+        }
+
+        let node = self.node.name();
+        let owner = &candidate.listed.owner;
+        let message =
+            format!("{node} cannot ask {count} of the other members whether they reach {owner}");
+        if 2 * count < members.len() || request.force {
+            return Ok(Some(message));
+        }
+        let error = ApiError::new(ErrorCode::NeedsForce, message)
+            .hint("check this node's network; if those members are off too, add --force");
+        Err(error.at("force"))
+    }
+}
+
+/// Checks that the caller may use the VM's storages, networks and CD image.
+async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> RequestResult<()> {
+    for storage in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
+        planner.check_disk_storage(storage).await?;
+    }
+    if let Some(iso) = &plan.iso
+        && let Ok(image) = iso.parse::<ImageRef>()
+    {
+        planner.check_image(&image)?;
+    }
+    Ok(planner.check_new_networks(plan, None).await?)
+}

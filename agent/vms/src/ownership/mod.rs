@@ -1,0 +1,29 @@
+//! Reads and writes the owner records beside a VM's disks. [`peerage_vm::ownership`] has the rules.
+//!
+//! A *location* is a directory or a volume group with a disk of the VM. Each has a spec copy. If
+//! other hosts can reach it, it also has these *parts*, under the number of a generation:
+//!
+//! | part | contents |
+//! | --- | --- |
+//! | `owner` | The record. Creating it fails if it exists, so one host wins each generation. |
+//! | `secrets-DIGEST` | The UEFI variables, the TPM's state and the cloud-init login. |
+//! | `snapshot-...` | The hardware at the time of a snapshot. |
+//! | `released` | Nothing. It keeps the generation while a node of 0.3 owns the VM. |
+//!
+//! A host writes only its own generation, and deletes no later one.
+//!
+//! # Lock order
+//!
+//! Writers take the VM's *owner lock* after all others. The periodic check takes only that lock,
+//! because it would otherwise fail a start, or wait for a backup.
+
+pub(crate) mod check;
+mod cleanup;
+pub(crate) mod local;
+pub(crate) mod parts;
+pub(crate) mod reading;
+mod writing;
+
+pub(crate) use self::cleanup::{release, remove_stale};
+pub(crate) use self::reading::{check_may_delete, check_may_use, check_not_lost};
+pub(crate) use self::writing::{Authority, acquire, claim_generation, publish, publish_or_warn};

@@ -1,0 +1,44 @@
+//! The names and the contents of the parts that accompany an owner record.
+
+use peerage_guest::vm::snapshot::Snapshot;
+use peerage_vm::Result;
+use peerage_vm::cloud_init::CloudInit;
+use peerage_vm::ownership::OwnerRecord;
+use peerage_vm::spec::VmSpec;
+use serde::{Deserialize, Serialize};
+
+use crate::error::AtPath as _;
+use crate::snapshots::list::SavedVm;
+use crate::state::WithFormat;
+use crate::state_files::StateFiles;
+use crate::worker::Worker;
+
+pub(super) const RECORD: &str = "owner";
+pub(super) const RELEASED: &str = "released";
+pub(crate) const SECRETS_PREFIX: &str = "secrets-";
+
+/// What a VM needs besides its spec and its disks.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Secrets {
+    pub(crate) cloud_init: Option<CloudInit>,
+    pub(crate) files: StateFiles,
+}
+
+pub(super) fn encode_secrets(worker: &Worker, spec: &VmSpec) -> Result<Vec<u8>> {
+    let files = StateFiles::read_firmware(worker, spec)?;
+    serde_json::to_vec(&Secrets { cloud_init: spec.cloud_init.clone(), files }).at(&spec.id)
+}
+
+/// Returns the name of a snapshot's part. It differs with and without secrets, since a part is
+/// never rewritten.
+pub(crate) fn snapshot_name(record: &OwnerRecord, snapshot: &Snapshot) -> String {
+    let suffix = if record.secrets.is_some() { "-secrets" } else { "" };
+    SavedVm::extension(snapshot) + suffix
+}
+
+pub(super) fn encode_snapshot(record: &OwnerRecord, mut saved: SavedVm) -> Result<Vec<u8>> {
+    if record.secrets.is_none() {
+        saved = SavedVm { spec: saved.spec.without_secrets(), files: StateFiles::default() };
+    }
+    serde_json::to_vec(&WithFormat::new(&saved)).at(&saved.spec.id)
+}

@@ -1,0 +1,226 @@
+//! Takes over the VM of a dead host, from the records beside its disks. No disk is copied.
+//!
+//! The agent has checked that no member reaches the owner. The steps are:
+//!
+//! 1. Check the record, and wait until no disk is in use.
+//! 2. Create the next generation's record. Of two hosts that try this, one wins.
+//! 3. Rename the volumes, so that not even a host on 0.3 can start its old definition.
+//! 4. Write the local files, and last the VM's record in the state directory. This is the commit.
+//! 5. Define the domain, and update the records.
+//!
+//! After a crash before the commit, the VM has no definition, and the takeover can be repeated: the
+//! new names follow from the recorded spec. After the commit, a recovery finishes it.
+
+mod activity;
+mod disks;
+pub(crate) mod scan;
+mod snapshots;
+
+use peerage_guest::vm::{Takeover, VmDetails, VmId};
+use peerage_vm::capabilities::QemuUser;
+use peerage_vm::format::NEWEST_FORMAT;
+use peerage_vm::migration::{Offer, plan_takeover};
+use peerage_vm::ownership::OwnerRecord;
+use peerage_vm::spec::VmSpec;
+use peerage_vm::{Result, fail};
+use serde::Deserialize as _;
+use serde::de::DeserializeOwned;
+use tracing::info;
+
+use self::disks::FoundDisks;
+use self::snapshots::PlannedSnapshots;
+use crate::error::interrupted;
+use crate::migration::TargetHost;
+use crate::operations::adopt::has_permit;
+use crate::operations::create::{NAMES_TIMEOUT, check_room};
+use crate::ownership::claim_generation;
+use crate::ownership::local::{LocalIdentity, LocalOwnership};
+use crate::ownership::parts::{SECRETS_PREFIX, Secrets};
+use crate::ownership::reading::Records;
+use crate::state::{LOCK_TIMEOUT, LockMode, Record, TOMBSTONE};
+use crate::state_files::StateFiles;
+use crate::transaction::settle;
+use crate::vm::{Vm, spec_details};
+use crate::worker::Worker;
+
+/// A takeover that has passed its checks.
+struct Plan {
+    /// The record of the former owner.
+    record: OwnerRecord,
+    records: Records,
+    disks: FoundDisks,
+    spec: VmSpec,
+    firmware: StateFiles,
+    snapshots: PlannedSnapshots,
+    qemu_user: QemuUser,
+    warnings: Vec<String>,
+}
+
+pub(crate) fn take_over(worker: &Worker, order: &Takeover) -> Result<VmDetails> {
+    let id = &order.vm.id;
+    let plan = make_plan(worker, order)?;
+    let current_disks = plan.disks.before_renaming(&plan.spec);
+    let mut warnings = plan.warnings.clone();
+    // A template never runs, and its linked clones keep its disks open.
+    let watched_disks = if plan.spec.template { &[] } else { &current_disks[..] };
+    warnings.extend(activity::check_idle(worker, watched_disks)?);
+    if worker.context.is_dry_run {
+        let store_secrets = plan.record.secrets.is_some();
+        return Ok(VmDetails { store_secrets, ..spec_details(&plan.spec, warnings, None)? });
+    }
+    for warning in &warnings {
+        worker.channel.warn(warning);
+    }
+    activity::wait_until_idle(worker, watched_disks)?;
+
+    let name = plan.spec.name.clone();
+    let may_start = !plan.record.is_rolling_back && !plan.spec.template;
+    commit(worker, plan)?;
+    if order.options.start
+        && may_start
+        && let Err(why) = worker.hypervisor.start(id)
+    {
+        fail!(Failed, "{name} was recovered, but it did not start: {why}");
+    }
+    Vm::load(worker, id)?.details(worker)
+}
+
+fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
+    let id = &order.vm.id;
+    let record = scan::read_unchanged(worker, &order.vm)?;
+    let mut recorded = parse_spec(&record, id)?;
+    check_permit(worker, order, &record)?;
+
+    let disks = FoundDisks::find(worker, &recorded, &record, &order.vm.storage)?;
+    let records = disks.read_records(worker, id)?;
+    if records.latest().is_some_and(|latest| latest.contents().generation > record.generation) {
+        fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
+    }
+    let secrets = read_secrets(&records, &record)?;
+    let mut warnings = scan::describe_losses(&record, &recorded, secrets.is_some());
+    let Secrets { cloud_init, files: firmware } = secrets.unwrap_or_default();
+    if cloud_init.is_some() {
+        recorded.cloud_init = cloud_init;
+    }
+
+    let offer = Offer::of_stopped_vm(recorded.clone());
+    let host = TargetHost::without_source(worker, &offer)?;
+    let (mut spec, changes) = plan_takeover(&host, &recorded, &disks.renamed(), &order.options)?;
+    warnings.extend(changes);
+    check_no_conflict(worker, &spec)?;
+    disks.verify(worker, &mut spec)?;
+    firmware.check_for(&spec)?;
+
+    let snapshots = PlannedSnapshots::read(&host, &records, &record, &spec, &mut warnings)?;
+    let qemu_user = host.qemu_user();
+    Ok(Plan { record, records, disks, spec, firmware, snapshots, qemu_user, warnings })
+}
+
+fn parse_spec(record: &OwnerRecord, id: &VmId) -> Result<VmSpec> {
+    if record.format > NEWEST_FORMAT {
+        fail!(Refused, "the VM's record is from a newer version of peerage: upgrade this node");
+    }
+    match VmSpec::deserialize(&record.spec) {
+        Ok(spec) if spec.id == *id => Ok(spec),
+        _ => fail!(Refused, "the VM's record is damaged: restore the VM from a backup"),
+    }
+}
+
+fn check_permit(worker: &Worker, order: &Takeover, record: &OwnerRecord) -> Result<()> {
+    let cluster = record.owner.cluster.as_ref();
+    let is_foreign = cluster.is_some_and(|cluster| *cluster != worker.context.cluster);
+    if (is_foreign || order.may_be_foreign) && !has_permit(worker, &order.vm.id) {
+        fail!(
+            NotAllowed,
+            "the VM may belong to another cluster, where it may be running: if it does not, run \
+             `peerage guest recover` as root on {}",
+            worker.context.node
+        );
+    }
+    Ok(())
+}
+
+fn read_secrets(records: &Records, record: &OwnerRecord) -> Result<Option<Secrets>> {
+    let Some(digest) = &record.secrets else { return Ok(None) };
+    let current = read_part(records, |part| part.strip_prefix(SECRETS_PREFIX) == Some(digest))?;
+    if current.is_some() {
+        return Ok(current);
+    }
+    // An owner that died during a handover has left only the secrets of its predecessor.
+    read_part(records, |part| part.starts_with(SECRETS_PREFIX))
+}
+
+/// Returns an intact part whose name matches, from the highest generation of any location.
+fn read_part<T: DeserializeOwned>(
+    records: &Records,
+    matches: impl Fn(&str) -> bool,
+) -> Result<Option<T>> {
+    for location in &records.locations {
+        for name in location.parts.iter().rev().filter(|name| matches(&name.part)) {
+            if let Some(bytes) = location.store.read(name)?
+                && let Ok(value) = serde_json::from_slice(&bytes)
+            {
+                return Ok(Some(value));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn check_no_conflict(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    let domains = worker.hypervisor.list()?;
+    if domains.iter().any(|(id, _)| *id == spec.id) || worker.state.read(&spec.id)?.is_some() {
+        fail!(
+            Exists,
+            "this node still has a definition of {}: remove that with `peerage guest remove \
+             --keep-disks`",
+            spec.name
+        );
+    }
+    Vm::check_not_migrating(worker, &spec.id)?;
+    check_room(worker, &spec.name, &domains)
+}
+
+/// Carries out the steps 2 to 5.
+fn commit(worker: &Worker, plan: Plan) -> Result<()> {
+    let Plan { record, records, disks, spec, firmware, snapshots, qemu_user, .. } = plan;
+    let state = &worker.state;
+    let id = &spec.id;
+    worker.system.install_hook(state)?;
+    let names_lock = state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    let _vm_lock = state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
+    check_no_conflict(worker, &spec)?;
+    worker.channel.check_cancelled()?;
+
+    // The owner may have returned and changed the VM while its disks were watched.
+    if disks.read_records(worker, id)?.latest() != records.latest() {
+        fail!(Refused, "another node has just taken the VM: see `peerage guest list`");
+    }
+    let generation = records.highest_generation() + 1;
+    let local = LocalOwnership { generation, stores_secrets: record.secrets.is_some() };
+    let owner = LocalIdentity::refresh(worker)?.current;
+    let claim = OwnerRecord { owner, generation, is_takeover: true, ..record };
+    claim_generation(id, &records, &claim)?;
+    disks.rename(worker)?;
+    if !spec.template {
+        activity::check_unlocked(worker, &spec.disks)?;
+    }
+
+    local.write(state, id)?;
+    state.remove_file(id, TOMBSTONE)?;
+    firmware.write_firmware(worker, &spec)?;
+    snapshots.stage(worker, id)?;
+    // With the same spec as the old and the new one, `settle` deletes nothing.
+    let committed = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
+    state.write(id, &committed).map_err(interrupted)?;
+    drop(names_lock);
+    info!(vm = %id, generation, "takeover committed");
+
+    if let Err(why) = settle(worker, id) {
+        fail!(
+            Interrupted,
+            "the change is made, but its cleanup has failed and will be retried: {why}"
+        );
+    }
+    Ok(())
+}

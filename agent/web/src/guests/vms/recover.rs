@@ -1,0 +1,222 @@
+//! The page that lists the VMs of dead hosts, and the form that recovers one.
+//!
+//! The URL's parameter `node` is the target, and `vm` selects the VM for the form.
+
+use axum::extract::Form;
+use axum::response::Response;
+use maud::{Markup, html};
+use peerage_api::guests::Guest;
+use peerage_api::members::MemberState;
+use peerage_api::text::url_encoded;
+use peerage_api::vm_recovery::{
+    ListRecoverableVms, OwnerState, RecoverOptions, RecoverVm, RecoverableVm, RecoverableVms,
+};
+use peerage_model::access::{Privilege, Resource};
+use peerage_model::guests::Engine;
+use peerage_server::api::NodeOutline;
+
+use super::choices::Choices;
+use super::entries::{Entries, EntryError};
+use super::job::follow_job;
+use super::widgets::{Widgets, render_warning};
+use crate::page::with_error_status;
+use crate::table::Column;
+use crate::view::View;
+
+pub(super) const PATH: &str = "/guests/recover";
+
+/// Renders the button that opens the list, or the form for a VM whose node is down.
+pub(crate) fn render_recover_button(view: &View, guest: Option<&Guest>) -> Markup {
+    let labels = &view.messages().vm_recovery;
+    let is_down = |id: &str| {
+        view.permitted_nodes().iter().any(|node| node.id == id && node.state == MemberState::Down)
+    };
+    if targets(view).next().is_none() {
+        return Markup::default();
+    }
+    match guest {
+        None => html! { a.btn #recover-vms href=(PATH) { (labels.title) } },
+        Some(guest) if guest.engine == Engine::Libvirt && is_down(&guest.node_id) => {
+            let vm = url_encoded(&guest.key, false);
+            html! { a.btn.primary #recover-vm href={ (PATH) "?vm=" (vm) } { (labels.recover) } }
+        }
+        Some(_) => Markup::default(),
+    }
+}
+
+/// Returns the online nodes on which the user may recover VMs.
+fn targets(view: &View) -> impl Iterator<Item = &NodeOutline> {
+    view.permitted_nodes().iter().filter(|node| {
+        let denial = view.denial_reason(Privilege::GuestRecover.on(Resource::Node(&node.id)));
+        node.state == MemberState::Alive && denial.is_none()
+    })
+}
+
+pub(super) async fn show_page(view: View) -> Response {
+    let mut entries = Entries::default();
+    entries.set("start", true);
+    if let Some(node) = targets(&view).next() {
+        entries.set("node", &node.name);
+    }
+    for name in ["node", "vm"] {
+        if let Some(value) = view.query_value(name) {
+            entries.set(name, value);
+        }
+    }
+    render_page(&view.without_live_updates(), &entries, None).await
+}
+
+pub(super) async fn recover_vm(view: View, Form(entries): Form<Entries>) -> Response {
+    match submit(&view, &entries).await {
+        Ok(next) => next,
+        Err(error) => render_page(&view, &entries, Some(&error)).await,
+    }
+}
+
+async fn submit(view: &View, entries: &Entries) -> Result<Response, EntryError> {
+    let request = RecoverVm {
+        node: entries.raw("node").to_owned(),
+        uuid: entries.require("vm", view.messages().vms.enter_value)?,
+        owner: entries.raw("owner").to_owned(),
+        owner_is_off: entries.is_on("owner_is_off"),
+        force: entries.is_on("force"),
+        options: RecoverOptions {
+            name: entries.parse("name")?,
+            skip_missing: entries.is_on("skip_missing"),
+            start: entries.is_on("start"),
+        },
+        dry_run: false,
+    };
+    let task = view.submit(request).await?.task;
+    Ok(follow_job(view, &task.unwrap_or_default()).await?)
+}
+
+async fn render_page(view: &View, entries: &Entries, error: Option<&EntryError>) -> Response {
+    let labels = &view.messages().vm_recovery;
+    let list = view.call(ListRecoverableVms { node: entries.raw("node").to_owned() }).await;
+    let panels = Widgets::render_form(view, entries, error, |widgets| {
+        html! {
+            (render_target_choice(widgets, entries))
+            @match &list {
+                Ok(list) => (render_vms(widgets, list, entries.raw("vm"))),
+                Err(list_error) => (view.render_error(list_error)),
+            }
+        }
+    });
+    let content = html! {
+        header.head { div { h1 { (labels.title) } } }
+        div.stack { (panels) }
+    };
+    let failure = error.map(|rejection| &rejection.error).or(list.as_ref().err());
+    with_error_status(failure, view.page_with_sidebar(labels.title, "recovery", None, &content))
+}
+
+fn render_target_choice(widgets: &Widgets<'_>, entries: &Entries) -> Markup {
+    let labels = &widgets.view.messages().vm_recovery;
+    let names: Vec<String> = targets(widgets.view).map(|node| node.name.clone()).collect();
+    let field = widgets.field("node", labels.target).help(labels.intro);
+    html! {
+        form.panel.form #target method="get" action=(PATH) {
+            input type="hidden" name="vm" value=(entries.raw("vm"));
+            div.body.fields { (field.select(&Choices::from_names(&names))) }
+            div.foot { button.btn { (labels.show) } }
+        }
+    }
+}
+
+/// Renders the form for the `selected` UUID, or else the list.
+fn render_vms(widgets: &Widgets<'_>, list: &RecoverableVms, selected: &str) -> Markup {
+    let view = widgets.view;
+    html! {
+        @for why in &list.problems { (render_warning(&view.render_message(why))) }
+        @if let Some(vm) = list.vms.iter().find(|vm| vm.uuid.as_str() == selected) {
+            @for why in &vm.warnings { (render_warning(&view.render_message(why))) }
+            (render_form(widgets, &list.node, vm))
+        } @else {
+            @if !selected.is_empty() {
+                (render_warning(&html! { (view.messages().vm_recovery.not_found) }))
+            }
+            (render_list(view, list))
+        }
+    }
+}
+
+fn render_list(view: &View, list: &RecoverableVms) -> Markup {
+    let labels = &view.messages().vm_recovery;
+    let shared = &view.messages().vm_backups;
+    let columns = [shared.vm, labels.owner, shared.storage].map(|label| Column::new("", label));
+    html! {
+        section.panel #recoverable aria-label=(labels.title) {
+            @if list.vms.is_empty() {
+                div.body { p.soft { (labels.none) } }
+            } @else {
+                table.list.cards {
+                    thead {
+                        tr {
+                            (view.render_headings(&columns))
+                            (view.render_headings(&[Column::actions(view)]))
+                        }
+                    }
+                    tbody { @for vm in &list.vms { (render_row(view, &list.node, vm)) } }
+                }
+            }
+        }
+    }
+}
+
+fn render_row(view: &View, node: &str, vm: &RecoverableVm) -> Markup {
+    let labels = &view.messages().vm_recovery;
+    let state = match vm.owner_state {
+        OwnerState::Online => labels.online,
+        OwnerState::Suspect => labels.suspect,
+        OwnerState::Down => labels.down,
+        OwnerState::Removed => labels.removed,
+        OwnerState::Unknown => labels.unknown,
+    };
+    let url = format!("{PATH}?node={}&vm={}", url_encoded(node, false), vm.uuid);
+    html! {
+        tr {
+            td.lead-c.break { b { (vm.name) } span.sub2 { (vm.uuid) } }
+            td data-th=(labels.owner) { (vm.owner) span.sub2 { (state) } }
+            td data-th=(view.messages().vm_backups.storage) { (vm.storage) }
+            td { a.btn.s-btn href=(url) { (labels.recover) } }
+        }
+    }
+}
+
+fn render_form(widgets: &Widgets<'_>, node: &str, vm: &RecoverableVm) -> Markup {
+    let messages = widgets.view.messages();
+    let labels = &messages.vm_recovery;
+    if vm.needs_root {
+        return render_warning(&html! { (labels.needs_root) " " code { "peerage guest recover" } });
+    }
+
+    let confirmation = (labels.owner_is_off)(&vm.owner);
+    html! {
+        form.panel.form #recover method="post" action=(PATH) {
+            header { h2.break { (vm.owner) "/" (vm.name) " → " (node) } }
+            input type="hidden" name="node" value=(node);
+            input type="hidden" name="vm" value=(vm.uuid);
+            input type="hidden" name="owner" value=(vm.owner);
+            div.body.fields {
+                @if vm.owner_state != OwnerState::Online {
+                    (widgets.field("owner_is_off", &confirmation)
+                        .help(labels.owner_is_off_help)
+                        .checkbox())
+                }
+                (widgets.field("start", labels.start).checkbox())
+                // Each of these is the way out of a refusal, and appears with that.
+                @if widgets.has_entry_or_error(&["name"]) {
+                    (widgets.field("name", messages.vms.name).input())
+                }
+                @for (name, label) in [("skip_missing", labels.skip_missing), ("force", labels.force)] {
+                    @if widgets.has_entry_or_error(&[name]) { (widgets.field(name, label).checkbox()) }
+                }
+            }
+            div.foot {
+                button.btn.primary { (labels.recover) }
+                a.btn href="/guests" { (messages.shell.cancel) }
+            }
+        }
+    }
+}

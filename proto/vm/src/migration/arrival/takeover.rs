@@ -1,0 +1,161 @@
+//! Derives the spec that the VM of a dead host gets here, from the untrusted record on its storage.
+//!
+//! The checks are those of a stopped VM's migration. But nobody can change the VM on its former
+//! host, so the hardware that this host cannot provide is reduced or left out, with a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_guest::vm::{CheckResult, ImageRef, MigrationChecks, TakeoverOptions};
+
+use super::checklist::Checklist;
+use super::hardware::{Hardware, localize_hardware};
+use super::inputs::{ArrivalHost, Offer};
+use crate::paths::is_plain_path;
+use crate::plan::{DISKS_MAX, PlanHost, repair_boot_order};
+use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, VmSpec, Volume};
+use crate::{Result, fail, fail_at};
+
+/// libvirt names files after a domain.
+const NAME_BYTES_MAX: usize = 200;
+
+/// Returns the spec for this host, and the warnings. `volumes` has this host's volume for the index
+/// of each disk that was found.
+///
+/// # Errors
+/// The spec is invalid, or this host cannot or may not run it.
+pub fn plan_takeover(
+    host: &dyn ArrivalHost,
+    recorded: &VmSpec,
+    volumes: &BTreeMap<u8, Volume>,
+    options: &TakeoverOptions,
+) -> Result<(VmSpec, Vec<String>)> {
+    let plan_host = host.plan_host();
+    let mut spec = recorded.clone();
+    if let Some(name) = &options.name {
+        spec.name = name.to_string();
+    }
+    check_text(&spec)?;
+    let mut warnings =
+        spec.platform.prepare_restore(plan_host.capabilities(), plan_host.limits())?;
+
+    let mut missing = localize_disks(plan_host, &mut spec, volumes)?;
+    for nic in std::mem::take(&mut spec.nics) {
+        if can_connect(plan_host, &nic) {
+            spec.nics.push(nic);
+        } else {
+            missing.push(format!("{} ({:.64})", nic.name(), nic.network));
+        }
+    }
+    if !missing.is_empty() {
+        let devices = missing.join(", ").escape_debug().to_string();
+        if !options.skip_missing {
+            fail_at!(
+                "skip_missing",
+                Refused,
+                "this node cannot provide {devices}: make the storage or network available here, \
+                 choose another node, or leave those devices out with --skip-missing"
+            );
+        }
+        warnings.push(format!("the VM is recovered without {devices}"));
+    }
+    repair_boot_order(&mut spec, recorded);
+
+    let recorded_cd = spec.cd.take();
+    warnings.extend(check_hardware(host, &mut spec)?);
+    if let Some(cd) = recorded_cd {
+        spec.cd = find_cd(plan_host, &cd);
+        if spec.cd.is_none() {
+            warnings.push("this node lacks the VM's CD image, so the drive is empty".to_owned());
+        }
+    }
+    Ok((spec, warnings))
+}
+
+/// Checks the text that libvirt or the cloud-init disk would refuse only after the takeover.
+fn check_text(spec: &VmSpec) -> Result<()> {
+    let name = &spec.name;
+    let has_special_character = name.contains(|c: char| c == '/' || c.is_control());
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || has_special_character {
+        fail_at!("name", Refused, "the VM's record has an invalid name: choose one with --name");
+    }
+    if let Some(cloud_init) = &spec.cloud_init
+        && cloud_init.seed_image(&spec.id, &[]).is_err()
+    {
+        fail!(Refused, "{name} has settings that the target does not accept");
+    }
+    Ok(())
+}
+
+/// Gives each disk this host's paths. Takes out the disks without a volume, and describes them.
+fn localize_disks(
+    host: &dyn PlanHost,
+    spec: &mut VmSpec,
+    volumes: &BTreeMap<u8, Volume>,
+) -> Result<Vec<String>> {
+    let mut indexes = BTreeSet::new();
+    let mut missing = Vec::new();
+    for mut disk in std::mem::take(&mut spec.disks) {
+        let name = disk.name();
+        if !indexes.insert(disk.index) || !is_valid(&disk) {
+            fail!(Refused, "{name} has settings that the target does not accept");
+        }
+        let size = disk.chain.size;
+        let limit = host.limits().disk;
+        if size > limit {
+            fail!(Refused, "{name} has {size}, and the target allows disks of {limit}");
+        }
+        let Some(volume) = volumes.get(&disk.index) else {
+            missing.push(format!("{name} ({:.64})", disk.chain.volume.storage_label()));
+            continue;
+        };
+
+        disk.chain.volume = volume.clone();
+        match volume {
+            Volume::File(file) => {
+                for base in &mut disk.chain.bases {
+                    base.file.dir = file.dir.clone();
+                }
+            }
+            Volume::Logical(_) => {
+                disk.chain.format = volume.capabilities().format;
+                disk.chain.bases.clear();
+            }
+        }
+        spec.disks.push(disk);
+    }
+    Ok(missing)
+}
+
+fn is_valid(disk: &Disk) -> bool {
+    disk.index < DISKS_MAX
+        && disk.has_valid_settings()
+        && disk.chain.bases.iter().all(|base| is_plain_path(&base.file.file))
+}
+
+fn can_connect(host: &dyn PlanHost, nic: &Nic) -> bool {
+    let Ok(bridge) = host.bridge(&nic.network) else { return false };
+    !nic.is_libvirt_network
+        && (nic.tag.is_none() || bridge.is_vlan_aware)
+        && nic.mtu.unwrap_or(DEFAULT_MTU) <= bridge.mtu
+}
+
+/// Runs a migration's checks of the hardware, and returns their warnings.
+fn check_hardware(host: &dyn ArrivalHost, spec: &mut VmSpec) -> Result<Vec<String>> {
+    let offer = Offer::of_stopped_vm(spec.clone());
+    let mut checklist = Checklist::default();
+    localize_hardware(host, &offer, spec, Hardware::OnArrival, &mut checklist);
+    let results = MigrationChecks { checks: checklist.into_vec(), free_memory: None };
+    if let Some(why) = results.failure() {
+        fail!(Refused, "{why}");
+    }
+    let warnings = results.checks.into_iter().filter(|check| check.result == CheckResult::Warning);
+    Ok(warnings.map(|check| check.message).collect())
+}
+
+fn find_cd(host: &dyn PlanHost, recorded: &FileRef) -> Option<FileRef> {
+    let image: ImageRef = recorded.label().parse().ok()?;
+    if !image.name().is_iso() {
+        return None;
+    }
+    Some(host.image(&image).ok()?.file)
+}

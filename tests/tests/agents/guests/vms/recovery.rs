@@ -1,0 +1,51 @@
+//! Who may recover the VM of a dead host, and when.
+
+use peerage_tests::wait::{LATER, until};
+use serde_json::json;
+
+use super::permissions::{TokenClient, grant};
+use super::{create_vm, fleet_with_hosts, run};
+
+#[test]
+fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
+    let (mut fleet, hosts) = fleet_with_hosts(3);
+    let id = create_vm(&fleet[0], "pve-2", "db", &json!({"nets": []}));
+    create_vm(&fleet[0], "pve-3", "other", &json!({"nets": []}));
+    run(&fleet, "guest tag pve-2/db --add prod");
+    run(&fleet, "user add ada");
+    run(&fleet, "role add rescuer guest.audit guest.recover settings.use");
+    for path in ["/nodes/pve-1", "/nodes/pve-3", "/settings/storage"] {
+        grant(&fleet, "rescuer", path);
+    }
+    let token = TokenClient::new(&fleet, "ci", "rescuer@/").1;
+    let name_owner = |index: usize| {
+        let context = hosts[index].state().workers.last().unwrap()["context"].clone();
+        hosts[0].state().records = vec![json!({
+            "id": id, "name": "db", "storage": "nas1", "generation": 1, "node": context["node"],
+            "node_id": context["node_id"], "cluster": context["cluster"],
+            "has_adopted_disks": false, "warnings": [],
+        })];
+    };
+    name_owner(1);
+    let command = ["guest", "recover", "pve-2/db", "pve-1", "--dry-run"];
+    assert!(fleet[0].run_cli(&command).stderr.contains("pve-2 is online"));
+
+    fleet[1].stop();
+    fleet[2].stop();
+    let refusal = || fleet[0].run_cli(&command).stderr;
+    until("the node may be cut off", LATER, refusal, |text| text.contains("--force"));
+
+    let ada = TokenClient(&fleet, token);
+    let route = format!("POST hosts/pve-1/recoverable-vms/{id}/recover");
+    let body = json!({"owner": "pve-2", "force": true});
+    ada.expect(&route, body.clone(), 403, "/nodes/pve-2");
+    name_owner(2);
+    ada.expect(&route, json!({"owner": "pve-3", "force": true}), 403, "guest.audit");
+
+    name_owner(1);
+    let grant = ["grant", "add", "--to", "user:ada", "--role", "rescuer", "--path", "/nodes/pve-2"];
+    fleet[0].run_cli(&grant).assert_exit(0);
+    ada.expect(&route, body, 200, "cannot ask 1 of the other members");
+    let starting = json!({"owner": "pve-2", "force": true, "options": {"start": true}});
+    ada.expect(&route, starting, 403, "guest.power");
+}
