@@ -2,6 +2,9 @@
 //!
 //! The client in `peerage_engines` is asynchronous, so each call runs on a private runtime.
 
+#[cfg(test)]
+mod tests;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
