@@ -14,6 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use peerage_engines::RunState;
 use peerage_guest::vm::{ByteSize, Consistency, DataChannel, VmErrorKind, VmId};
 use peerage_vm::backup::{OpenDisk, PullBackup, checkpoint_xml};
 use peerage_vm::format::{FIRST_FORMAT, Stored};
@@ -39,6 +40,8 @@ const QEMU_NBD_SOCKET: DataChannel = DataChannel::Copy;
 
 /// The pause between two checks of whether libvirt's job has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two checks of a job that is starting. libvirt logs each as an error.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The scratch file system's size is divided by this to get the space that must stay free.
 const SCRATCH_RESERVE_DIVISOR: u64 = 20;
@@ -246,7 +249,7 @@ impl<'a> Export<'a> {
 }
 
 /// Returns a path that ends in six random hexadecimal digits.
-fn random_socket_dir() -> String {
+pub(crate) fn random_socket_dir() -> String {
     format!("/run/libvirt/bak{:06x}", rand::random::<u32>() >> 8)
 }
 
@@ -294,35 +297,64 @@ fn clean_up(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
 }
 
 fn remove_export(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    if worker.hypervisor.state(id)?.is_some() {
+    let is_defined = worker.hypervisor.state(id)?.is_some();
+    if is_defined {
         end_job(worker, id, journal)?;
     }
     for dir in [&journal.qemu_sockets, &journal.own_sockets, &journal.scratch] {
         optional(fs::remove_dir_all(dir).at(dir))?;
     }
+
+    if is_defined {
+        // A dead worker's request can wait unseen in libvirt's queue, and may have begun just now.
+        // From here on it fails, for lack of the directories. If it has added a checkpoint to this
+        // list, `end_job` waits until it no longer uses that.
+        let checkpoints = worker.hypervisor.backup_jobs().checkpoints(id)?;
+        end_job(worker, id, journal)?;
+        for name in checkpoints.iter().filter(|name| name.starts_with(BITMAP_PREFIX)) {
+            worker.hypervisor.backup_jobs().forget_checkpoint(id, name)?;
+        }
+    }
     // The journal goes last, so that a recovery repeats the steps above after a failure.
     worker.state.remove_file(id, EXPORT)
 }
 
-/// Aborts the export's backup job, and removes libvirt's records of peerage's checkpoints.
+/// Waits until no backup job is starting, and aborts that of the export.
 fn end_job(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
-    let hypervisor = &worker.hypervisor;
+    wait_for_job_start(worker, id, journal)?;
+
     let deadline = Instant::now() + BACKUP_JOB_TIMEOUT;
     while is_job_running(worker, id, journal)? {
         // An abort can fail because the job has just ended, so its error counts only at the end.
-        let aborted = hypervisor.abort_job(id);
+        let aborted = worker.hypervisor.abort_job(id);
         if Instant::now() > deadline {
             aborted?;
             fail!(Busy, "libvirt is still working on the VM");
         }
         thread::sleep(POLL_INTERVAL);
     }
+    Ok(())
+}
 
-    let checkpoints = hypervisor.backup_jobs().checkpoints(id)?;
-    for name in &checkpoints {
-        if name.starts_with(BITMAP_PREFIX) {
-            hypervisor.backup_jobs().forget_checkpoint(id, name)?;
+/// Waits while libvirt starts a backup job, which it goes on with after its client has died.
+///
+/// `qemuBackupBegin` of libvirt 9.0 lists the new checkpoint first, and the job's XML only once
+/// QEMU has created the scratch files. In between, it lets other calls in while it keeps a pointer
+/// to the checkpoint, so deleting that crashes libvirtd. `qemuBackupGetJobInfoStats` fails for
+/// just that long. Once the XML exists, an abort is queued behind the rest of the start.
+fn wait_for_job_start(worker: &Worker, id: &VmId, journal: &Journal) -> Result<()> {
+    let deadline = Instant::now() + BACKUP_JOB_TIMEOUT;
+    while !is_job_running(worker, id, journal)? && worker.hypervisor.run_state(id)? != RunState::Off
+    {
+        let Err(why) = worker.hypervisor.job_statistics(id) else { break };
+        if Instant::now() > deadline {
+            fail!(
+                Failed,
+                "libvirt has not finished starting the backup of the VM {id} ({why}): check the \
+                 VM's storages; if libvirtd was restarted meanwhile, stop the VM and start it again"
+            );
         }
+        thread::sleep(START_POLL_INTERVAL);
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ mod decay;
 mod faults;
 mod in_place;
 mod jobs;
+mod killed;
 mod linux;
 mod pages;
 mod sequence;
