@@ -279,7 +279,7 @@ impl Allowlist {
 
     /// Returns what VMs may use.
     pub(super) fn into_vm_policy(self, request: &VmRequest) -> Result<VmPolicy, GuestError> {
-        if request.begins_migration() && self.migration.is_none() {
+        if (request.begins_migration() || request.transfers_backup()) && self.migration.is_none() {
             return Err(GuestError::NotAllowed(MIGRATION_REMEDY.to_owned()));
         }
         if matches!(request, VmRequest::Backup(_)) && self.backups.is_none() {

@@ -29,6 +29,7 @@ impl GuestRequest {
             Self::GuestOperation { .. } => Some(Feature::GuestOperations),
             Self::Console { .. } => Some(Feature::Consoles),
             Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),
+            Self::Vm { request, .. } if request.transfers_backup() => Some(Feature::RemoteRestore),
             Self::Vm { .. } => Some(Feature::Vms),
             Self::Features => None,
         }

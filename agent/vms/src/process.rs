@@ -126,7 +126,7 @@ pub(crate) fn dispatch(
             let remaining = migration::settle(worker, &id, &peer, input)?;
             Ok(VmOutcome::Migrations(remaining.into_iter().collect()))
         }
-        VmRequest::Backup(request) => backup::serve(worker, request),
+        VmRequest::Backup(request) => backup::serve(worker, request, frames),
         VmRequest::ListSnapshots(id) => {
             snapshots::list(worker, &Vm::load(worker, &id)?).map(VmOutcome::Snapshots)
         }

@@ -29,6 +29,8 @@ pub enum Feature {
     VmOwners,
     /// Manages VMs and images.
     Vms,
+    /// Restores the backup of a VM from another node, and sends one for that.
+    RemoteRestore,
     /// Shares the topics of its notices.
     NoticeTopics,
 }
@@ -46,7 +48,7 @@ const ADDED_IN_0_3: &[Feature] =
     &[Feature::Consoles, Feature::GuestOperations, Feature::Migration, Feature::Vms];
 
 /// The features since 0.3.
-const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners];
+const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore];
 
 impl Feature {
     /// Returns the name, which is part of the wire format and of the API.
@@ -62,6 +64,7 @@ impl Feature {
             Self::Migration => "migration",
             Self::VmOwners => "owners",
             Self::Vms => "vms",
+            Self::RemoteRestore => "restore",
             Self::NoticeTopics => "topics",
         }
     }

@@ -43,6 +43,7 @@ impl HelperClient {
         context: VmContext,
     ) -> Result<(VmEvents, VmInput), VmError> {
         let capability = match request {
+            _ if request.transfers_backup() => "vms backups migration",
             VmRequest::Backup(_) => "vms backups",
             _ if request.begins_migration() => "vms migration",
             _ => "vms",

@@ -37,7 +37,10 @@ impl Vms {
             VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
             VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
             VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
-            VmRequest::Backup(BackupRequest::Restore(_, RestoreOptions { in_place, .. })) => (
+            VmRequest::Backup(
+                BackupRequest::Restore(_, RestoreOptions { in_place, .. })
+                | BackupRequest::RestoreFrom(_, RestoreOptions { in_place, .. }, _),
+            ) => (
                 "guest.restore",
                 if in_place { Privilege::GuestModify } else { Privilege::GuestCreate },
             ),
@@ -92,7 +95,7 @@ impl Vms {
     }
 
     /// Updates a VM's backup record after a failed restore, which may have found `backup` damaged.
-    async fn recheck_backup(&self, backup: &BackupRef) {
+    pub(super) async fn recheck_backup(&self, backup: &BackupRef) {
         let list = BackupRequest::List(backup.storage.clone(), Some(backup.uuid.to_string()));
         // Listing corrects the record as a side effect. The job reports the restore's own error.
         let _ = self.query_backups(list).await;

@@ -139,6 +139,11 @@ impl VmSettings {
             .map(|entry| &entry.storage)
     }
 
+    /// Returns all storages of the cluster, by ID.
+    pub fn defined_storages(&self) -> impl Iterator<Item = &VmStorage> {
+        self.storages.values().map(|entry| &entry.storage)
+    }
+
     /// Returns a storage, whatever its state on this node.
     ///
     /// # Errors

@@ -92,6 +92,10 @@ impl Vms {
         context: VmContext,
     ) -> RequestResult<VmOutcome> {
         let permit = self.0.query_limits.semaphore_for(&request).acquire_owned().await;
+        if request.transfers_backup() {
+            let result = Box::pin(self.restore_from_peer(request, context, None)).await?;
+            return result.map_err(request_error);
+        }
         // Dropping the worker's input would cancel the worker, so it stays open.
         let (events, _input) = self.start_worker(request, context).await?;
         // This task outlives a timeout, so that a hung worker keeps its permit.
@@ -149,6 +153,10 @@ impl Vms {
         context: VmContext,
         job: &JobContext,
     ) -> Result<VmOutcome, ApiError> {
+        if request.transfers_backup() {
+            let result = Box::pin(self.restore_from_peer(request, context, Some(job))).await?;
+            return self.finish(result);
+        }
         let (mut events, input) = self.start_worker(request, context).await?;
         let mut input = Some(input);
         loop {

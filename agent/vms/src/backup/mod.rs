@@ -48,11 +48,13 @@
 mod bitmaps;
 mod catalog;
 mod checksum;
+mod contents;
 mod copy;
 mod create;
 mod maintenance;
 mod nbd;
 mod output;
+mod remote;
 mod repository;
 mod requests;
 mod restore;

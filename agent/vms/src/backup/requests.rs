@@ -2,6 +2,7 @@
 //!
 //! A *repository* is the directory with one VM's backups, and its *catalog* is the list of them.
 
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use peerage_guest::vm::{BackupRef, BackupReport, BackupRequest, VmId, VmOutcome};
@@ -11,8 +12,9 @@ use peerage_vm::{Result, fail};
 use tracing::warn;
 
 use super::create::create;
+use super::remote;
 use super::repository::{Repository, root_dir, unreadable_manifest};
-use super::restore::restore;
+use super::restore::{restore, restore_from_peer};
 use super::storage_thread::StorageThread;
 use crate::storage::files;
 use crate::worker::{RunMode, Worker};
@@ -21,11 +23,21 @@ use crate::worker::{RunMode, Worker};
 const LISTED_MAX: usize = 1000;
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 
-pub(crate) fn serve(worker: &Worker, request: BackupRequest) -> Result<VmOutcome> {
+pub(crate) fn serve(
+    worker: &Worker,
+    request: BackupRequest,
+    frames: Receiver<Vec<u8>>,
+) -> Result<VmOutcome> {
     let mode = worker.run_mode();
     let report = match request {
         BackupRequest::Restore(id, options) => {
             return Ok(VmOutcome::Vm(restore(worker, &id, &options)?.into()));
+        }
+        BackupRequest::RestoreFrom(id, options, _) => {
+            return Ok(VmOutcome::Vm(restore_from_peer(worker, &id, &options, frames)?.into()));
+        }
+        BackupRequest::Send(id) => {
+            remote::send(worker, &id, &frames).map(|()| BackupReport::default())
         }
         BackupRequest::List(storage, vm) => list(worker, &storage, vm.as_deref()),
         BackupRequest::Create(order) => create(worker, &order),

@@ -5,37 +5,33 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::mpsc::Receiver;
 
-use peerage_guest::vm::{
-    BackupName, BackupRef, ImageFormat, RestoreOptions, VmDetails, VmErrorKind,
-};
-use peerage_vm::backup::{Catalog, disk_file};
-use peerage_vm::plan::{Plan, RestoreSource, plan_restore};
-use peerage_vm::spec::{Base, Chain, Disk, VmSpec, Volume};
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind};
+use peerage_vm::plan::{Fill, Plan, RestoreSource, plan_restore};
+use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
-use rustix::fs::OFlags;
 use tracing::{info, warn};
 
-use super::repository::Repository;
+use super::contents::{Contents, verify_and_read_contents};
+use super::remote::{Offer, receive_offer};
 use super::storage_thread::StorageThread;
 use crate::host::Host;
 use crate::operations::create::{FinalState, build};
 use crate::operations::remove::check_deletable;
 use crate::state::LockMode;
 use crate::state_files::StateFiles;
-use crate::storage::chain::fingerprint;
-use crate::storage::{files, space};
+use crate::storage::space;
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
-use crate::worker::{RunMode, Worker};
+use crate::worker::Worker;
 
-/// What a restore needs from a backup.
-struct Contents {
-    spec: VmSpec,
-    /// The images of each disk, by the disk's index.
-    chains: BTreeMap<u8, Chain>,
-    firmware: StateFiles,
+/// Where the data of a backup's disks is.
+enum DiskLocation {
+    ThisNode,
+    /// With the number of bytes that each disk needs, by its index.
+    OtherNode(BTreeMap<u8, u64>),
 }
 
 /// The disks that a restore in place replaces.
@@ -54,21 +50,54 @@ pub(super) fn restore(
     options: &RestoreOptions,
 ) -> Result<VmDetails> {
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+    let name = id.backup.clone();
+    let mode = worker.run_mode();
+    restore_with(worker, id, options, || {
+        let contents =
+            storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
+        Ok((contents, DiskLocation::ThisNode))
+    })
+}
+
+/// Like [`restore`], for a backup that another node verifies and sends.
+pub(super) fn restore_from_peer(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    frames: Receiver<Vec<u8>>,
+) -> Result<VmDetails> {
+    restore_with(worker, id, options, || {
+        let Offer { spec, needed_bytes, firmware, .. } = receive_offer(worker, id, frames)?;
+        // The plan takes only the sizes from these chains. Their files are never opened.
+        let chains = spec.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
+        Ok((Contents { spec, chains, firmware }, DiskLocation::OtherNode(needed_bytes)))
+    })
+}
+
+fn restore_with(
+    worker: &Worker,
+    id: &BackupRef,
+    options: &RestoreOptions,
+    read_backup: impl FnOnce() -> Result<(Contents, DiskLocation)>,
+) -> Result<VmDetails> {
     let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
 
-    let name = id.backup.clone();
     let mode = worker.run_mode();
     // The verification can take long, and libvirt may restart meanwhile.
     worker.hypervisor.disconnect();
-    let Contents { spec, chains, mut firmware } =
-        storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
+    let (Contents { spec, chains, mut firmware }, location) = read_backup()?;
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
     let source =
         RestoreSource { spec: &spec, chains: &chains, has_file: &|path| Path::new(path).is_file() };
-    let plan = plan_restore(&host, &source, current, options)?;
+    let mut plan = plan_restore(&host, &source, current, options)?;
+    if let DiskLocation::OtherNode(needed_bytes) = location {
+        for (index, fill) in &mut plan.fills {
+            *fill = Fill::Remote(needed_bytes.get(index).copied().unwrap_or(chains[index].size.0));
+        }
+    }
     // UEFI variables fit only the firmware build that wrote them, so this may drop them.
     firmware.fit_to(&plan.spec)?;
     info!(vm = %plan.spec.id, backup = %id.backup, ?mode, "restore planned");
@@ -188,48 +217,4 @@ fn is_lost(worker: &Worker, spec: &VmSpec, disk: &Disk) -> bool {
             false
         }
     }
-}
-
-/// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.
-fn verify_and_read_contents(
-    repository: &mut Repository,
-    name: &BackupName,
-    mode: RunMode,
-) -> Result<Contents> {
-    repository.lock_for_reading();
-    let mut catalog = repository.catalog()?;
-    if mode == RunMode::Real {
-        repository.verify_chain(&mut catalog, name)?;
-    }
-    let manifest = catalog.check(name)?;
-
-    let mut chains = BTreeMap::new();
-    for disk in &manifest.spec.disks {
-        chains.insert(disk.index, disk_chain(repository, &catalog, name, disk)?);
-    }
-    let firmware = StateFiles::from_named(|file| {
-        if manifest.files.contains_key(file) { Some(repository.read(name, file)) } else { None }
-    })?;
-    Ok(Contents { spec: manifest.spec.clone(), chains, firmware })
-}
-
-/// Returns a disk's image in the backup `name`, with its backing files in the backups that `name`
-/// is based on. The fingerprints let the copy notice if one of those files has been replaced.
-fn disk_chain(
-    repository: &Repository,
-    catalog: &Catalog,
-    name: &BackupName,
-    disk: &Disk,
-) -> Result<Chain> {
-    let format = ImageFormat::Qcow2;
-    let file_name = disk_file(disk);
-    let mut bases = Vec::new();
-    for base_name in catalog.lineage(name).skip(1) {
-        let file = repository.image_file(base_name, &file_name);
-        let opened = files::open(&file, OFlags::RDONLY)?;
-        let fingerprint = fingerprint(&opened, &file.path(), format)?;
-        bases.push(Base { file, format, fingerprint });
-    }
-    let volume = Volume::File(repository.image_file(name, &file_name));
-    Ok(Chain { volume, format, size: disk.chain.size, bases })
 }

@@ -12,12 +12,13 @@ mod tool;
 
 use std::fs::File;
 use std::num::NonZeroU64;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use peerage_guest::vm::{ByteSize, ImageFormat, VmError, VmErrorKind};
+use peerage_guest::vm::{ByteSize, DataChannel, ImageFormat, VmError, VmErrorKind, VmEvent};
 use peerage_helper::program::require_installed;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
@@ -136,24 +137,31 @@ impl QemuImg {
     ) -> Result<()> {
         let from = self.pass_chain(source, FileAccess::ReadOnly)?;
         let to = self.pass_chain(target, FileAccess::ReadWrite)?;
-        let format = target[0].format.as_str();
-        let cache = cache.as_str();
         let ByteSize(source_bytes) = source[0].size;
         self.copy_bytes = NonZeroU64::new(source_bytes);
         let time_per_percent = Duration::from_secs(source_bytes / 100 / COPY_BYTES_PER_S_MIN);
         self.stall_timeout = stall_timeout + time_per_percent;
+        self.run_convert(&from, &to, target[0].format, cache)
+    }
 
+    fn run_convert(
+        &self,
+        from: &str,
+        to: &str,
+        format: ImageFormat,
+        cache: CacheMode,
+    ) -> Result<()> {
         self.run(&[
             "convert",
             SHOW_PROGRESS,
             USE_EXISTING_TARGET,
             "--target-is-zero",
             TARGET_CACHE,
-            cache,
+            cache.as_str(),
             TARGET_FORMAT,
-            format,
-            &from,
-            &to,
+            format.as_str(),
+            from,
+            to,
         ])
         .map(drop)
     }
@@ -166,12 +174,8 @@ impl QemuImg {
         export: &str,
     ) -> Result<()> {
         let from = self.pass_chain(source, FileAccess::ReadOnly)?;
-        let inherited = rustix::io::dup(connection).map_err(|error| self.failed(error))?;
-        let server = json!({"type": "fd", "str": inherited.as_raw_fd().to_string()});
-        let to =
-            json!({"driver": "raw", "file": {"driver": "nbd", "server": server, "export": export}});
+        let to = self.pass_export(connection, export)?;
         self.copy_bytes = NonZeroU64::new(source[0].size.0);
-        self.connection = Some(inherited);
 
         self.run(&[
             "convert",
@@ -184,9 +188,22 @@ impl QemuImg {
             TARGET_FORMAT,
             "raw",
             &from,
-            &format!("json:{to}"),
+            &to,
         ])
         .map(drop)
+    }
+
+    /// Has the agent connect to another node's NBD export, and copies that to `target`, which reads
+    /// as zeros. The agent ends a copy that stalls.
+    pub(crate) fn fetch(mut self, export: &str, target: &[Layer], cache: CacheMode) -> Result<()> {
+        let (connection, agent_end) = UnixStream::pair().map_err(|error| self.failed(error))?;
+        self.channel.send_socket(&VmEvent::Stream(DataChannel::Copy), agent_end.as_fd());
+        drop(agent_end);
+
+        let from = self.pass_export(connection.into(), export)?;
+        let to = self.pass_chain(target, FileAccess::ReadWrite)?;
+        self.copy_bytes = NonZeroU64::new(target[0].size.0);
+        self.run_convert(&from, &to, target[0].format, cache)
     }
 
     /// Exports a volume on a socket, until its one client has disconnected.
@@ -297,6 +314,16 @@ impl QemuImg {
         let path = format!("/proc/self/fd/{}", duplicate.as_raw_fd());
         self.files.push((duplicate, access));
         Ok(path)
+    }
+
+    /// Lets the program inherit an NBD connection, and returns the `json:` file name of an export.
+    fn pass_export(&mut self, connection: OwnedFd, export: &str) -> Result<String> {
+        let inherited = rustix::io::dup(connection).map_err(|error| self.failed(error))?;
+        let server = json!({"type": "fd", "str": inherited.as_raw_fd().to_string()});
+        let image =
+            json!({"driver": "raw", "file": {"driver": "nbd", "server": server, "export": export}});
+        self.connection = Some(inherited);
+        Ok(format!("json:{image}"))
     }
 
     /// Passes the layers of a chain to the program, and returns the chain's `json:` file name.

@@ -95,5 +95,8 @@ fn initial_bytes(worker: &Worker, plan: &Plan, disk: &Disk, growth: u64) -> Resu
     if let Some((_, Fill::Copy(source))) = fill {
         return worker.driver(&source.volume).measure_copy(worker.driver_context(), source);
     }
+    if let Some((_, Fill::Remote(bytes))) = fill {
+        return Ok(*bytes);
+    }
     Ok(EMPTY_DISK_SPACE.0)
 }

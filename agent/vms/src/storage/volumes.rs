@@ -8,6 +8,7 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Disk, VmSpec};
 
+use super::qemu_img::QemuImg;
 use crate::image_tool::{CacheMode, Layer};
 use crate::storage_driver::DiskAccess;
 use crate::worker::Worker;
@@ -33,6 +34,9 @@ pub(crate) fn create(
         let source_path = original.volume.path();
         worker.channel.report(format_args!("copying {} to {}", source_path, disk.name()));
         worker.images.copy(&source, &target, CacheMode::of(disk))?;
+    } else if let Fill::Remote(_) = fill {
+        worker.channel.report(format_args!("copying {} from the other node", disk.name()));
+        QemuImg::new(&worker.channel, &path)?.fetch(&disk.name(), &target, CacheMode::of(disk))?;
     }
 
     let top_layer = &target[0];

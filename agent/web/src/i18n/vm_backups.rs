@@ -35,7 +35,7 @@ texts! {
         vm: "VM", "虛擬機";
         vm_help: "A name or a UUID, also of a VM that is gone.", "名稱或 UUID，也可以是已不存在的虛擬機。";
         node: "Node", "節點";
-        node_help: "It reads the storages, and gets a restored VM.", "由此節點讀取儲存空間，還原的虛擬機也會建立在此節點。";
+        node_help: "It gets a backup that is restored as a new VM.", "還原為新的虛擬機時，會建立在此節點。";
         show: "Show", "顯示";
         kind: "Type", "類型";
         full: "Full", "完整";

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshots::{AcceptedJob, CHECKS_TIMEOUT};
 use crate::vms::{VmTask, vm_resource};
-use crate::{JsonResponse, Method, Operation, Recording};
+use crate::{JsonResponse, Method, Operation, Recording, deserialize_flag};
 
 /// Backs a VM up, incrementally if that is possible. It also needs `settings.use` on the storage.
 /// The result of the task is the backup.
@@ -50,7 +50,8 @@ impl Operation for BackUpVm {
     }
 }
 
-/// Lists the backups of VMs on the storages of one node, including those of other clusters.
+/// Lists the backups of VMs on the storages of one node or of all, including those of other
+/// clusters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListVmBackups {
@@ -60,6 +61,9 @@ pub struct ListVmBackups {
     pub storage: Option<String>,
     /// Only those of the VMs with this name or UUID.
     pub vm: Option<String>,
+    /// Whether to add the backups that only other nodes have. Those have the field `stored_on`.
+    #[serde(deserialize_with = "deserialize_flag", skip_serializing_if = "std::ops::Not::not")]
+    pub all_nodes: bool,
 }
 
 impl Operation for ListVmBackups {
@@ -67,6 +71,7 @@ impl Operation for ListVmBackups {
     const METHOD: Method = Method::Get;
     const PATH: &'static str = "vm-backups";
     const PRIVILEGE: Privilege = Privilege::GuestBackup;
+    const IS_AGGREGATED: bool = true;
 
     fn resource(&self) -> Resource<'_> {
         Resource::Anywhere
@@ -77,12 +82,12 @@ impl Operation for ListVmBackups {
     }
 }
 
-/// The backups that one node sees.
+/// The backups that one node sees, and on request those of the other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VmBackupList {
     /// The name of the node.
     pub node: String,
-    /// The storages for backups that were asked.
+    /// Its storages for backups that were asked.
     pub storages: Vec<String>,
     /// The backups, by VM and from the newest to the oldest.
     pub backups: Vec<VmBackup>,
@@ -147,6 +152,10 @@ on_backup! {
     /// Verifies a backup and restores it. It also needs the privileges to create the VM or, in
     /// place, to change it.
     RestoreVm -> VmTask, "vm-backups/{node}/{storage}/{uuid}/{backup}/restore", {
+        /// The name or ID of the node that has the backup, if `node` does not. Both hosts must
+        /// allow migrations.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub stored_on: Option<String>,
         /// How it is restored.
         #[serde(default)]
         pub options: RestoreOptions,

@@ -90,6 +90,9 @@ pub struct VmBackup {
     pub verified_ms: Option<u64>,
     /// Why it cannot be restored.
     pub problem: Option<String>,
+    /// The name of the node that has it, if that is not the node of the list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_on: Option<String>,
 }
 
 impl VmBackup {
@@ -115,6 +118,10 @@ pub enum BackupRequest {
     Remove(BackupRef),
     /// Restores a backup, and returns the VM instead of a [`BackupReport`].
     Restore(BackupRef, RestoreOptions),
+    /// Like `Restore`, for a backup that the node with this ID sends.
+    RestoreFrom(BackupRef, RestoreOptions, String),
+    /// Verifies a backup, and sends it to the worker that restores it on another node.
+    Send(BackupRef),
 }
 
 impl BackupRequest {
@@ -122,7 +129,11 @@ impl BackupRequest {
     pub fn storage(&self) -> &str {
         match self {
             Self::List(storage, _) | Self::Create(BackupOrder { storage, .. }) => storage,
-            Self::Verify(id) | Self::Remove(id) | Self::Restore(id, _) => &id.storage,
+            Self::Verify(id)
+            | Self::Remove(id)
+            | Self::Restore(id, _)
+            | Self::RestoreFrom(id, ..)
+            | Self::Send(id) => &id.storage,
         }
     }
 }

@@ -111,6 +111,12 @@ impl VmRequest {
         matches!(self, Self::Send(_) | Self::Receive(_))
     }
 
+    /// Returns whether a backup passes between two nodes. Like a migration, that puts a VM's data
+    /// into the agent's hands, so the allowlist must permit migrations.
+    pub fn transfers_backup(&self) -> bool {
+        matches!(self, Self::Backup(BackupRequest::RestoreFrom(..) | BackupRequest::Send(_)))
+    }
+
     /// Returns whether it changes nothing.
     pub fn is_read_only(&self) -> bool {
         matches!(

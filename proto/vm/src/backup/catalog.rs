@@ -106,6 +106,7 @@ impl Catalog {
                 None => vm.to_string(),
             };
             backups.push(VmBackup {
+                stored_on: None,
                 id: BackupRef {
                     storage: storage.to_owned(),
                     uuid: vm.clone(),

@@ -34,6 +34,8 @@ pub enum Fill {
     Empty,
     /// A copy of this data.
     Copy(Chain),
+    /// A copy of the disk that another node sends, which needs this many bytes.
+    Remote(u64),
     /// A snapshot of this volume, which is in the same part of the storage as the new one.
     Snapshot(VolumeId),
 }

@@ -6,7 +6,7 @@ use peerage_api::vm_backups::{
     BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
 };
 
-use super::backup_selector::{Choice, select_backup, unique_label};
+use super::backup_selector::{Choice, Nodes, select_backup, unique_label};
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::confirm::Confirmation;
 use crate::guests::accepted_job::DetachArgs;
@@ -38,7 +38,7 @@ pub struct VmBackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum VmBackupCommand {
-    /// List the backups on the storages of a node
+    /// List the backups on the storages of all nodes
     List {
         /// Only those of one VM: NODE/NAME, or the NAME or UUID of one that may be gone
         #[arg(add = guest_completer())]
@@ -46,7 +46,7 @@ enum VmBackupCommand {
         /// Only those on this storage
         #[arg(long, value_name = "ID", add = object_completer("storage"))]
         storage: Option<String>,
-        /// The node whose storages are read [default: that of the VM, or this one]
+        /// Only those that this node can read
         #[arg(long, value_name = "NODE", add = node_completer())]
         on: Option<String>,
     },
@@ -67,7 +67,7 @@ enum VmBackupCommand {
 struct StoredBackupArgs {
     /// The backup, as STORAGE/VM/TIME; `verify` takes the newest if TIME is left out
     backup: String,
-    /// The node that reads the storage [default: this one]
+    /// The node that reads the storage [default: one that has the backup]
     #[arg(long, value_name = "NODE", add = node_completer())]
     on: Option<String>,
     #[command(flatten)]
@@ -87,9 +87,15 @@ pub(super) async fn run_backup_command(
             job.run(&BackUpVm { node, uuid, storage, full, no_freeze }, client, console).await
         }
         Some(VmBackupCommand::List { vm, storage: list_storage, on }) => {
+            // A forwarded request cannot be passed on to other nodes.
+            let all_nodes = on.is_none() && !client.is_forwarding();
             // The arguments after `list` override those before it.
-            let mut request =
-                ListVmBackups { node: on, storage: list_storage.or(storage), vm: vm.or(guest) };
+            let mut request = ListVmBackups {
+                node: on,
+                storage: list_storage.or(storage),
+                vm: vm.or(guest),
+                all_nodes,
+            };
             resolve_existing_vm(&mut request, client).await?;
             list_backups(&request, client, console).await
         }
@@ -106,7 +112,10 @@ async fn verify_backup(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (node, selected) = select_backup(&args.backup, args.on, Choice::Newest, client).await?;
+    let nodes = Nodes::from_option(args.on);
+    let (first_node, selected) =
+        select_backup(&args.backup, nodes, Choice::Newest, client, console).await?;
+    let node = selected.stored_on.clone().unwrap_or(first_node);
     let BackupRef { storage, uuid, backup } = selected.id;
     args.job.run(&VerifyVmBackup { node, storage, uuid, backup }, client, console).await
 }
@@ -117,15 +126,18 @@ async fn remove_backup(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let (node, selected) = select_backup(&args.backup, args.on, Choice::Exact, client).await?;
+    let nodes = Nodes::from_option(args.on);
+    let (first_node, selected) =
+        select_backup(&args.backup, nodes, Choice::Exact, client, console).await?;
+    let node = selected.stored_on.clone().unwrap_or(first_node);
     let loss = format!("this deletes the backup {}", selected.label());
     confirmation.require(&loss, console)?;
     let BackupRef { storage, uuid, backup } = selected.id;
     args.job.run(&RemoveVmBackup { node, storage, uuid, backup }, client, console).await
 }
 
-/// If the request names its VM as NODE/NAME, replaces that by its UUID, and uses the storages
-/// of the VM's node unless `--on` has chosen another. A bare name or UUID is not looked up, because
+/// If the request names its VM as NODE/NAME, replaces that by its UUID, and begins with
+/// the VM's node unless `--on` has chosen another. A bare name or UUID is not looked up, because
 /// that VM may have been deleted.
 async fn resolve_existing_vm(request: &mut ListVmBackups, client: &Client) -> CliResult {
     let Some(guest) = &request.vm else { return Ok(()) };
@@ -151,6 +163,10 @@ async fn list_backups(
     }
     if console.wants_json() {
         return console.print_json(&list);
+    }
+    if list.backups.is_empty() && request.all_nodes {
+        console.print_info("no backups were found");
+        return Ok(());
     }
     if list.backups.is_empty() {
         console.print_info(format_args!(
@@ -181,14 +197,16 @@ async fn list_backups(
     console.print_table(&table)
 }
 
-/// Returns a backup's problem, or else when the backup was verified.
+/// Returns a backup's problem, or else when it was verified, and which other node has it.
 fn format_state(backup: &VmBackup) -> String {
-    if let Some(problem) = &backup.problem {
-        return problem.clone();
-    }
-    match backup.verified_ms {
-        Some(time_ms) => format!("verified {}", format_time_ms(time_ms)),
-        None => "not verified".to_owned(),
+    let state = match (&backup.problem, backup.verified_ms) {
+        (Some(problem), _) => problem.clone(),
+        (None, Some(time_ms)) => format!("verified {}", format_time_ms(time_ms)),
+        (None, None) => "not verified".to_owned(),
+    };
+    match &backup.stored_on {
+        Some(node) => format!("{state}; stored on {node}"),
+        None => state,
     }
 }
 

@@ -5,11 +5,27 @@ use std::collections::BTreeSet;
 use peerage_api::vm_backups::{ListVmBackups, VmBackup};
 use peerage_api::{ApiError, ErrorCode};
 
-use crate::Client;
 use crate::guests::selector::usage_error;
+use crate::{Client, Console};
 
-const HINT: &str = "`peerage guest backup list` shows the backups; for those on another node's \
-                    local storage, add --on NODE";
+const HINT: &str = "`peerage guest backup list` shows the backups";
+
+/// Whose storages are searched.
+pub(super) enum Nodes {
+    Only(String),
+    /// All nodes, beginning with the named one, or else with this one.
+    All(Option<String>),
+}
+
+impl Nodes {
+    /// Converts the option `--on`.
+    pub(super) fn from_option(on: Option<String>) -> Self {
+        match on {
+            Some(node) => Self::Only(node),
+            None => Self::All(None),
+        }
+    }
+}
 
 /// Which backup a name stands for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,22 +61,32 @@ fn parse_selector(text: &str, choice: Choice) -> Result<Selector<'_>, ApiError> 
     }
 }
 
-/// Finds the backup that `text` names on the storages of `node`, which defaults to this node.
-/// Returns the name of that node, and the backup.
+/// Finds the backup that `text` names. Returns the name of the first of `nodes`, and the backup.
 pub(super) async fn select_backup(
     text: &str,
-    node: Option<String>,
+    nodes: Nodes,
     choice: Choice,
     client: &Client,
+    console: &mut Console,
 ) -> Result<(String, VmBackup), ApiError> {
     let Selector { storage, vm, time_prefix } = parse_selector(text, choice)?;
-    let request =
-        ListVmBackups { node, storage: Some(storage.to_owned()), vm: Some(vm.to_owned()) };
+    let (node, all_nodes) = match nodes {
+        Nodes::Only(node) => (Some(node), false),
+        // A forwarded request cannot be passed on to other nodes.
+        Nodes::All(first) => (first, !client.is_forwarding()),
+    };
+    let request = ListVmBackups {
+        node,
+        storage: Some(storage.to_owned()),
+        vm: Some(vm.to_owned()),
+        all_nodes,
+    };
     let list = client.call(&request).await?;
     let mut matches = list.backups;
     if let Some(prefix) = &time_prefix {
         matches.retain(|backup| backup.id.backup.as_str().starts_with(prefix));
     }
+    prefer_first_node(&mut matches, choice);
 
     let uuids: BTreeSet<&str> = matches.iter().map(|backup| backup.id.uuid.as_str()).collect();
     if uuids.len() > 1 {
@@ -77,15 +103,34 @@ pub(super) async fn select_backup(
     }
 
     // A backup's name (`id.backup`) starts with its time, so the greatest name is the newest.
-    let Some(newest) = matches.iter().max_by_key(|backup| &backup.id.backup) else {
-        let message = format!("{} has no backup {text}", list.node);
+    // Of its copies, the first in the list is taken.
+    let Some(newest) = matches.iter().rev().max_by_key(|backup| &backup.id.backup) else {
+        let message = if all_nodes {
+            format!("no backup {text} was found")
+        } else {
+            format!("{} has no backup {text}", list.node)
+        };
         let hint = match list.problems.first() {
             Some(problem) => problem.as_str(),
             None => HINT,
         };
         return Err(ApiError::new(ErrorCode::NotFound, message).hint(hint));
     };
+    // A node that has not answered may have a newer backup.
+    for problem in &list.problems {
+        console.warn(problem);
+    }
     Ok((list.node, newest.clone()))
+}
+
+/// Keeps other nodes from making a name ambiguous that the first node knows. They can only add a
+/// newer backup of the same VM.
+fn prefer_first_node(matches: &mut Vec<VmBackup>, choice: Choice) {
+    let Some(own) = matches.iter().find(|backup| backup.stored_on.is_none()) else { return };
+    let uuid = own.id.uuid.clone();
+    matches.retain(|backup| {
+        backup.stored_on.is_none() || (choice == Choice::Newest && backup.id.uuid == uuid)
+    });
 }
 
 /// Returns a name that selects only this backup among `all`. That is its label, STORAGE/VM/TIME,

@@ -6,7 +6,7 @@ use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::VmName;
 
-use super::backup_selector::{Choice, select_backup};
+use super::backup_selector::{Choice, Nodes, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
     network_completer, node_completer, node_prefix_completer, object_completer,
@@ -57,9 +57,9 @@ pub(super) async fn restore_vm(
     let Destination { node, name } = parse_destination(args.name.as_deref(), args.on)?;
 
     let (node, selected) = if args.in_place {
-        select_backup_of_existing_vm(&args.backup, node, client).await?
+        select_backup_of_existing_vm(&args.backup, node, client, console).await?
     } else {
-        select_backup(&args.backup, node, Choice::Newest, client).await?
+        select_backup(&args.backup, Nodes::All(node), Choice::Newest, client, console).await?
     };
 
     let label = selected.label();
@@ -71,7 +71,15 @@ pub(super) async fn restore_vm(
         network: args.net,
         start: args.start,
     };
-    let request = RestoreVm { node, storage, uuid, backup, options, dry_run: args.job.dry_run };
+    let request = RestoreVm {
+        node,
+        storage,
+        uuid,
+        backup,
+        stored_on: selected.stored_on,
+        options,
+        dry_run: args.job.dry_run,
+    };
     console.print_info(format_args!("using the backup {label}"));
 
     if args.in_place && !request.dry_run && !args.confirmation.yes {
@@ -87,11 +95,12 @@ pub(super) async fn restore_vm(
 /// Selects the backup for a restore in place, and returns it with the name of the node to use.
 ///
 /// The storage may also hold backups of a deleted VM of the same name. To rule those out, the name
-/// in STORAGE/VM/TIME is replaced by the UUID of the existing VM, and that VM's node is asked.
+/// in STORAGE/VM/TIME is replaced by the UUID of the existing VM, and that VM's node restores it.
 async fn select_backup_of_existing_vm(
     selector: &str,
     node: Option<String>,
     client: &Client,
+    console: &mut Console,
 ) -> Result<(String, VmBackup), ApiError> {
     const VM_PART: usize = 1;
     let mut parts: Vec<String> = selector.split('/').map(str::to_owned).collect();
@@ -100,11 +109,12 @@ async fn select_backup_of_existing_vm(
         None => None,
     };
     let Some(Guest { node_id, key: uuid, .. }) = existing_vm else {
-        return select_backup(selector, node, Choice::Newest, client).await;
+        return select_backup(selector, Nodes::All(node), Choice::Newest, client, console).await;
     };
 
     parts[VM_PART] = uuid;
-    select_backup(&parts.join("/"), Some(node_id), Choice::Newest, client).await
+    select_backup(&parts.join("/"), Nodes::All(Some(node_id)), Choice::Newest, client, console)
+        .await
 }
 
 /// Combines the argument `[NODE/]NAME` with the node of `--on`.

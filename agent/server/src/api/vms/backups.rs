@@ -13,6 +13,7 @@ use peerage_api::vms::vm_resource;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guest::vm::{BackupOrder, BackupReport, BackupRequest, StorageUse};
 use peerage_model::access::{Caller, Privilege, is_allowed_everywhere};
+use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::storage_path;
@@ -54,6 +55,24 @@ impl Serve<BackUpVm> for Agent {
 
 impl Serve<ListVmBackups> for Agent {
     async fn serve(&self, caller: &Caller, request: ListVmBackups) -> ApiResult<VmBackupList> {
+        let mut list = if request.all_nodes {
+            self.search_backups(caller, request).await?
+        } else {
+            self.list_backups_of_node(caller, request).await?
+        };
+        list.backups
+            .sort_by_cached_key(|backup| (backup.name.clone(), Reverse(backup.id.backup.clone())));
+        Ok(list)
+    }
+}
+
+impl Agent {
+    /// Lists the backups on the storages of the node that the request names.
+    pub(super) async fn list_backups_of_node(
+        &self,
+        caller: &Caller,
+        request: ListVmBackups,
+    ) -> ApiResult<VmBackupList> {
         if let Some(node) = &request.node
             && let Target::There(other) = self.resolve_target(node)?
         {
@@ -79,8 +98,6 @@ impl Serve<ListVmBackups> for Agent {
         let mut list = merge_reports(node, storages, reports);
         let visibility = self.visibility_filter(caller);
         list.backups.retain(|backup| visibility.may_use_backup(backup, Privilege::GuestBackup));
-        list.backups
-            .sort_by_cached_key(|backup| (backup.name.clone(), Reverse(backup.id.backup.clone())));
         Ok(list)
     }
 }
@@ -93,7 +110,7 @@ impl Serve<VerifyVmBackup> for Agent {
         }
 
         let VerifyVmBackup { storage, uuid, backup, .. } = request;
-        let backup = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?;
+        let backup = self.find_backup(caller, None, BackupRef { storage, uuid, backup }).await?;
         self.verify_or_remove(caller, backup, BackupAction::Verify).await
     }
 }
@@ -106,7 +123,7 @@ impl Serve<RemoveVmBackup> for Agent {
         }
 
         let RemoveVmBackup { storage, uuid, backup, .. } = request;
-        let backup = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?;
+        let backup = self.find_backup(caller, None, BackupRef { storage, uuid, backup }).await?;
         if !self.visibility_filter(caller).may_use_backup(&backup, Privilege::GuestModify) {
             return Err(ApiError::new(
                 ErrorCode::Forbidden,
@@ -143,17 +160,24 @@ impl Agent {
         Ok(storages.into_iter().map(|storage| storage.id).collect())
     }
 
-    /// Returns a backup on this node, if the caller may see it.
-    pub(super) async fn find_backup(&self, caller: &Caller, id: BackupRef) -> ApiResult<VmBackup> {
+    /// Returns a backup on `peer` or else on this node, if the caller may see it.
+    pub(super) async fn find_backup(
+        &self,
+        caller: &Caller,
+        peer: Option<NodeId>,
+        id: BackupRef,
+    ) -> ApiResult<VmBackup> {
         let visibility = self.visibility_filter(caller);
         visibility.authorize_use(&storage_path(&id.storage))?;
 
-        let query = BackupRequest::List(id.storage.clone(), Some(id.uuid.to_string()));
-        let report = self.vms.query_backups(query).await?;
-        for backup in report.backups {
-            if backup.id == id && visibility.may_use_backup(&backup, Privilege::GuestBackup) {
-                return Ok(backup);
-            }
+        let found = match peer {
+            Some(peer) => self.vms.find_remote_backup(peer, &id).await?,
+            None => self.vms.find_local_backup(&id).await?,
+        };
+        if let Some(backup) = found
+            && visibility.may_use_backup(&backup, Privilege::GuestBackup)
+        {
+            return Ok(backup);
         }
         let message =
             format!("there is no backup {name}: see `peerage guest backup list`", name = id);

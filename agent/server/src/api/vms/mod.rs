@@ -6,6 +6,7 @@
 mod backup_coverage;
 mod backup_job_changes;
 mod backup_jobs;
+mod backup_search;
 mod backups;
 mod change;
 mod clone;

@@ -1,10 +1,12 @@
 //! The handler that restores a backup, either as a new VM or in place: over the original VM.
 
-use peerage_api::RequestResult;
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
 use peerage_api::vms::{VmDetails, VmTask, vm_resource};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
+use peerage_types::features::Feature;
+use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner};
@@ -12,8 +14,10 @@ use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
 
 impl Handle<RestoreVm> for Agent {
     async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
+        let sender = self.resolve_sender(&request)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
-            let request = RestoreVm { node: other.id.to_string(), ..request };
+            let stored_on = sender.map(|id| id.to_string());
+            let request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
             return self.forward(caller, other, &request).await;
         }
 
@@ -21,7 +25,8 @@ impl Handle<RestoreVm> for Agent {
 
         let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
         let is_in_place = options.in_place;
-        let backup_id = self.find_backup(caller, BackupRef { storage, uuid, backup }).await?.id;
+        let backup_id =
+            self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
         let planner =
             Planner::new(self, caller, &sections).await?.with_source_storage(&backup_id.storage);
@@ -36,7 +41,10 @@ impl Handle<RestoreVm> for Agent {
         }
 
         // A dry run yields the plan: the VM as it would be after the restore.
-        let request = VmRequest::Backup(BackupRequest::Restore(backup_id, options));
+        let request = VmRequest::Backup(match sender {
+            Some(peer) => BackupRequest::RestoreFrom(backup_id, options, peer.to_string()),
+            None => BackupRequest::Restore(backup_id, options),
+        });
         let plan = planner.plan(&request).await?;
 
         let original =
@@ -51,6 +59,39 @@ impl Handle<RestoreVm> for Agent {
         check_new_storages(&planner, &plan, original.as_ref()).await?;
         planner.check_new_networks(&plan, original.as_ref()).await?;
         Ok(planner.submit(request, plan, dry_run).await)
+    }
+}
+
+impl Agent {
+    /// Returns the node that must send the backup, unless the restoring node has the backup itself.
+    fn resolve_sender(&self, request: &RestoreVm) -> ApiResult<Option<NodeId>> {
+        let Some(stored_on) = &request.stored_on else { return Ok(None) };
+        let resolve = |node: &str| -> ApiResult<NodeId> {
+            match self.resolve_target(node)? {
+                Target::Here => Ok(self.node.id()),
+                Target::There(other) => Ok(other.id),
+            }
+        };
+        let sender = resolve(stored_on)?;
+        let receiver = resolve(&request.node)?;
+        if sender == receiver {
+            return Ok(None);
+        }
+
+        for id in [sender, receiver] {
+            if let Some(membership) = self.node.membership()
+                && membership.lacks_feature(&id, Feature::RemoteRestore)
+            {
+                let name = membership.roster().name_of(&id);
+                let holder = membership.roster().name_of(&sender);
+                let message = format!(
+                    "{name} runs an older version, which cannot transfer backups between nodes: \
+                     upgrade it, or restore the backup on {holder}"
+                );
+                return Err(ApiError::new(ErrorCode::Refused, message));
+            }
+        }
+        Ok(Some(sender))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Serves the bulk connections of other members.
 //!
 //! A *bulk connection* is a QUIC connection of its own for a large transfer. Each has one request:
-//! to receive a VM, to settle (finish or undo) an interrupted migration, or to migrate a guest back
-//! to the member that asks. A privileged *worker* process receives the VM, and a *session* relays
-//! between that worker and the source's.
+//! to receive a VM, to settle (finish or undo) an interrupted migration, to migrate a guest back
+//! to the member that asks, or to find or send a backup. A privileged *worker* process receives the
+//! VM, and a *session* relays between that worker and the source's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,10 @@ impl Vms {
             Request::Settle { id, phase } => {
                 let report = self.advance_and_report_phase(&id, peer, phase).await;
                 control.finish(&report).await;
+            }
+            Request::FindBackup(id) => control.finish(&self.find_local_backup(&id).await).await,
+            Request::SendBackup { id, is_dry_run } => {
+                self.send_backup(&membership, control, id, is_dry_run).await;
             }
             Request::Return { guest, by } => {
                 let returned = self.return_guest(&guest, &control, by).await;

@@ -13,6 +13,7 @@ mod outcome;
 mod outgoing;
 mod protocol;
 mod proxy;
+mod remote_restore;
 mod resolution;
 mod sender;
 mod session;

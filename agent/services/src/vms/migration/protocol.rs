@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerage_api::ApiError;
 use peerage_api::migration::CheckKind;
-use peerage_guest::vm::{MigrationCheck, MigrationId, MigrationPhase, VmError, VmId};
+use peerage_guest::vm::{BackupRef, MigrationCheck, MigrationId, MigrationPhase, VmError, VmId};
 use peerage_mesh::{BulkConnection, BulkRoute, read_frame, write_frame};
 use peerage_model::guests::{GuestKey, Moment};
 use peerage_node::membership::Membership;
@@ -39,6 +39,11 @@ pub(super) enum Request {
     Settle { id: MigrationId, phase: Option<MigrationPhase> },
     /// Asks the receiver to migrate a guest to the sender. The response is a [`Returned`].
     Return { guest: GuestKey, by: String },
+    /// Asks for a backup on the receiver's storage. The response is a `Result` with the backup, if
+    /// it exists. The sender needs that to authorize the user.
+    FindBackup(BackupRef),
+    /// Asks the receiver to send a backup. [`Frame`]s follow in both directions.
+    SendBackup { id: BackupRef, is_dry_run: bool },
 }
 
 /// The response to [`Request::Settle`]: the receiver's phase, or `None` if the receiver has no

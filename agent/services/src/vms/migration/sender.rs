@@ -144,7 +144,7 @@ impl Vms {
 }
 
 /// Connects to the target, within the `network` for migrations if one is set, and sends `request`.
-async fn connect(
+pub(super) async fn connect(
     membership: &Membership,
     target: NodeId,
     network: Option<ipnet::IpNet>,

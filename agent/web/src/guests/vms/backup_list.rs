@@ -1,4 +1,4 @@
-//! The page that lists all backups on a node's storages, and the actions on a listed backup.
+//! The page that lists the backups on all nodes' storages, and the actions on a listed backup.
 
 use axum::extract::{Form, Query};
 use axum::response::Response;
@@ -48,8 +48,8 @@ async fn submit_row_action(view: &View, entries: &Entries) -> Result<Response, E
     Ok(follow_job(view, &accepted.task).await?)
 }
 
-/// Fetches and renders the backups on the storages of the chosen node. If the user has chosen none,
-/// the node that serves this page is used.
+/// Fetches and renders the backups of all nodes, for a restore on the chosen node. If the user has
+/// chosen none, the node that serves this page is used.
 async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>) -> Response {
     let labels = &view.messages().vm_backups;
     if let Some(this_node) = view.current_members().find(|member| member.is_self)
@@ -57,8 +57,12 @@ async fn load_page(view: &View, mut entries: Entries, error: Option<EntryError>)
     {
         entries.set("node", &this_node.name);
     }
-    let request =
-        ListVmBackups { node: entries.text("node"), storage: None, vm: entries.text("vm") };
+    let request = ListVmBackups {
+        node: entries.text("node"),
+        storage: None,
+        vm: entries.text("vm"),
+        all_nodes: true,
+    };
     let list = view.call(request).await;
 
     let nodes: Vec<_> = view.current_members().map(|member| member.name.clone()).collect();

@@ -2,11 +2,10 @@
 
 use maud::{Markup, html};
 use peerage_api::snapshots::format_time_ms;
-use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::{BackupRef, Consistency, VmBackup, VmBackupList};
 use peerage_server::api::ApiResult;
 
-use super::backup_list_url::PATH;
+use super::backup_list_url::{PATH, restore_url};
 use super::row_action::RowAction;
 use super::widgets::render_warning;
 use crate::table::Column;
@@ -57,7 +56,13 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
         tr data-key=(details.id) {
             td.lead-c.break {
                 b title=(uuid) { (details.name) }
-                span.sub2 { (storage) @if let Some(job) = &origin.job { " · " (job) } }
+                span.sub2 {
+                    (storage)
+                    @if let Some(holder) = &details.stored_on {
+                        (view.messages().guests.on_node) (holder)
+                    }
+                    @if let Some(job) = &origin.job { " · " (job) }
+                }
             }
             // If the time is unknown, the ID of the backup replaces the time, kind and size.
             @if is_time_unknown {
@@ -89,17 +94,18 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
 fn render_actions_cell(view: &View, node: &str, details: &VmBackup) -> Markup {
     let labels = &view.messages().vm_backups;
     let BackupRef { storage, uuid, backup } = &details.id;
-    let fields =
-        [("node", node), ("storage", storage), ("vm", uuid.as_str()), ("backup", backup.as_str())];
+    let holder = details.stored_on.as_deref().unwrap_or(node);
+    let fields = [
+        ("node", holder),
+        ("storage", storage),
+        ("vm", uuid.as_str()),
+        ("backup", backup.as_str()),
+    ];
     let row = RowAction { view, url: PATH, fields: &fields };
-
-    // The path of the Restore page consists of the same four values, in the same order.
-    let segments = fields.map(|(_, value)| url_encoded(value, false));
-    let restore_url = format!("{PATH}/{}", segments.join("/"));
     html! {
         td.do {
             @if details.problem.is_none() {
-                a.btn.quiet.s-btn href=(restore_url) { (labels.restore) }
+                a.btn.quiet.s-btn href=(restore_url(node, &details.id)) { (labels.restore) }
             }
             (row.immediate("verify", labels.verify))
             @let consequence = (labels.remove_means)(&details.label());

@@ -48,6 +48,7 @@ async fn load_page(page: &VmView, entries: &Entries, error: Option<&EntryError>)
         node: Some(guest.node_id.clone()),
         storage: None,
         vm: Some(vm.id.to_string()),
+        all_nodes: true,
     };
     let list = view.call(request).await;
 

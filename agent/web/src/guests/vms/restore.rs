@@ -5,10 +5,12 @@
 //! The form supplies the `options` of that request.
 
 use axum::extract::{Form, Path};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
-use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm};
+use peerage_api::guests::ListGuests;
+use peerage_api::vm_backups::{ListVmBackups, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::{GetVmHost, VmHost};
+use peerage_server::api::ApiResult;
 
 use super::backup_layout::render_page;
 use super::backup_list_url;
@@ -41,6 +43,13 @@ async fn submit(
     entries: &Entries,
 ) -> Result<Response, EntryError> {
     request.options = parse_options(view, entries)?;
+    if request.options.in_place
+        && let Some(node) = find_node_of_vm(view, &request).await?
+    {
+        request.node = node;
+    }
+    let (_, found) = find_backup(view, &request).await?;
+    request.stored_on = found.and_then(|backup| backup.stored_on);
     if request.options.in_place {
         check_typed_name(view, &request, entries).await?;
     }
@@ -48,6 +57,30 @@ async fn submit(
     let task = view.submit(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
+}
+
+/// Returns the ID of the node that has the backup's VM now, if exactly one does.
+async fn find_node_of_vm(view: &View, request: &RestoreVm) -> ApiResult<Option<String>> {
+    let mut vms = view.call(ListGuests { target: "engine:libvirt".to_owned() }).await?.all();
+    // Only an outdated entry of the list has an age.
+    vms.retain(|vm| vm.key == request.uuid.as_str() && vm.age_s.is_none());
+    match vms.as_slice() {
+        [vm] => Ok(Some(vm.node_id.clone())),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the name of the restoring node, and the backup, preferably an intact copy on that node.
+async fn find_backup(view: &View, request: &RestoreVm) -> ApiResult<(String, Option<VmBackup>)> {
+    let list_request = ListVmBackups {
+        node: Some(request.node.clone()),
+        storage: Some(request.storage.clone()),
+        vm: Some(request.uuid.to_string()),
+        all_nodes: true,
+    };
+    let list = view.call(list_request).await?;
+    let copies = list.backups.into_iter().filter(|listed| listed.id.backup == request.backup);
+    Ok((list.node, copies.min_by_key(|copy| copy.problem.is_some())))
 }
 
 fn parse_options(view: &View, entries: &Entries) -> Result<RestoreOptions, EntryError> {
@@ -83,31 +116,34 @@ async fn load_form(
     entries: &Entries,
     error: Option<&EntryError>,
 ) -> Response {
-    let RestoreVm { node, storage, uuid, backup, .. } = request.clone();
+    let RestoreVm { node, uuid, backup, .. } = request.clone();
     let labels = &view.messages().vm_backups;
-    let list_request = ListVmBackups {
-        node: Some(node.clone()),
-        storage: Some(storage),
-        vm: Some(uuid.to_string()),
-    };
-    let answers = tokio::try_join!(view.call(list_request), view.call(GetVmHost { node }));
-    let (list, host) = match answers {
-        Ok(answers) => answers,
-        Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
+    let answers = tokio::join!(find_backup(view, request), view.call(GetVmHost { node }));
+    let ((node, found), host) = match answers {
+        (Ok(found), Ok(host)) => (found, host),
+        // The chosen node cannot take a VM, but the node that has the backup may.
+        (Ok((_, Some(VmBackup { id, stored_on: Some(holder), .. }))), Err(_))
+            if error.is_none() =>
+        {
+            return Redirect::to(&backup_list_url::restore_url(&holder, &id)).into_response();
+        }
+        (Err(load_error), _) | (_, Err(load_error)) => {
+            return view.render_error_page(error_to_show(error, &load_error));
+        }
     };
 
-    let label = match list.backups.iter().find(|listed| listed.id.backup == backup) {
+    let label = match found {
         Some(listed) => listed.label(),
         None => backup.to_string(),
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
             form.panel.form #restore method="post" action=(view.current_path()) {
-                header { h2.break { (label) (view.messages().guests.on_node) (list.node) } }
+                header { h2.break { (label) (view.messages().guests.on_node) (node) } }
                 (render_fields(widgets, &host))
                 div.foot {
                     button.btn.primary { (labels.restore) }
-                    a.btn href=(backup_list_url::url(&list.node, uuid.as_str())) {
+                    a.btn href=(backup_list_url::url(&node, uuid.as_str())) {
                         (view.messages().shell.cancel)
                     }
                 }

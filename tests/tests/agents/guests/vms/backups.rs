@@ -163,6 +163,48 @@ fn backups_need_their_privilege_on_the_vm_and_jobs_on_everything() {
 }
 
 #[test]
+fn backups_on_other_nodes_are_listed_once_and_need_the_same_privileges() {
+    let (mut fleet, hosts) = fleet_with_vault();
+    let vm = create_vm(&fleet[0], "pve-1", "web", &json!({}));
+    run(&fleet, "guest backup pve-1/web");
+    let list = |fleet: &Fleet| {
+        fleet[0].run_cli(&["guest", "backup", "list", "--json"]).assert_exit(0).json()
+    };
+    let backups = hosts[0].state().backups.clone();
+    hosts[1].state().backups = backups;
+    let listed = list(&fleet);
+    assert_eq!(listed["backups"].as_array().unwrap().len(), 1);
+    assert!(listed["backups"][0]["stored_on"].is_null());
+
+    hosts[0].state().backups.clear();
+    assert_eq!(list(&fleet)["backups"][0]["stored_on"], "pve-2");
+    assert_eq!(fleet[0].client().get("vm-backups").unwrap()["backups"], json!([]));
+
+    // The backup was made on pve-2, where this user has no privileges yet.
+    let members = fleet[0].client().get("members").unwrap();
+    let holder = members.as_array().unwrap().iter().find(|member| member["name"] == "pve-2");
+    hosts[1].state().backups[0]["node_id"] = holder.unwrap()["id"].clone();
+    run(&fleet, "user add ada");
+    let token = run(&fleet, "token add ci --user ada --scope VmAdministrator@/").stdout;
+    let restore = format!("POST /api/v1/vm-backups/pve-1/vault/{vm}/{BACKUP_NAME}/restore");
+    let body = json!({"stored_on": "pve-2", "options": {"in_place": true}, "dry_run": true});
+    for (path, expected) in
+        [("/nodes/pve-1", 403), ("/settings/storage/vault", 404), ("/nodes/pve-2", 200)]
+    {
+        run(&fleet, &format!("grant add --to user:ada --role VmAdministrator --path {path}"));
+        let call = |line: &str, body: &str| request_with_token(&fleet[0], token.trim(), line, body);
+        let (status, response) = call(&restore, &body.to_string());
+        assert_eq!(status, expected, "{response}");
+        let (_, response) = call("GET /api/v1/vm-backups?all_nodes=true", "");
+        assert_eq!(response.contains(&vm), expected == 200, "{response}");
+    }
+
+    fleet[1].stop();
+    let problems = list(&fleet)["problems"].to_string();
+    assert!(problems.contains("vault of pve-2 are unknown"), "{problems}");
+}
+
+#[test]
 fn run_waits_for_the_end_of_maintenance_and_for_a_start_at_boot() {
     let (fleet, hosts) = fleet_with_vault();
     for (node, name) in [("pve-1", "web"), ("pve-1", "boot"), ("pve-2", "db")] {

@@ -191,6 +191,9 @@ impl HostState {
     }
 
     fn execute_backup(&mut self, request: &Value, context: &Value, is_job: bool) -> Value {
+        if let Some(id) = request["restore_from"][0]["uuid"].as_str() {
+            return json!({"vm": self.vms[id]});
+        }
         if let Some(id) = request["restore"][0]["uuid"].as_str() {
             let mut vm = self.vms[id].clone();
             vm["name"] = request["restore"][1]["name"].clone();

@@ -7,5 +7,6 @@ mod in_place;
 mod jobs;
 mod killed;
 mod linux;
+mod other_nodes;
 mod pages;
 mod sequence;

@@ -1,0 +1,125 @@
+//! The protocol by which one node's worker sends a backup to the worker that restores it.
+//!
+//! The sender verifies the backup, and sends an [`Offer`]. The receiver then opens one data
+//! connection for each disk, in the order of their indexes, on which qemu-nbd exports that disk
+//! read-only. So no image header crosses the network, and the receiver needs no space for the
+//! backup itself. The agents relay all this as they relay a migration.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd as _;
+use std::sync::mpsc::Receiver;
+use std::thread;
+
+use peerage_guest::vm::{BackupRef, DataChannel, MigrationInput, VmEvent};
+use peerage_vm::format::{NEWEST_FORMAT, Stored as _};
+use peerage_vm::spec::{Chain, Disk, VmSpec};
+use peerage_vm::{Result, fail};
+use serde::{Deserialize, Serialize};
+
+use super::contents::{Contents, verify_and_read_contents};
+use super::storage_thread::StorageThread;
+use crate::backup_export::random_socket_dir;
+use crate::channel::cancelled;
+use crate::error::AtPath as _;
+use crate::image_tool::CacheMode;
+use crate::sockets::Sockets;
+use crate::state_files::StateFiles;
+use crate::storage::qemu_img::QemuImg;
+use crate::storage::volumes;
+use crate::worker::{RunMode, Worker};
+
+/// Maximum size of a message from the agent, in bytes. An offer has a VM's firmware variables.
+const INPUT_BYTES_MAX: usize = 16 << 20;
+
+/// All of a backup but its disks. It is no more trusted than a manifest.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Offer {
+    /// The lowest format that can express the spec.
+    format: u32,
+    pub(super) spec: VmSpec,
+    /// The space for a copy of each disk, by its index.
+    pub(super) needed_bytes: BTreeMap<u8, u64>,
+    pub(super) firmware: StateFiles,
+}
+
+/// Offers a backup, and exports its disks. It cannot be deleted until the receiver has ended.
+pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) -> Result<()> {
+    let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
+    let name = id.backup.clone();
+    let mode = worker.run_mode();
+    let Contents { spec, chains, firmware } =
+        storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
+
+    let mut needed_bytes = BTreeMap::new();
+    for (index, chain) in &chains {
+        needed_bytes.insert(*index, worker.images.measure(&volumes::open(worker, chain)?)?);
+    }
+    let offer = Offer { format: spec.lowest_format(), spec, needed_bytes, firmware };
+    worker.channel.send(&VmEvent::Peer(serde_json::to_string(&offer).at(id)?));
+
+    // This goes on after the last disk, because the end of this worker would cancel the receiver.
+    let mut disks = offer.spec.disks.iter();
+    while let Some(MigrationInput::Connect(DataChannel::Copy)) = read_input(frames) {
+        match disks.next() {
+            // A dry run has not verified the images.
+            Some(disk) if mode == RunMode::Real => export(worker, disk, &chains[&disk.index])?,
+            _ => break,
+        }
+    }
+    Ok(())
+}
+
+/// Passes the agent a connection to the export of a disk, and waits until that is closed.
+fn export(worker: &Worker, disk: &Disk, chain: &Chain) -> Result<()> {
+    let qemu_img = QemuImg::new(&worker.channel, &chain.volume.path())?;
+    let layers = volumes::open(worker, chain)?;
+    let sockets = Sockets::in_dir(&random_socket_dir(), "vm");
+    let socket = sockets.path(DataChannel::Copy);
+    sockets.create_dir()?;
+
+    let channel = &worker.channel;
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let connection = sockets.connect(DataChannel::Copy);
+            // From here on, a crash leaves nothing to clean up.
+            sockets.remove_dir();
+            match connection {
+                Some(stream) => {
+                    channel.send_socket(&VmEvent::Stream(DataChannel::Copy), stream.as_fd());
+                }
+                None => channel.cancel(),
+            }
+        });
+        qemu_img.export(&layers, &socket, &disk.name(), None, CacheMode::Writeback)
+    })
+}
+
+/// Waits for the sender's offer. Any other input, now or later, cancels the restore.
+pub(super) fn receive_offer(
+    worker: &Worker,
+    id: &BackupRef,
+    frames: Receiver<Vec<u8>>,
+) -> Result<Offer> {
+    let Some(MigrationInput::Peer(text)) = read_input(&frames) else { return Err(cancelled()) };
+    let channel = worker.channel.clone();
+    thread::spawn(move || {
+        for _frame in frames {
+            channel.cancel();
+        }
+    });
+
+    match serde_json::from_str::<Offer>(&text) {
+        Ok(offer) if offer.format <= NEWEST_FORMAT && offer.spec.id == id.uuid => Ok(offer),
+        _ => fail!(
+            Failed,
+            "the other node has sent an unexpected message: upgrade both nodes to the same version"
+        ),
+    }
+}
+
+/// Reads the agent's next message. Returns `None` at the end, or if it is too long or invalid.
+fn read_input(frames: &Receiver<Vec<u8>>) -> Option<MigrationInput> {
+    let message_frames = frames.iter().take_while(|frame| !frame.is_empty());
+    let bytes: Vec<u8> = message_frames.flatten().take(INPUT_BYTES_MAX).collect();
+    serde_json::from_slice(&bytes).ok()
+}
