@@ -38,6 +38,7 @@ pub mod nofollow;
 mod pool_records;
 mod probe;
 pub mod program;
+pub mod seen_mounts;
 mod server;
 #[cfg(test)]
 mod tests;

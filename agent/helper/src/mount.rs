@@ -370,7 +370,7 @@ fn set_immutable(folder: &OwnedFd, is_on: bool) {
 
 /// Returns the path of a state file for the mount at `folder`. It is keyed by directory because a
 /// storage that was recreated elsewhere briefly has two mounts.
-fn state_file_path(folder: &str, extension: &str) -> PathBuf {
+pub(super) fn state_file_path(folder: &str, extension: &str) -> PathBuf {
     Path::new(STATE_DIR).join(format!("{}.{extension}", folder.trim_matches('/').replace('/', "+")))
 }
 

@@ -132,7 +132,7 @@ fn check_storage(
     Ok(ProbeReport { usage, is_read_only, is_write_denied })
 }
 
-fn read_mount_table() -> io::Result<String> {
+pub(super) fn read_mount_table() -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use peerage_engines::{EngineError, read_guest_log, read_journal};
-use peerage_model::helper::{BackupUpload, HostRequest, HostResponse, Volume};
+use peerage_model::helper::{BackupUpload, HostRequest, HostResponse, Layout, Storage, Volume};
 use peerage_model::logs::LogPage;
 use peerage_model::updates::{UPGRADE, UpdateReport};
 use tokio::net::UnixStream;
@@ -19,7 +19,7 @@ use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
 use crate::{AllowlistEditor, Capability};
-use crate::{backups, boot_volumes, job, network, updates};
+use crate::{backups, boot_volumes, job, network, seen_mounts, updates};
 
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -131,7 +131,7 @@ impl HelperServer {
                 let layout = allowed.checked_layout(&id, &storage).await?;
                 let _lock = self.lock_storage(&layout.path, stream).await?;
                 let pool = libvirt.then(|| Pool::Directory(layout.path.clone()));
-                let response = set_up_storage(&id, layout, &storage).await?;
+                let response = self.activate_directory(&id, layout, &storage).await?;
                 self.record_for_boot(&id, None).await?;
                 offer_to_libvirt(&id, pool, &allowlist).await.map(|()| response)
             }
@@ -159,6 +159,30 @@ impl HelperServer {
             }
             _ => Ok(HostResponse::NotAllowed),
         }
+    }
+
+    /// Sets up a share, or a directory unless its disk is missing.
+    async fn activate_directory(
+        &self,
+        id: &str,
+        layout: Layout,
+        storage: &Storage,
+    ) -> Result<HostResponse, String> {
+        if layout.unit.is_some() || !boot_volumes::is_supported(&self.allowlist_path) {
+            return set_up_storage(id, layout, storage).await;
+        }
+        let directory = layout.path.clone();
+        // The probe checks a mount point that the settings name.
+        let is_declared = layout.mount_point.as_ref() == Some(&directory);
+        if !is_declared {
+            seen_mounts::check(&directory)?;
+        }
+        let response = set_up_storage(id, layout, storage).await?;
+        // A full system disk must not take a storage on another disk out of service.
+        if !is_declared && let Err(why) = seen_mounts::remember(&directory).await {
+            tracing::warn!("cannot record the mount of storage/{id}: {why}");
+        }
+        Ok(response)
     }
 
     async fn check_updates(
@@ -224,6 +248,7 @@ impl HelperServer {
         };
         let layout = allowed.checked_layout(&upload.id, &upload.storage).await?;
         let _lock = self.lock_storage(&layout.path, stream).await?;
+        seen_mounts::check(&layout.path)?;
         respond(stream, &HostResponse::Allowed).await;
         let stored =
             timeout(BACKUP_TIMEOUT, backups::store(upload, age_min_s, layout, stream)).await;

@@ -92,7 +92,7 @@ impl ConsumerKind {
     /// Waits until the host may no longer match the settings, though they have not changed.
     async fn wait_for_drift(&self, context: &ApplyContext) {
         match self {
-            Self::Storage(storage) => storage.wait_for_server_change(context).await,
+            Self::Storage(storage) => storage.wait_for_drift(context).await,
             Self::Network(network) => network.wait_for_drift().await,
             _ => std::future::pending().await,
         }

@@ -2,6 +2,7 @@
 //! would block it. It sends requests to the helper, with a timeout.
 
 use std::collections::BTreeMap;
+use std::path::Path as FilePath;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -42,6 +43,9 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval and timeout of the TCP connections that detect when a server stops or returns.
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval at which the mount table is read for a local directory.
+const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of storages that a host sets up.
 pub(super) const STORAGES_MAX: usize = 256;
@@ -85,6 +89,8 @@ pub(super) struct StorageConsumer {
     server: OnceLock<(String, u16)>,
     /// Whether the server accepted the last connection.
     is_server_up: Mutex<Option<bool>>,
+    /// The path of a local directory, and its [`related_mounts`] before the last probe.
+    mounts: Mutex<Option<(String, Vec<String>)>>,
 }
 
 impl StorageConsumer {
@@ -101,6 +107,7 @@ impl StorageConsumer {
             data_pool: fields.get("data-pool").and_then(Value::as_str).map(str::to_owned),
             server: OnceLock::new(),
             is_server_up: Mutex::default(),
+            mounts: Mutex::default(),
         }
     }
 
@@ -149,6 +156,11 @@ impl StorageConsumer {
         } else {
             let storage: Box<Storage> = read_decrypted(&context.membership, path).await?;
             server = storage.server().map(|(host, port)| (host.to_owned(), port));
+            if !SHARED_TYPES.contains(&type_name.as_str()) {
+                let mounts = related_mounts(&storage.path).await;
+                *self.mounts.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some((storage.path.clone(), mounts));
+            }
             HostRequest::ActivateDirectory { id, storage, libvirt }
         };
         let response = timeout(MOUNT_TIMEOUT, context.helper.request_host(&request)).await;
@@ -170,9 +182,21 @@ impl StorageConsumer {
         }
     }
 
+    /// Waits until a directory's disk is mounted or unmounted, or a share's server comes or goes.
+    pub(super) async fn wait_for_drift(&self, context: &ApplyContext) {
+        let seen = self.mounts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some((path, mounts)) = seen else { return self.wait_for_server_change(context).await };
+        loop {
+            sleep(MOUNT_CHECK_INTERVAL).await;
+            if related_mounts(&path).await != mounts {
+                return;
+            }
+        }
+    }
+
     /// Waits until the server of a mounted share stops or starts accepting connections. That only
     /// triggers a probe, which decides the status.
-    pub(super) async fn wait_for_server_change(&self, context: &ApplyContext) {
+    async fn wait_for_server_change(&self, context: &ApplyContext) {
         let Some((host, port)) = self.server.get() else { return std::future::pending().await };
         loop {
             let connected =
@@ -186,6 +210,20 @@ impl StorageConsumer {
             sleep(SERVER_CHECK_INTERVAL).await;
         }
     }
+}
+
+/// Returns the mount points that may contain a directory. The agent does not resolve the symbolic
+/// links above it, so a mount point with the same last component counts too.
+async fn related_mounts(directory: &str) -> Vec<String> {
+    // Without the table, the periodic probe still notices a change.
+    let table = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let directory = FilePath::new(directory);
+    let is_related = |point: &&str| {
+        directory.starts_with(point) || FilePath::new(point).file_name() == directory.file_name()
+    };
+    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+    points.filter(is_related).map(str::to_owned).collect()
 }
 
 /// Unmounts the storages that no longer apply to this host.

@@ -16,6 +16,7 @@ use peerage_base::atomic_file::Replacement;
 use peerage_helper::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
+use peerage_helper::seen_mounts;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
@@ -57,6 +58,9 @@ fn resolve_dir(dir: &StorageDir, subdir: &str, if_missing: IfMissing) -> Result<
     // check. A missing mount is the more helpful error, so a failure to open is reported second.
     let opened_root = open_dir_path(dir.root.as_ref());
     check_mounted(dir)?;
+    if let Err(why) = seen_mounts::check(&dir.root) {
+        fail!(Refused, "{why}");
+    }
     let root = match opened_root {
         Ok(root) => root,
         Err(error) => fail!(Refused, "{} is unavailable: {error}", dir.root),
