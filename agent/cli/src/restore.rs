@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use data_encoding::BASE64;
 use peerage_api::backup::{BackupContents, PART_BYTES_MAX, Restore, RestoredIdentity, SendBackup};
+use peerage_api::impact::ListImpact;
 use peerage_api::{ApiError, ErrorCode, Exit};
 
 use super::backup::contents_table;
 use super::source::BackupInput;
 use super::text::{abbreviate_id, format_count};
 use super::{CliResult, Client, Console};
+use crate::settings::impact;
 
 /// Create a new cluster from a backup, or restore the backed-up node on this host.
 #[derive(Debug, Args)]
@@ -65,6 +67,7 @@ pub(super) async fn restore_cluster(
     }
     let sending = upload_and_restore(backup.path(), args.name, client);
     let restored = console.with_progress("restoring", sending).await?;
+    impact::warn(Some(ListImpact::default()), client, console).await;
     if console.wants_json() {
         return console.print_json(&restored);
     }

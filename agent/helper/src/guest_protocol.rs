@@ -30,6 +30,9 @@ impl GuestRequest {
             Self::Console { .. } => Some(Feature::Consoles),
             Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),
             Self::Vm { request, .. } if request.transfers_backup() => Some(Feature::RemoteRestore),
+            Self::Vm { request: VmRequest::ListUsage | VmRequest::Relocate(..), .. } => {
+                Some(Feature::VmUsage)
+            }
             Self::Vm { .. } => Some(Feature::Vms),
             Self::Features => None,
         }

@@ -20,6 +20,8 @@ use crate::cli::Client;
 const NEED_CA_OR_HELPER: &[&str] = &[
     "POST access/realms/{realm}/sync",
     "GET hosts/{node}/vm-host",
+    "GET hosts/{node}/vm-usage",
+    "POST vms/{node}/{uuid}/relocate",
     "GET vms/{node}/{uuid}",
     "POST vms",
     "PATCH vms/{node}/{uuid}",
@@ -199,10 +201,10 @@ fn setup_commands(route: &str) -> &'static [&'static str] {
             "settings set storage/vault type=dir path=/mnt/vault content=backup",
             "guest backup-job add nightly --storage vault",
         ],
-        _ if route.contains(" vm-backups") => {
+        _ if route.contains(" vm-backups") || route.ends_with("/relocate") => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup --wait all"]
         }
-        "POST backup-schedule" | "POST backup-jobs" => {
+        "POST backup-schedule" | "POST backup-jobs" | "POST move/{*path}" => {
             &["settings set storage/vault type=dir path=/mnt/vault content=backup"]
         }
         _ if route.contains(" images") => {

@@ -142,6 +142,11 @@ impl Examples {
             "domain" => json!("127.0.0.1"),
             "node" => json!("pve-2"),
             "name" => json!("pve-7"),
+            "path" if operation.starts_with("move/") => json!("storage/vault"),
+            "storage" if operation.ends_with("/relocate") => json!("vault"),
+            "directory" if operation.starts_with("move/") || operation.ends_with("/relocate") => {
+                json!("/mnt/bigger")
+            }
             "path" if operation.starts_with("test/") => json!("metrics/graphite"),
             "path" if operation.starts_with("hosts/") => json!("storage/nas1"),
             "path" => json!("storages/nas1"),

@@ -17,8 +17,9 @@ use crate::host::Host;
 use crate::host_system::LocalSystem;
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
+use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
-use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload};
+use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload, usage};
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
@@ -101,6 +102,7 @@ pub(crate) fn dispatch(
     match request {
         VmRequest::DescribeHost => Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
         VmRequest::ListImages(storage) => images::list(worker, &storage).map(VmOutcome::Images),
+        VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
         VmRequest::AddImage { image, size, sha256 } => {
             upload::receive(worker, &image, size, sha256.as_deref(), &frames).map(VmOutcome::Image)
         }
@@ -136,6 +138,9 @@ pub(crate) fn dispatch(
         VmRequest::Show(id) => Vm::load(worker, &id)?.details(worker).map(vm_outcome),
         VmRequest::Create(name, options) => create::create(worker, &name, &options).map(vm_outcome),
         VmRequest::Change(id, changes) => change::change(worker, &id, &changes).map(vm_outcome),
+        VmRequest::Relocate(id, storage, step) => {
+            relocate(worker, &id, &storage, step).map(vm_outcome)
+        }
         VmRequest::Clone(id, name, options) => {
             create::clone(worker, &id, &name, &options).map(vm_outcome)
         }

@@ -6,13 +6,14 @@
 use peerage_guest::vm::{VmDetails, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::plan::{EMULATION_WARNING, Plan};
+use peerage_vm::relocation::Relocation;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
 
 use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::ownership::local::LocalOwnership;
-use crate::storage::volumes;
+use crate::storage::{locations, volumes};
 use crate::worker::Worker;
 
 /// What to do about changes that were made to a definition outside of peerage.
@@ -194,6 +195,23 @@ impl Vm {
                 warnings.push(format!(
                     "the storage {id} is not active on this node: see `peerage storage list`",
                     id = storage
+                ));
+            }
+        }
+        for storage in &worker.context.storages {
+            let is_used = self
+                .spec
+                .disks
+                .iter()
+                .any(|disk| disk.chain.volume.storage() == Some(storage.id.as_str()));
+            if is_used
+                && let Ok(dir) = locations::root_dir(worker, storage)
+                && let Some(file) = Relocation::new(&self.spec, &dir).files.first()
+            {
+                let id = &storage.id;
+                let old = &file.old.dir.root;
+                warnings.push(format!(
+                    "the storage {id} has moved, but the VM still uses {old}: see `peerage doctor`"
                 ));
             }
         }

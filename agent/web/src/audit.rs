@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use peerage_api::audit::{
     AuditEntry, AuditEntryKind, ListAuditEntries, NodeRevertOutcome, RevertNodeChanges,
 };
+use peerage_api::impact::ListImpact;
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Since, Span, Wait};
 use peerage_server::api::{ApiResult, Lazy};
@@ -16,6 +17,7 @@ use super::page::{render_panel, with_error_status};
 use super::settings::document_url;
 use super::value::format_inline;
 use super::view::View;
+use crate::impact::{read_states, render_impact};
 
 /// Maximum number of log entries (newest first) and of reverted documents shown.
 const SHOWN_MAX: usize = 500;
@@ -66,7 +68,10 @@ pub(super) async fn revert_node_changes(
         Ok(since) => since,
         Err(error) => return view.render_error_page(&error),
     };
+    let before = read_states(&view, None).await;
     let outcome = view.call(revert_request(&node, since, false)).await;
+    let request = ListImpact::between(&before, &read_states(&view, None).await);
+    let impact = render_impact(&view, request).await;
     match outcome {
         Ok(outcome) => {
             let member = match view.find_member(&node) {
@@ -77,6 +82,7 @@ pub(super) async fn revert_node_changes(
             let content = html! {
                 (render_member_header(&view, member, &Markup::default()))
                 div.stack {
+                    (impact)
                     section.panel {
                         header { h2 { (title) } }
                         div.body { (render_revert_summary(&view, &outcome)) (view.render_replication_status()) p.soft { (view.messages().audit.undo) } }

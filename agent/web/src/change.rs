@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::apply::ApplyDocuments;
 use peerage_api::commit_confirm::{ConfirmTrial, UnconfirmedChange};
+use peerage_api::impact::ListImpact;
 use peerage_api::settings::{
     Fields, GetDocument, GetHistory, HistoryEntry, RemoveDocument, Revert, SetFields,
     StampedDocument, WriteOutcome,
@@ -22,6 +23,7 @@ use super::menu::Page;
 use super::network::render_attached_guests;
 use super::settings::{document_url, render_document_breadcrumbs};
 use super::view::View;
+use crate::impact::{render_impact, render_impact_of_change};
 
 /// Duration of a trial started from the web UI, in seconds.
 pub(super) const TRY_SECONDS: u64 = 60;
@@ -110,9 +112,10 @@ pub(super) async fn render_write_confirmation(view: &View, path: &str) -> Option
     let stamp = &view.query_value("saved")?;
     let (change, undo) = find_own_change(view, path, stamp).await?;
     let labels = &view.messages().settings;
+    let impact = render_impact_of_change(view, path, &change).await;
     // The panel of the trial says more.
     if change.tried_until.is_some() && Page::listing(path).is_some() {
-        return None;
+        return Some(impact);
     }
     let title = match (view.query_value("undone"), change.removed) {
         (Some(_), _) => (labels.undone)(path),
@@ -122,6 +125,7 @@ pub(super) async fn render_write_confirmation(view: &View, path: &str) -> Option
     };
     let stored_only = stored_only_names(view, path, &change.set).await;
     Some(html! {
+        (impact)
         section.panel.receipt aria-live="polite" {
             header {
                 h2 { i.g.pass aria-hidden="true" {} " " (title) }
@@ -357,6 +361,7 @@ pub(super) async fn confirm_or_remove_document(view: View, Path(path): Path<Stri
                         div.notice.warned { i.g.warn aria-hidden="true" {} div { p { b { (view.render_message(&error.message)) } } p { (labels.in_use_means) } } }
                     }
                     p { (labels.remove_means) }
+                    (render_impact(&view, ListImpact::of_write(&path, Fields::new())).await)
                     @match Page::listing(&path) {
                         Some(Page::Storage) => p { (labels.remove_storage_means) },
                         Some(Page::Network) => { p { (labels.remove_network_means) } (render_attached_guests(&view, &path).await) },

@@ -3,12 +3,14 @@
 use axum::extract::Form;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::impact::concerns_vms;
 use peerage_api::settings::{Conflict, Edit, ListConflicts, SettleConflict, WrittenChange};
 use peerage_api::{ApiError, ErrorCode, values};
 use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::{ApiResult, Lazy};
 use serde::Deserialize;
 
+use super::change::redirect_after_write;
 use super::menu::Page;
 use super::page::with_error_status;
 use super::settings::document_url;
@@ -40,11 +42,15 @@ pub(super) struct ConflictForm {
 
 pub(super) async fn resolve_conflict(view: View, Form(choice): Form<ConflictForm>) -> Response {
     let settled = match to_resolve_request(&choice) {
-        Ok(request) => view.call(request).await.map(drop),
+        Ok(request) => view.call(request).await,
         Err(error) => Err(error),
     };
     match settled {
-        Ok(()) => Redirect::to(Page::Conflicts.path()).into_response(),
+        // The confirmation of a write names the VMs that it affects.
+        Ok(written) if concerns_vms(&written.path) => {
+            redirect_after_write(&view, &written.path, &written)
+        }
+        Ok(_) => Redirect::to(Page::Conflicts.path()).into_response(),
         Err(error) => render_conflicts_page(&view, Some(&error), &choice).await,
     }
 }

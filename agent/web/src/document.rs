@@ -239,6 +239,8 @@ pub(super) fn render_document_buttons(
 ) -> Markup {
     let labels = &view.messages().settings;
     let encoded = url_encoded(path, true);
+    let has_directory = Page::listing(path) == Some(Page::Storage)
+        && document.is_some_and(|document| document.fields.contains_key("path"));
     let can_reveal = document.is_some_and(|document| document.fields.values().any(is_sealed))
         && view.denial_reason(Privilege::SecretsAudit.on(Resource::Setting(path))).is_none();
     html! {
@@ -246,6 +248,7 @@ pub(super) fn render_document_buttons(
         @if can_reveal { form method="post" action={ "/reveal/" (encoded) } { button.btn { (labels.reveal) } } }
         a.btn href={ "/history/" (encoded) } { (labels.history) }
         @if document.is_some() && view.can_modify_setting(path) {
+            @if has_directory { a.btn href={ "/move/" (encoded) } { (view.messages().lists.change_path) } }
             a.btn.danger href={ "/remove-document/" (encoded) } { (labels.remove) }
         }
     }

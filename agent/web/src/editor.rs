@@ -3,6 +3,7 @@
 use axum::extract::{Form, Path, Query};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use peerage_api::impact::ListImpact;
 use peerage_api::settings::{SetFields, StampedDocument};
 use peerage_api::text::url_encoded;
 use peerage_api::{ApiError, ErrorCode, Span};
@@ -16,6 +17,7 @@ use super::lists::{load_documents, render_changes_in_progress, render_type_links
 use super::menu::Page;
 use super::settings::document_url;
 use super::view::View;
+use crate::impact::render_impact;
 
 type Pairs = Vec<(String, String)>;
 
@@ -152,8 +154,12 @@ pub(super) async fn review_or_save(
         Ok(Some(written)) => redirect_after_write(&view, &draft.path(), &written),
         Ok(None) => {
             let refusals = render_refusals(&view, &draft, &changes, &current).await;
+            let mut fields = current.clone();
+            fields.retain(|name, _| !changes.unset.contains(name));
+            fields.extend(changes.set.clone());
+            let impact = render_impact(&view, ListImpact::of_write(&draft.path(), fields)).await;
             let review = render_review(&view, &page.action, &mut draft, &changes, &current, true);
-            page.render_around(&view, &draft, true, &html! { (refusals) (review) })
+            page.render_around(&view, &draft, true, &html! { (refusals) (impact) (review) })
         }
         Err(error) => page.render(&view, &draft, &FormErrors::rejected(&draft, error)).await,
     }

@@ -33,6 +33,7 @@ mod i18n;
 mod icons;
 mod identity;
 mod images;
+mod impact;
 mod impersonate;
 mod input;
 mod invitations;

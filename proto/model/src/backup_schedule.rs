@@ -33,7 +33,7 @@ const LAST: &str = "last";
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// The fields of a storage that have no influence on where a backup is written.
-const UNPINNED_FIELDS: [&str; 8] = [
+pub const UNPINNED_FIELDS: [&str; 8] = [
     "bwlimit",
     "comment",
     "content",

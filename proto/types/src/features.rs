@@ -31,6 +31,8 @@ pub enum Feature {
     Vms,
     /// Restores the backup of a VM from another node, and sends one for that.
     RemoteRestore,
+    /// Reports what its VMs use, and lets them follow a storage to a new path.
+    VmUsage,
     /// Shares the topics of its notices.
     NoticeTopics,
 }
@@ -48,7 +50,7 @@ const ADDED_IN_0_3: &[Feature] =
     &[Feature::Consoles, Feature::GuestOperations, Feature::Migration, Feature::Vms];
 
 /// The features since 0.3.
-const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore];
+const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore, Feature::VmUsage];
 
 impl Feature {
     /// Returns the name, which is part of the wire format and of the API.
@@ -65,6 +67,7 @@ impl Feature {
             Self::VmOwners => "owners",
             Self::Vms => "vms",
             Self::RemoteRestore => "restore",
+            Self::VmUsage => "usage",
             Self::NoticeTopics => "topics",
         }
     }

@@ -19,6 +19,7 @@ mod obstacles;
 pub mod ownership;
 mod paths;
 pub mod plan;
+pub mod relocation;
 pub mod render;
 pub mod snapshot;
 pub mod spec;

@@ -100,7 +100,7 @@ impl Display for Element {
     }
 }
 
-fn escape(value: impl Display) -> String {
+pub(crate) fn escape(value: impl Display) -> String {
     value
         .to_string()
         .replace('&', "&amp;")

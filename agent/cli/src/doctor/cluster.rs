@@ -10,6 +10,7 @@ use peerage_api::backup_schedule::{GetBackupSchedule, ScheduleDetails};
 use peerage_api::certs::{Cert, CertState, ListCerts};
 use peerage_api::doctor::{Finding, Level};
 use peerage_api::former_nodes::{FormerNodes, ListFormerNodes};
+use peerage_api::impact::{Impact, ListImpact};
 use peerage_api::members::{ListMembers, Member, MemberDetails, MemberState, NoticeTopic};
 use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::Status;
@@ -23,6 +24,15 @@ const DAY_MS: u64 = 86_400_000;
 
 /// A backup is reported when it is older than this many days.
 const BACKUP_DAYS_MAX: u64 = 30;
+
+/// Reports the VMs whose storage or network is gone, or is somewhere else.
+async fn check_vm_settings(client: &Client) -> Vec<Finding> {
+    let finding = |impact: Impact| Finding::warning("vms", impact.message, impact.hint);
+    match client.call(&ListImpact::default()).await {
+        Ok(impacts) => impacts.into_iter().map(finding).collect(),
+        Err(error) => vec![not_checked("the storages and networks of VMs", &error)],
+    }
+}
 
 pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Finding> {
     if status.datacenter.is_none() {
@@ -77,6 +87,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     let mut findings = results
         .map(|(what, result)| result.unwrap_or_else(|error| vec![not_checked(what, &error)]))
         .concat();
+    findings.extend(check_vm_settings(client).await);
     if let conflicts @ 1.. = status.settings.conflicts {
         findings.push(Finding::warning(
             "conflicts",

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::{CliResult, Client, Console};
+use crate::settings::impact::Baseline;
 
 /// Import the configuration of another cluster manager.
 #[derive(Debug, Subcommand)]
@@ -42,10 +43,12 @@ pub(super) async fn run_import_command(
     let ImportCommand::Proxmox(ProxmoxArgs { dir, dry_run }) = command;
     let dir = proxmox::ConfigDir::open(dir)?;
     let mut report = report::Report::new(dry_run);
+    let baseline = Baseline::read(client).await;
     let outcome = proxmox::import(&dir, client, &mut report).await;
     // An aborted import still shows what it has written.
     if outcome.is_ok() || report.has_changes() {
         report.print(console)?;
     }
+    baseline.warn_of_changes(client, console).await;
     Ok(outcome.and_then(|()| report.check_failures())?)
 }

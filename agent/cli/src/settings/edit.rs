@@ -31,7 +31,7 @@ const NOTHING: &str = "nothing";
 pub struct EditArgs {
     /// The document, such as storage/nas1; it is created if it does not exist
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     #[command(flatten)]
     wait: WaitArgs,
 }

@@ -13,7 +13,7 @@ use peerage_api::{ApiError, ErrorCode, to_nfc};
 use super::super::text::{format_value, to_single_line};
 use super::input::read_documents;
 use super::parts::{self, summarize_apply_result};
-use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect};
+use super::{CliResult, Client, Console, WaitArgs, check_replication_reached, effect, impact};
 
 /// Print all documents in a form that `apply` reads back.
 #[derive(Debug, Args)]
@@ -102,6 +102,7 @@ pub(super) async fn apply_documents(
         console.print_info(summarize_apply_result(&applied));
     }
     if dry_run {
+        impact::warn_of_plan(&applied.changes, client, console).await;
         return Ok(());
     }
     let changed = &applied.paths[..applied.changed.min(applied.paths.len())];
@@ -148,6 +149,7 @@ pub(super) async fn print_diff(
     check_no_duplicates(&documents)?;
     let options = ApplyDocuments { prune: args.prune, dry_run: true, ..ApplyDocuments::default() };
     let applied = parts::apply(&documents, &options, None, client, console).await?;
+    impact::warn_of_plan(&applied.changes, client, console).await;
     if console.wants_json() {
         return console.print_json(&applied.changes);
     }

@@ -8,6 +8,7 @@ mod compact;
 mod edit;
 mod effect;
 mod files;
+pub(crate) mod impact;
 mod input;
 mod lag;
 pub(crate) mod objects;
@@ -16,6 +17,7 @@ mod rollback;
 mod schema;
 mod show;
 mod status;
+mod storage_path;
 mod watch;
 mod write;
 
@@ -25,6 +27,7 @@ use peerage_api::{ApiError, ErrorCode, Span, Wait, WaitOutcome};
 
 pub(super) use self::assignment::{Assignment, read_assignments};
 pub(super) use self::effect::{StoredOnly, document_type, is_meant_for_node};
+use self::impact::Baseline;
 use super::confirm::Confirmation;
 use super::{CliError, CliResult, Client, Console};
 
@@ -124,6 +127,22 @@ pub(super) async fn run_settings_command(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    let baseline = match &command {
+        SettingsCommand::Set(write::SetArgs { path, .. })
+        | SettingsCommand::Edit(edit::EditArgs { path, .. })
+        | SettingsCommand::Try(write::TryArgs { path, .. })
+        | SettingsCommand::Unset(write::UnsetArgs { path, .. })
+        | SettingsCommand::Settle(write::ResolveArgs { path, .. })
+        | SettingsCommand::Remove { path, .. } => Baseline::for_path(path, client).await,
+        SettingsCommand::Revert(_) | SettingsCommand::Apply(_) => Baseline::read(client).await,
+        _ => Baseline::default(),
+    };
+    let result = dispatch(command, client, console).await;
+    baseline.warn_of_changes(client, console).await;
+    result
+}
+
+async fn dispatch(command: SettingsCommand, client: &Client, console: &mut Console) -> CliResult {
     match command {
         SettingsCommand::List(args) => show::list_documents(args, client, console).await,
         SettingsCommand::Get(args) => show::print_document(args, client, console).await,

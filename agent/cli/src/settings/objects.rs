@@ -2,11 +2,16 @@
 
 use clap::{Args, Command, Subcommand};
 use peerage_api::apply_status::TestTarget;
-use peerage_api::settings::{GetDocument, ListDocuments, RemoveDocument, SetFields};
+use peerage_api::impact::ListImpact;
+use peerage_api::settings::{Fields, GetDocument, ListDocuments, RemoveDocument, SetFields};
 use peerage_api::{ApiError, ErrorCode};
 
 use super::assignment::{Assignment, read_assignments};
-use super::{CliResult, Client, Console, WaitArgs, attached_guests, effect, show, status, write};
+use super::impact::{self, Baseline};
+use super::{
+    CliResult, Client, Console, WaitArgs, attached_guests, effect, show, status, storage_path,
+    write,
+};
 use crate::completion::{object_completer, section_assignment_completer};
 use crate::confirm::Confirmation;
 use crate::table::Table;
@@ -161,6 +166,21 @@ pub(crate) async fn run_object_command(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    let baseline = match command {
+        ObjectCommand::List | ObjectCommand::Show { .. } => Baseline::default(),
+        _ => Baseline::for_path(&kind.path_of(""), client).await,
+    };
+    let result = dispatch(kind, command, client, console).await;
+    baseline.warn_of_changes(client, console).await;
+    result
+}
+
+async fn dispatch(
+    kind: ObjectKind,
+    command: ObjectCommand,
+    client: &Client,
+    console: &mut Console,
+) -> CliResult {
     let (name, fields, unset, wait, is_new) = match command {
         ObjectCommand::List => return list_objects(kind, client, console).await,
         ObjectCommand::Show { name } => {
@@ -187,6 +207,9 @@ pub(crate) async fn run_object_command(
         timeout: Some(wait.timeout),
         ..SetFields::default()
     };
+    if kind.section == STORAGE.section && !is_new {
+        return storage_path::set_fields(request, client, console).await;
+    }
     write::write_fields(&request, client, console).await
 }
 
@@ -196,6 +219,9 @@ pub(super) async fn remove_document(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    if !confirmation.yes && console.can_prompt() {
+        impact::warn(ListImpact::of_write(&path, Fields::new()), client, console).await;
+    }
     if !attached_guests::confirm_removal(&path, confirmation.yes, client, console).await? {
         confirmation.ask(&format!("Remove {path} from all nodes?"), console)?;
     }

@@ -24,7 +24,7 @@ use crate::local_time::TimeArg;
 pub struct SetArgs {
     /// The document, such as storage/nas1
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     /// The fields to set. VALUE is parsed as JSON if possible (true, [1], {"a": 1}), as a number
     /// only if it round-trips (1.5, not 1.50), and otherwise as a string. A text field of a section takes
     /// VALUE as it is. FIELD=@FILE sets the contents of a file, FIELD=- those of stdin (a terminal prompts for a secret); '"@x"'
@@ -74,7 +74,7 @@ pub(super) async fn write_fields(
 pub struct TryArgs {
     /// The path of the document
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     /// The fields to set, as for `set`
     #[arg(required_unless_present = "unset", value_name = "FIELD=VALUE", add = assignment_completer())]
     fields: Vec<Assignment>,
@@ -127,7 +127,7 @@ pub(super) async fn set_fields_on_trial(
 pub struct ConfirmArgs {
     /// The path of the document
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -151,7 +151,7 @@ pub(super) async fn confirm_trial(
 pub struct UnsetArgs {
     /// The path of the document
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     /// The fields to remove; if omitted, the whole document is removed
     #[arg(value_name = "FIELD", add = field_completer())]
     fields: Vec<String>,
@@ -245,7 +245,7 @@ pub(super) async fn revert_changes(
 pub struct ResolveArgs {
     /// The path of the document
     #[arg(add = path_completer())]
-    path: String,
+    pub(super) path: String,
     /// The field, as listed by `conflicts`
     #[arg(add = field_completer())]
     field: String,

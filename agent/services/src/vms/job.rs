@@ -5,7 +5,8 @@
 
 use peerage_api::ApiError;
 use peerage_guest::vm::{
-    BackupRef, BackupRequest, RestoreOptions, VmContext, VmDetails, VmId, VmRequest, VmResult,
+    BackupRef, BackupRequest, RelocationStep, RestoreOptions, VmContext, VmDetails, VmId,
+    VmRequest, VmResult,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
@@ -30,7 +31,12 @@ impl Vms {
         user: &str,
     ) -> String {
         let (action, privilege) = match request {
-            VmRequest::Change(..) => ("guest.set", Privilege::GuestModify),
+            VmRequest::Relocate(.., RelocationStep::Compare) => {
+                ("guest.verify", Privilege::GuestModify)
+            }
+            VmRequest::Change(..) | VmRequest::Relocate(..) => {
+                ("guest.set", Privilege::GuestModify)
+            }
             VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
                 ("guest.remove", Privilege::GuestModify)
             }
@@ -104,7 +110,10 @@ impl Vms {
 
 fn describe_success(request: &VmRequest, name: &str) -> String {
     match request {
-        VmRequest::Change(..) => format!("the VM {name} was changed"),
+        VmRequest::Relocate(.., RelocationStep::Compare) => {
+            format!("the VM {name} can follow its storage")
+        }
+        VmRequest::Change(..) | VmRequest::Relocate(..) => format!("the VM {name} was changed"),
         VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..) => {
             format!("the VM {name} was removed")
         }

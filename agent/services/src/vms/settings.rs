@@ -112,6 +112,12 @@ impl VmSettings {
         self.context_with(|_| true)
     }
 
+    /// Returns a context with all storages, for a request that touches none.
+    pub fn context_with_disabled(&self) -> VmContext {
+        let storages = self.storages.values().map(|entry| entry.storage.clone()).collect();
+        VmContext { storages, ..self.context() }
+    }
+
     /// Returns a context with the active storages, and with each inactive storage for whose ID
     /// `is_needed` returns true. For example, a VM must be removable from a storage that is
     /// inactive because it is full.

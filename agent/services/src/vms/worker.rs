@@ -54,6 +54,7 @@ impl QueryLimits {
             | VmRequest::ChangeSnapshots(id, _)
             | VmRequest::ListSnapshots(id)
             | VmRequest::Clone(id, ..)
+            | VmRequest::Relocate(id, ..)
             | VmRequest::Remove(id, _)
             | VmRequest::RemoveKeepingDisks(id, _)
             | VmRequest::Adopt(id) => id.to_string(),

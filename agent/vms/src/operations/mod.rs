@@ -6,6 +6,8 @@ pub(crate) mod change;
 pub(crate) mod create;
 pub(crate) mod images;
 pub(crate) mod recover;
+pub(crate) mod relocate;
 pub(crate) mod remove;
 pub(crate) mod snapshot;
 pub(crate) mod upload;
+pub(crate) mod usage;

@@ -16,19 +16,29 @@ use crate::worker::{Worker, is_listed, is_plain_name};
 
 /// Returns the storage `id`, if this node allows it for `purpose`. It does not touch the storage.
 pub(crate) fn find<'w>(worker: &'w Worker, id: &str, purpose: StorageUse) -> Result<&'w VmStorage> {
+    let storage = find_any(worker, id)?;
+    storage.check_use(purpose)?;
+    check_allowed(worker, storage, purpose)?;
+    Ok(storage)
+}
+
+/// Returns the storage `id` as the agent has described it, without any check.
+pub(crate) fn find_any<'w>(worker: &'w Worker, id: &str) -> Result<&'w VmStorage> {
     let Some(storage) = worker.context.storages.iter().find(|storage| storage.id == id) else {
         fail!(NotFound, "the storage {id} is not active on this node: see `peerage storage list`");
     };
-    storage.check_use(purpose)?;
+    Ok(storage)
+}
 
+fn check_allowed(worker: &Worker, storage: &VmStorage, purpose: StorageUse) -> Result<()> {
+    let id = &storage.id;
     let Some(location) = allowed_location(worker, storage) else {
         fail!(
             NotAllowed,
             "this node does not allow the storage {id}: as root, run `peerage helper allow storage`"
         );
     };
-    check_purpose_allowed(worker, id, location, purpose)?;
-    Ok(storage)
+    check_purpose_allowed(worker, id, location, purpose)
 }
 
 /// Checks the policy's list of locations for backups, or its list for all other files of VMs.
@@ -100,12 +110,22 @@ pub(crate) fn content_dir(worker: &Worker, id: &str, purpose: StorageUse) -> Res
         );
     }
 
-    let mount_point = match mount_point {
-        Some(mount_point) => Some(resolve_parent(mount_point)?),
-        None => None,
+    Ok(resolve_dir(id, path, mount_point.as_deref())?.file(subdir))
+}
+
+/// Returns the directory of a storage on which this node allows VMs, whatever its content types.
+pub(crate) fn root_dir(worker: &Worker, storage: &VmStorage) -> Result<StorageDir> {
+    let id = &storage.id;
+    check_allowed(worker, storage, StorageUse::Disks)?;
+    let StorageBackend::Directory { path, mount_point, .. } = &storage.backend else {
+        fail!(Refused, "the storage {id} cannot hold files: choose a directory or a share");
     };
-    let dir = StorageDir { storage: Some(id.to_owned()), root: resolve_parent(path)?, mount_point };
-    Ok(dir.file(subdir))
+    resolve_dir(id, path, mount_point.as_deref())
+}
+
+fn resolve_dir(id: &str, path: &str, mount_point: Option<&str>) -> Result<StorageDir> {
+    let mount_point = mount_point.map(resolve_parent).transpose()?;
+    Ok(StorageDir { storage: Some(id.to_owned()), root: resolve_parent(path)?, mount_point })
 }
 
 /// Returns the file of an image, which need not exist.

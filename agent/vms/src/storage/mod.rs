@@ -6,6 +6,7 @@
 pub(crate) mod chain;
 mod claims;
 pub(crate) mod cleanup_marks;
+pub(crate) mod copies;
 pub(crate) mod dependents;
 pub(crate) mod drivers;
 pub(crate) mod files;

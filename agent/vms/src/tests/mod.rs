@@ -7,6 +7,7 @@ mod fixtures;
 mod formats;
 mod operations;
 mod recovery;
+mod relocation;
 mod syncs;
 mod takeover;
 mod volume_ids;

@@ -5,6 +5,7 @@ use axum::response::Response;
 use maud::html;
 use peerage_api::apply::{Applied, ApplyDocuments, PlannedChange};
 use peerage_api::formats::parse_detecting_format;
+use peerage_api::impact::ListImpact;
 use peerage_api::{ApiError, ErrorCode};
 use peerage_base::task::spawn_blocking;
 use peerage_model::access::{Privilege, Resource};
@@ -15,6 +16,7 @@ use super::{
     Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,
     render_write_preview,
 };
+use crate::impact::{read_states, render_impact};
 use crate::page::render_field;
 use crate::view::View;
 
@@ -31,7 +33,7 @@ pub(crate) struct ImportForm {
 }
 
 pub(crate) async fn show_import_form(view: View) -> Response {
-    render_import_page(&view, "", None)
+    render_import_page(&view, "", None).await
 }
 
 pub(crate) async fn preview_or_import(
@@ -52,11 +54,11 @@ pub(crate) async fn preview_or_import(
         Ok(applied) if seen => {
             render_result_page(&view, view.messages().all_settings.import, applied.changed)
         }
-        outcome => render_import_page(&view, &text, Some(outcome)),
+        outcome => render_import_page(&view, &text, Some(outcome)).await,
     }
 }
 
-fn render_import_page(
+async fn render_import_page(
     view: &View,
     text: &str,
     dry_run_result: Option<ApiResult<Applied>>,
@@ -67,11 +69,17 @@ fn render_import_page(
         dry_run_result.as_ref().and_then(|dry_run_result| dry_run_result.as_ref().err()).cloned();
     let difference =
         |PlannedChange { path, set, was, .. }| Difference { path, before: was, after: set };
+    let request = match &dry_run_result {
+        Some(Ok(applied)) => ListImpact::of_plan(&read_states(view, None).await, &applied.changes),
+        _ => None,
+    };
+    let impact = render_impact(view, request).await;
     let example = "[\"shares/nas1\"]\nserver = \"10.0.0.9\"";
     // Browsers drop the first newline in a textarea.
     let area = html! { textarea #text name="text" rows="12" required spellcheck="false" placeholder=(example) { "\n" (text) } };
     let save = html! { button.btn.primary name="seen" value="true" { ((settings.save)(view.current_members().count())) } };
     let panels = html! {
+        (impact)
         @if let Some(Ok(Applied { changes, changed, .. })) = dry_run_result {
             form.panel method="post" action=(PATH) {
                 input type="hidden" name="text" value=(text);

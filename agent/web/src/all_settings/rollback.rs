@@ -6,6 +6,7 @@ use axum::extract::{Form, Query};
 use axum::response::Response;
 use maud::{Markup, html};
 use peerage_api::audit::RevertedDocument;
+use peerage_api::impact::ListImpact;
 use peerage_api::rollback::{RevertSettings, RollbackOutcome};
 use peerage_api::settings::{Document, Fields, ListDocuments};
 use peerage_api::since::SinceError;
@@ -17,6 +18,7 @@ use super::{
     Difference, PREVIEW_DOCUMENTS_MAX, render_all_settings_page, render_result_page,
     render_write_preview,
 };
+use crate::impact::{read_states, render_impact};
 use crate::page::render_field;
 use crate::view::View;
 
@@ -107,7 +109,11 @@ async fn render_rollback_preview(
     };
     let first = Vec::from_iter(first.iter().map(difference));
     let button = html! { button.btn.danger.primary name="seen" value="true" { (view.messages().all_settings.go_back) } };
+    let request =
+        ListImpact::between(&read_states(view, None).await, &read_states(view, Some(at)).await);
+    let impact = render_impact(view, request).await;
     html! {
+        (impact)
         @for lost in dry_run_outcome.lost.iter().take(PREVIEW_DOCUMENTS_MAX) {
             p { span.s.wrap.stale { span { ((view.messages().audit.lost)(&lost.path, &lost.field)) } } }
         }

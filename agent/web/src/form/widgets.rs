@@ -100,7 +100,8 @@ impl Widgets<'_> {
             @if self.draft.has_stored_secret(rule) {
                 (if rule.widget() == Widget::KeyValueRows { self.view.messages().forms.rows_replace_secret } else { self.view.messages().forms.secret_is_kept }) (space)
             }
-            @if rule.fixed { (labels.fixed) }
+            @if rule.fixed && rule.name == "path" { (self.view.messages().lists.path_is_fixed) }
+            @else if rule.fixed { (labels.fixed) }
         }
     }
 

@@ -6,6 +6,12 @@ texts! {
         actions: "Actions", "動作";
         edit: "Edit", "編輯";
         edit_raw: "Edit the raw fields", "編輯原始欄位";
+        change_path: "Change Path", "變更路徑";
+        path_is_fixed: "To change it later, use Change Path.", "日後如需修改，請使用「變更路徑」。";
+        new_path: "New path", "新路徑";
+        new_path_help:
+            "First stop the storage's VMs, and copy or move its files there on each node. A share needs no copy. The VMs then use the new path, and no file is deleted.",
+            "請先停止此儲存空間上的虛擬機，並在每個節點將檔案複製或搬移到該處；網路共用不需複製。之後虛擬機會使用新路徑，且不會刪除任何檔案。";
         remove: "Remove", "移除";
         test: "Test", "測試";
         kind: "Type", "類型";

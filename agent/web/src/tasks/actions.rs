@@ -66,6 +66,7 @@ const VERBS: &[Label] = &[
     ("link-user", "link user", "連結使用者"),
     ("maintenance", "maintenance mode", "維護模式"),
     ("migrate", "migrate", "遷移"),
+    ("move", "change path", "變更路徑"),
     ("mount", "mount", "掛載"),
     ("order", "order", "申請"),
     ("password", "set password", "設定密碼"),

@@ -16,6 +16,7 @@ mod protocol;
 mod size;
 pub mod snapshot;
 mod storage;
+mod usage;
 
 pub use backup::{
     BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder,
@@ -42,3 +43,4 @@ pub use ownership::{
 pub use protocol::{FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};
 pub use storage::{StorageBackend, StorageUse, VmStorage};
+pub use usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};

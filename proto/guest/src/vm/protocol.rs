@@ -19,6 +19,7 @@ use super::options::{CloneOptions, VmChanges, VmOptions};
 use super::ownership::{OwnerReport, OwnershipRequest, StoredVm};
 use super::snapshot::{SnapshotChange, SnapshotList};
 use super::storage::VmStorage;
+use super::usage::{RelocationStep, VmUsage};
 
 /// Maximum length of a frame's data, in bytes.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -54,6 +55,8 @@ pub enum VmRequest {
     Create(VmName, Box<VmOptions>),
     /// Changes a VM. The agent has chosen the storages of new disks.
     Change(VmId, Box<VmChanges>),
+    /// Makes a stopped VM follow the storage with this ID to the directory in the context.
+    Relocate(VmId, String, RelocationStep),
     /// Clones a stopped VM.
     Clone(VmId, VmName, Box<CloneOptions>),
     /// Deletes a stopped VM and its disks. The string must be the VM's name.
@@ -64,6 +67,8 @@ pub enum VmRequest {
     Adopt(VmId),
     /// Returns [`VmOutcome::Images`] for the storage with this ID.
     ListImages(String),
+    /// Returns [`VmOutcome::Usage`]. It touches no storage.
+    ListUsage,
     /// Receives an image after [`VmEvent::Ready`], and returns [`VmOutcome::Image`].
     AddImage {
         /// Where it goes.
@@ -124,6 +129,7 @@ impl VmRequest {
             Self::DescribeHost
                 | Self::Show(_)
                 | Self::ListImages(_)
+                | Self::ListUsage
                 | Self::ListMigrations
                 | Self::Ownership(OwnershipRequest::List(_))
                 | Self::ListSnapshots(_)
@@ -144,6 +150,8 @@ pub enum VmOutcome {
     Images(Vec<Image>),
     /// The image.
     Image(Image),
+    /// What each VM of the host uses.
+    Usage(Vec<VmUsage>),
     /// The checks of a migration, which has taken place unless one has failed or it was a dry run.
     Checked(MigrationChecks),
     /// The records of migrations.

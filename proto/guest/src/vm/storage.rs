@@ -11,6 +11,9 @@ use serde_json::Value;
 use super::error::{VmError, VmErrorKind};
 use super::names::ImageName;
 
+/// The types of the storages that peerage mounts.
+const SHARE_TYPES: [&str; 3] = ["nfs", "cifs", "cephfs"];
+
 /// A storage, without its secrets. The worker checks its location against the allowlist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmStorage {
@@ -84,7 +87,7 @@ impl VmStorage {
     /// Reads the fields of the document `storage/ID`.
     pub fn from_fields(id: &str, fields: &Value) -> Self {
         let type_name = text_field(fields, "type").unwrap_or_default();
-        let is_share = matches!(type_name.as_str(), "nfs" | "cifs" | "cephfs");
+        let is_share = SHARE_TYPES.contains(&type_name.as_str());
         let backend = if matches!(type_name.as_str(), "lvm" | "lvmthin") {
             StorageBackend::Lvm {
                 group: text_field(fields, "vgname").unwrap_or_default(),
@@ -103,6 +106,11 @@ impl VmStorage {
             is_shared: is_share || fields["shared"] == true,
             backend,
         }
+    }
+
+    /// Returns whether peerage mounts it from a server.
+    pub fn is_share(&self) -> bool {
+        SHARE_TYPES.contains(&self.type_name.as_str())
     }
 
     /// Checks that the storage's type and content types allow a use. A storage that may hold disks

@@ -6,6 +6,7 @@
 mod checkpoint;
 mod cluster;
 mod conflicts;
+mod dependencies;
 mod dhcp;
 mod documents;
 mod elements;
@@ -23,6 +24,7 @@ mod tunnels;
 pub use checkpoint::Checkpoint;
 pub use cluster::{Cluster, Host};
 pub use conflicts::{Conflict, find_conflicts};
+pub use dependencies::{GuestBridge, bridges_of_host};
 pub use dhcp::dnsmasq_options;
 pub use documents::{Documents, SECTION, bridge_names, guest_bridges, nodes_by_document};
 pub use elements::Element;

@@ -102,6 +102,12 @@ impl fmt::Display for Violation {
             (ViolationKind::Nowhere { what }, _) => {
                 write!(f, "{place} names {what}, which does not exist")
             }
+            // Only a storage has an immutable path.
+            (ViolationKind::Fixed { value }, _) if self.place == "path" => write!(
+                f,
+                "path cannot be changed from {value} by this write: use `peerage storage set NAME \
+                 path=PATH`, which updates its VMs"
+            ),
             (ViolationKind::Fixed { value }, _) => write!(
                 f,
                 "{place} cannot be changed from {value}: remove the object and create it again"

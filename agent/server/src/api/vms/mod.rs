@@ -11,6 +11,7 @@ mod backups;
 mod change;
 mod clone;
 mod create;
+mod impact;
 mod mac_addresses;
 mod names;
 mod orphans;
@@ -18,7 +19,10 @@ mod placement;
 mod planner;
 mod recover;
 mod rejections;
+mod relocate;
 mod restore;
+mod storage_move;
+mod usage;
 
 use peerage_api::RequestResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};

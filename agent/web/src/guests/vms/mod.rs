@@ -30,6 +30,7 @@ mod restore;
 mod review;
 mod row_action;
 mod snapshots;
+mod storage_move;
 mod target;
 mod widgets;
 
@@ -48,6 +49,7 @@ pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .route(create::PATH, get(create::show_form).post(create::review_or_create))
         .route(recover::PATH, get(recover::show_page).post(recover::recover_vm))
+        .route(storage_move::PATH, get(storage_move::show_form).post(storage_move::move_storage))
         .route(job::PATH, get(job::show_job))
         .route(&vm_route("hardware"), get(hardware::show_hardware))
         .route(&vm_route("hardware/{edit}"), get(edit::show_form).post(edit::change_vm))

@@ -7,6 +7,7 @@ mod hosts;
 mod migration;
 mod pages;
 mod reports;
+mod settings;
 mod snapshots;
 mod story;
 mod virsh;

@@ -1,0 +1,91 @@
+//! Lists the storages and bridges that this host's VMs depend on. It touches no storage.
+
+use std::collections::BTreeSet;
+
+use peerage_guest::vm::{BridgeUsage, StorageBackend, VmId, VmUsage, VolumeUsage};
+use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_vm::Result;
+use peerage_vm::domain::Domain;
+use peerage_vm::spec::{FileRef, VmSpec, Volume};
+
+use crate::bridges::HostBridge;
+use crate::storage::locations;
+use crate::worker::Worker;
+
+/// Returns the usage of every domain and record, including domains that peerage does not manage.
+pub(crate) fn list(worker: &Worker) -> Result<Vec<VmUsage>> {
+    let mut ids = BTreeSet::from_iter(worker.state.list(RECORD_EXTENSION)?);
+    ids.extend(worker.hypervisor.list()?.into_iter().map(|(id, _)| id));
+    let bridges = worker.system.bridges()?;
+    ids.into_iter().map(|id| read_usage(worker, id, &bridges)).collect()
+}
+
+fn read_usage(worker: &Worker, id: VmId, bridges: &[HostBridge]) -> Result<VmUsage> {
+    let mut usage = VmUsage { id: Some(id.clone()), ..VmUsage::default() };
+    let mut nics = Vec::new();
+    let spec = worker.state.read(&id)?.and_then(|record| record.spec);
+    if let Some(spec) = &spec {
+        usage.name.clone_from(&spec.name);
+        usage.volumes = spec_volumes(worker, spec);
+        nics.clone_from(&spec.nics);
+    }
+
+    // A running VM keeps the bridges with which it was started.
+    let state = worker.hypervisor.state(&id)?;
+    for xml in state.iter().flat_map(|state| state.live_xml.iter().chain([&state.xml])) {
+        let domain = Domain::parse(xml)?;
+        usage.name = domain.name;
+        nics.extend(domain.ports.into_iter().map(|port| port.nic));
+        if spec.is_none() {
+            for path in domain.sources {
+                usage.volumes.push(VolumeUsage { path: Some(path), ..VolumeUsage::default() });
+            }
+        }
+    }
+
+    for nic in nics.into_iter().filter(|nic| !nic.is_libvirt_network) {
+        // Another program's VM may use a switch that is not a Linux bridge.
+        let is_missing = spec.is_some() && bridges.iter().all(|bridge| bridge.name != nic.network);
+        let bridge = BridgeUsage { name: nic.network, is_tagged: nic.tag.is_some(), is_missing };
+        if !usage.bridges.contains(&bridge) {
+            usage.bridges.push(bridge);
+        }
+    }
+    Ok(usage)
+}
+
+fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
+    let mut volumes = Vec::new();
+    for disk in &spec.disks {
+        volumes.push(match &disk.chain.volume {
+            Volume::File(file) => file_usage(worker, file),
+            Volume::Logical(volume) => VolumeUsage {
+                storage: volume.storage.clone(),
+                path: Some(volume.path()),
+                ..VolumeUsage::default()
+            },
+        });
+    }
+    if let Some(cd) = &spec.cd {
+        volumes.push(VolumeUsage { is_cd: true, ..file_usage(worker, cd) });
+    }
+    volumes
+}
+
+fn file_usage(worker: &Worker, file: &FileRef) -> VolumeUsage {
+    let id = &file.dir.storage;
+    let mut usage =
+        VolumeUsage { storage: id.clone(), path: Some(file.path()), ..VolumeUsage::default() };
+    let storage = worker.context.storages.iter().find(|storage| Some(&storage.id) == id.as_ref());
+    if let Some(storage) = storage
+        && let StorageBackend::Directory { path, .. } = &storage.backend
+        && let Ok(dir) = locations::root_dir(worker, storage)
+    {
+        usage.is_outdated = dir != file.dir;
+        if dir.root == file.dir.root {
+            // The agent compares this with the settings, whose path may have symbolic links.
+            usage.path = Some(format!("{}/{}", path.trim_end_matches('/'), file.file));
+        }
+    }
+    usage
+}

@@ -1,0 +1,74 @@
+use peerage_guest::vm::{BridgeUsage, VmUsage, VolumeUsage};
+use peerage_model::network::Host;
+use serde_json::{Value, from_value, json};
+
+use super::{Analysis, DocumentStates, Effect, ListImpact};
+use crate::settings::Fields;
+
+/// Returns the effects of merging `change` into a document, or of removing it for `null`.
+fn effects(path: &str, change: &Value) -> Vec<Effect> {
+    let current: DocumentStates = from_value(json!({
+        "storage/nas": {"type": "nfs", "server": "a", "path": "/mnt/nas", "content": ["images"]},
+        "storage/foreign": {"type": "lvm", "vgname": "vg", "content": ["images"]},
+        "storage/vault": {"type": "dir", "path": "/mnt/vault", "content": ["backup"]},
+        "network/bond0": {"type": "bond", "slaves": ["eth1"]},
+        "network/uplink": {"type": "bridge", "iface": "vmbr0", "bridge_ports": ["bond0"]},
+        "network/zone": {"type": "vlan", "bridge": "vmbr0"},
+        "network/lan": {"type": "vnet", "zone": "zone", "tag": 5, "vlanaware": true},
+        "network/other": {"type": "vnet", "zone": "zone", "tag": 6},
+        "network/subnet": {"type": "subnet", "vnet": "lan", "cidr": "10.0.0.0/24"},
+    }))
+    .unwrap();
+    let mut fields = current[path].clone();
+    match from_value::<Option<Fields>>(change.clone()).unwrap() {
+        Some(set) => fields.extend(set),
+        None => fields.clear(),
+    }
+
+    let volume = |storage: Option<&str>, path: &str| VolumeUsage {
+        storage: storage.map(str::to_owned),
+        path: Some(path.to_owned()),
+        ..VolumeUsage::default()
+    };
+    let vm = VmUsage {
+        volumes: vec![volume(Some("nas"), "/mnt/nas/disk"), volume(None, "/dev/vg/disk")],
+        bridges: vec![BridgeUsage { name: "lan".to_owned(), is_tagged: true, is_missing: false }],
+        ..VmUsage::default()
+    };
+    let mut analysis = Analysis::new(&current, ListImpact::of_write(path, fields).unwrap());
+    analysis.add_vms(&Host { name: "pve-1".to_owned(), ..Host::default() }, &[vm]);
+    analysis.add_job("nightly", "vault", false);
+    analysis.finish().iter().map(|impact| impact.effect).collect()
+}
+
+#[test]
+fn each_change_has_its_effect_and_no_other() {
+    let cases = [
+        ("storage/nas", json!(null), Some(Effect::StorageUnavailable)),
+        ("storage/nas", json!({"disable": true}), Some(Effect::StorageUnavailable)),
+        ("storage/nas", json!({"nodes": ["pve-2"]}), Some(Effect::StorageUnavailable)),
+        ("storage/nas", json!({"nodes": ["pve-1"], "comment": "a"}), None),
+        ("storage/nas", json!({"path": "/mnt/na"}), Some(Effect::StorageElsewhere)),
+        ("storage/nas", json!({"server": "b"}), Some(Effect::StorageReplaced)),
+        ("storage/nas", json!({"options": "ro"}), Some(Effect::MountChanged)),
+        ("storage/nas", json!({"content": ["iso"]}), Some(Effect::ContentRemoved)),
+        ("storage/nas", json!({"content": ["iso", "images"]}), None),
+        ("storage/foreign", json!({"vgname": "new"}), Some(Effect::StorageElsewhere)),
+        ("storage/vault", json!(null), Some(Effect::JobStopped)),
+        ("storage/vault", json!({"content": ["iso"]}), Some(Effect::JobStopped)),
+        ("storage/vault", json!({"shared": true}), Some(Effect::JobUnconfirmed)),
+        ("storage/vault", json!({"bwlimit": 1}), None),
+        ("network/lan", json!(null), Some(Effect::NetworkUnavailable)),
+        ("network/lan", json!({"tag": 7}), Some(Effect::NetworkChanged)),
+        ("network/lan", json!({"vlanaware": false}), Some(Effect::VlansUnavailable)),
+        ("network/zone", json!(null), Some(Effect::NetworkUnavailable)),
+        ("network/zone", json!({"nodes": ["pve-2"]}), Some(Effect::NetworkUnavailable)),
+        ("network/zone", json!({"nodes": ["pve-1"]}), None),
+        ("network/subnet", json!(null), Some(Effect::NetworkChanged)),
+        ("network/bond0", json!({"disable": true}), Some(Effect::NetworkChanged)),
+        ("network/other", json!(null), None),
+    ];
+    for (path, change, expected) in cases {
+        assert_eq!(effects(path, &change), expected.as_slice(), "{path} {change}");
+    }
+}

@@ -1,0 +1,5 @@
+//! What changes of storages and networks do to VMs and backup jobs.
+
+mod missing_disk;
+mod new_path;
+mod operations;
