@@ -295,6 +295,16 @@ fn edit_concurrent_with_removal_is_a_conflict() {
 }
 
 #[test]
+fn writes_are_dated_by_the_corrected_clock() {
+    let mut node = new_replica(0);
+    for (path, wall_ms) in [("a", 900_000_000), ("b", 1000)] {
+        let path = path.parse().unwrap();
+        let written = node.write(&path, set_field_edit(0, 1), test_actor(), 1, time_at_ms(wall_ms));
+        assert_eq!(expect_change(written).at.wall_ms(), wall_ms);
+    }
+}
+
+#[test]
 fn write_supersedes_future_change_without_clock_drift() {
     let mut fast_clock = new_replica(0);
     let mut right = new_replica(1);

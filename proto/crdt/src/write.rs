@@ -306,6 +306,7 @@ impl Replica {
     ) -> SignedChange {
         let empty = Document::default();
         let document = self.document(path).unwrap_or(&empty);
+        clock.reset_if_in_future(now);
         let at = clock.tick(now);
         let later = document.latest_stamp().map(|latest| latest.at.next());
         let at = at.max(later.filter(|later| later.wall_ms() <= WALL_MS_MAX).unwrap_or(at));

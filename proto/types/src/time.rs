@@ -6,6 +6,7 @@
 //! an hour.
 
 mod human_duration;
+mod wrong_clock;
 
 use std::fmt;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use human_duration::HumanDuration;
+pub use wrong_clock::{TimeJump, age_without_jump_ms, is_in_future};
 
 /// Maximum distance ahead of the local wall clock to which a remote timestamp may advance the HLC.
 pub const DRIFT_MAX: Duration = Duration::from_secs(60);
@@ -75,6 +77,15 @@ impl HybridClock {
     pub fn tick(&mut self, now: Now) -> Hlc {
         self.last = Hlc::at(now.wall_ms).max(self.last.next());
         self.last
+    }
+
+    /// Starts over, as a restart does, if the wall clock was far ahead and has been corrected.
+    /// Otherwise every later timestamp would be in the future, and would win every conflict.
+    #[doc(hidden)]
+    pub fn reset_if_in_future(&mut self, now: Now) {
+        if is_in_future(self.last.wall_ms(), now.wall_ms) {
+            self.last = Hlc::ZERO;
+        }
     }
 
     /// Advances the clock to a remote timestamp. Returns `false` and leaves the clock unchanged if
