@@ -32,7 +32,7 @@ enum Absence {
 }
 
 impl Absences {
-    /// Returns why a member is to be reported now, if it is.
+    /// Returns why a member is to be reported now, if it is. `now_ms` is monotonic.
     fn observe(
         &mut self,
         node: NodeId,
@@ -81,7 +81,8 @@ pub async fn run(node: Arc<Node>) {
         let Some(membership) = node.membership() else { continue };
         let roster = membership.roster();
         let marks = membership.marks();
-        let now_ms = node.now().wall_ms;
+        let now = node.now();
+        let mono_ms = now.mono.as_millis() as u64;
         absences.0.retain(|id, _| roster.is_current(id));
         let is_watched =
             |id: &NodeId| marks.maintenance(id).is_some() || absences.0.contains_key(id);
@@ -89,14 +90,14 @@ pub async fn run(node: Arc<Node>) {
         for id in watched {
             let state =
                 membership.members.status(&id).map_or(State::Unknown, |status| status.state);
-            let Some(why) = absences.observe(id, state, marks.maintenance(&id), now_ms) else {
+            let Some(why) = absences.observe(id, state, marks.maintenance(&id), mono_ms) else {
                 continue;
             };
             let name = roster.name_of(&id);
             let event =
                 FeedEvent::local_observation("down", &name, format!("{name} is offline: {why}"));
             let data = json!({"id": id, "was": "down", "restarted": false, "overdue": true});
-            node.events().publish(FeedEvent { data, ..event }, now_ms);
+            node.events().publish(FeedEvent { data, ..event }, now.wall_ms);
         }
     }
 }

@@ -6,6 +6,7 @@ use peerage_model::access::{Privilege, Requirement, Resource};
 use peerage_model::guests::{Maintenance, Summary};
 use peerage_types::notice::SharedNotice;
 use peerage_types::released;
+use peerage_types::time::is_in_future;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -183,6 +184,9 @@ impl Member {
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let is_overdue = |maintenance: &Maintenance| {
             let unheard_ms = self.seen_s.map_or(u64::MAX, |seconds| (seconds * 1000.0) as u64);
+            if is_in_future(maintenance.since_ms, now_ms) {
+                return maintenance.is_overdue(unheard_ms);
+            }
             maintenance.is_overdue(unheard_ms.min(now_ms.saturating_sub(maintenance.since_ms)))
         };
         self.state != MemberState::Alive && self.maintenance.as_ref().is_some_and(is_overdue)

@@ -3,6 +3,7 @@
 mod health;
 mod host;
 mod jobs;
+mod lease;
 mod maintenance;
 mod recorder;
 mod step;

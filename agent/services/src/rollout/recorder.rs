@@ -15,8 +15,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-/// The lease of a step, and how often it is renewed. It must outlast a restart of the agent.
-const LEASE_MS: u64 = 5 * 60_000;
+use super::lease::{LEASE_MS, Lease};
+
+/// How often the lease is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a write waits for the other members.
@@ -42,6 +43,7 @@ pub(super) struct StepRecorder<'a> {
     membership: &'a Membership,
     /// The lock is held during a write, which keeps the writes in order.
     step: Mutex<Step>,
+    lease: Mutex<Lease>,
     /// The record that the claim has replaced.
     earlier: Option<Step>,
 }
@@ -83,7 +85,7 @@ impl<'a> StepRecorder<'a> {
         };
         let ((rollout, step, earlier), write) =
             membership.replica.transact(Actor::agent(), true, claim).await.ok()?;
-        let recorder = Self { node, membership, step: Mutex::new(step), earlier };
+        let recorder = Self { earlier, ..Self::of(node, membership, step) };
         let is_witnessed = recorder.wait_for_members(write, REPLICATION_TIMEOUT).await;
         let roster = membership.roster();
         let records = membership.replica.read(RolloutRecords::of).await.unwrap_or_default();
@@ -112,7 +114,12 @@ impl<'a> StepRecorder<'a> {
     }
 
     pub(super) fn of(node: &'a Node, membership: &'a Membership, step: Step) -> Self {
-        Self { node, membership, step: Mutex::new(step), earlier: None }
+        let lease = Mutex::new(Lease::of(&step, node.now()));
+        Self { node, membership, step: Mutex::new(step), lease, earlier: None }
+    }
+
+    pub(super) async fn holds_lease(&self, step: &Step) -> bool {
+        self.lease.lock().await.is_held(step, self.node.now())
     }
 
     pub(super) async fn step(&self) -> Step {
@@ -199,7 +206,7 @@ impl<'a> StepRecorder<'a> {
         let now_ms = self.node.now().wall_ms;
         let is_witnessed = self.update(|step| {
             (step.phase, step.since_ms, step.boot_id) = (StepPhase::Rebooting, now_ms, boot_id);
-            (step.lease_until_ms, step.waiting_for) = (now_ms + REBOOT_MS, None);
+            step.waiting_for = None;
         });
         match is_witnessed.await?
             || !needs_witness(rollout, &self.membership.roster(), self.membership.me)
@@ -212,15 +219,19 @@ impl<'a> StepRecorder<'a> {
     /// Changes the step, renews its lease and records it. Fails if the lease has ended.
     async fn update(&self, change: impl FnOnce(&mut Step)) -> Result<bool, String> {
         let mut step = self.step.lock().await;
-        let now_ms = self.node.now().wall_ms;
-        if !step.is_active(now_ms) {
+        if !self.holds_lease(&step).await {
             return Err(step.failure());
         }
+        let was_rebooting = step.phase == StepPhase::Rebooting;
         change(&mut step);
-        let mut timeout = REBOOT_REPLICATION_TIMEOUT;
-        if step.phase != StepPhase::Rebooting {
-            (step.lease_until_ms, timeout) = (now_ms + LEASE_MS, REPLICATION_TIMEOUT);
+        let is_rebooting = step.phase == StepPhase::Rebooting;
+
+        // A reboot gets one long lease, which is not renewed.
+        if !(was_rebooting && is_rebooting) {
+            let length_ms = if is_rebooting { REBOOT_MS } else { LEASE_MS };
+            step.lease_until_ms = self.lease.lock().await.renew(length_ms, self.node.now());
         }
+        let timeout = if is_rebooting { REBOOT_REPLICATION_TIMEOUT } else { REPLICATION_TIMEOUT };
         self.write_within(Step::edit(Some(&step), &self.membership.me), timeout).await
     }
 

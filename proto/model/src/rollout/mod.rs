@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_types::id::NodeId;
+use peerage_types::time::is_in_future;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -137,11 +138,13 @@ impl RolloutRecords {
             return Some(Progress { state: RolloutState::Done, ..progress });
         };
         let step = self.step(&node);
-        if step.is_some_and(|step| step.is_active(now_ms)) {
+        if step.is_some_and(|step| self.holds_lease(step, now_ms)) {
             return Some(Progress { state: RolloutState::Running, ..progress });
         }
         let ends = plan.nodes.iter().filter_map(done).map(|step| step.since_ms);
-        let since_ms = ends.fold(control.since_ms, u64::max);
+        // A time from a clock that was ahead would postpone the turn, even after a continuation.
+        let is_plausible = |time_ms: &u64| *time_ms <= now_ms.saturating_add(MISSED_TURN_MS);
+        let since_ms = ends.chain([control.since_ms]).filter(is_plausible).max().unwrap_or(0);
         match step.filter(|step| step.attempt >= control.attempt) {
             Some(step) => progress.failure = Some(step.failure()),
             None if cancelled_by.is_some() => {}
@@ -232,6 +235,17 @@ impl RolloutRecords {
     }
 
     fn has_active_step(&self, is_member: impl Fn(&NodeId) -> bool, now_ms: u64) -> bool {
-        self.steps.iter().any(|(node, step)| step.is_active(now_ms) && is_member(node))
+        self.steps.iter().any(|(node, step)| self.holds_lease(step, now_ms) && is_member(node))
+    }
+
+    /// Returns whether a step keeps others from beginning. A lease that is longer than any node takes
+    /// shows a wrong clock. That may be the local one, so only a cancellation overrides the lease.
+    fn holds_lease(&self, step: &Step, now_ms: u64) -> bool {
+        let is_misdated = is_in_future(step.lease_until_ms.saturating_sub(REBOOT_MS), now_ms);
+        let is_wanted = self
+            .latest
+            .as_ref()
+            .is_some_and(|rollout| rollout.id == step.rollout && rollout.cancelled_by.is_none());
+        step.is_active(now_ms) && (is_wanted || !is_misdated)
     }
 }

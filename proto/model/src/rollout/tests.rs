@@ -155,3 +155,21 @@ fn claim_falls_to_a_cancellation_another_step_or_a_proposal() {
     let plan = Plan { started_ms: START, ..Plan::default() };
     assert!(!upholds(&|records| drop(records.proposals.insert("b".into(), plan.clone()))));
 }
+
+#[test]
+fn step_that_ended_in_the_future_does_not_postpone_the_next_turn() {
+    let mut records = started();
+    set_step(&mut records, 0, StepPhase::Done, 1000 * START);
+    assert_eq!(outcome(&records, 2 * START), ("failed", vec![]));
+    rollout(&mut records).control.since_ms = 2 * START;
+    assert_eq!(outcome(&records, 2 * START), ("running", vec![1]));
+}
+
+#[test]
+fn lease_from_the_future_blocks_only_until_the_cancellation() {
+    let mut records = started();
+    set_step(&mut records, 0, StepPhase::Rebooting, 1000 * START);
+    assert!(records.blocks_start("b", |_| true, START));
+    rollout(&mut records).cancelled_by = Some("root".into());
+    assert!(!records.blocks_start("b", |_| true, START));
+}

@@ -160,7 +160,7 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 StepPhase::Rebooting => {
                     match self.run_as_job("rollout.reboot", self.wait_for_boot(&step)).await {
                         // After the lease, the host may still be on its way down.
-                        Err(why) if step.is_active(self.node.now().wall_ms) => {
+                        Err(why) if self.recorder.holds_lease(&step).await => {
                             return self.undo_drain(why).await;
                         }
                         result => result?,

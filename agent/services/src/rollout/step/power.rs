@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerage_model::rollout::{REBOOT_MS, Step};
 use peerage_model::updates::{JobStatus, REBOOT, SHUTDOWN};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::{Clearance, POLL_INTERVAL, StepRunner};
@@ -69,8 +69,10 @@ impl<H: RolloutHost> StepRunner<'_, H> {
 
     /// Waits until the host has booted since `step` told it to reboot or to power off.
     pub(super) async fn wait_for_boot(&self, step: &Step) -> Result<String, String> {
-        let elapsed =
-            || Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
+        let waited = Duration::from_millis(self.node.now().wall_ms.saturating_sub(step.since_ms));
+        // The wall clock may be set during the wait.
+        let started = Instant::now();
+        let elapsed = || waited + started.elapsed();
         let command = self.power_command();
         while self.host.boot_id() == step.boot_id {
             match self.jobs.status(command).await? {
