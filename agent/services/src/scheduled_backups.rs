@@ -86,7 +86,12 @@ pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
             never = working => never,
             changed = memberships.changed() => if changed.is_err() { return },
         }
-        node.notices().forget_topics(&[NoticeTopic::Backups, NoticeTopic::VmBackups]);
+        node.notices().forget_topics(&[
+            NoticeTopic::Backups,
+            NoticeTopic::VmBackups,
+            NoticeTopic::BackupJobs,
+            NoticeTopic::BackupCoverage,
+        ]);
     }
 }
 
@@ -134,9 +139,12 @@ impl Scheduler<'_> {
             self.node.notices().set_part(NoticeTopic::Backups, "cluster", None);
             return Some(next_ms);
         };
+        // The clock may have been set back.
+        self.started_ms = self.started_ms.min(now_ms);
+        self.failed.take_if(|(_, failed_ms)| *failed_ms > now_ms);
         let start_ms = match self.failed {
             Some((failed_for_ms, failed_ms)) if failed_for_ms == due_ms => failed_ms + RETRY_MS,
-            _ => due_ms.max(self.started_ms.min(now_ms)).saturating_add(rank * RANK_DELAY_MS),
+            _ => due_ms.max(self.started_ms).saturating_add(rank * RANK_DELAY_MS),
         };
         let path = format!("storage/{}", schedule.storage);
         let state = self.programs.storage_status(&path, String::new()).state;
@@ -154,7 +162,10 @@ impl Scheduler<'_> {
             self.node.tasks().begin(TaskRecord::new("cluster.backup", &path, "cluster".to_owned()));
         let result = match storage {
             Ok(storage) if state == StorageState::Active => {
-                self.back_up(schedule, storage, due_ms).await
+                // A clock that is behind repeats an earlier due time, whose file must not be replaced.
+                let has_clock_gone_back = last.is_some_and(|last| last.due_ms > due_ms);
+                let name_ms = if has_clock_gone_back { due_ms + 1000 } else { due_ms };
+                self.back_up(schedule, storage, due_ms, name_ms).await
             }
             Ok(_) => Err(format!("{path} is not active on this node")),
             Err(why) => Err(why),
@@ -208,12 +219,13 @@ impl Scheduler<'_> {
         ranked.iter().position(|node| **node == self.membership.me).map(|rank| rank as u64)
     }
 
-    /// Makes a backup, stores it and records it.
+    /// Makes a backup, stores it under the time `name_ms` and records it.
     async fn back_up(
         &self,
         schedule: BackupSchedule,
         storage: BackupStorage,
         due_ms: u64,
+        name_ms: u64,
     ) -> Result<LastBackup, String> {
         let decrypt = move |replica: &Replica| {
             Some((BackupSchedule::passphrase(replica)?, storage.decrypt(replica)?))
@@ -236,7 +248,7 @@ impl Scheduler<'_> {
             id: schedule.storage,
             storage: Box::new(storage),
             // A second copy of the same backup replaces the first, and does not push an older one out.
-            name: file_name(&self.membership.datacenter.short(), &rfc3339(due_ms)),
+            name: file_name(&self.membership.datacenter.short(), &rfc3339(name_ms)),
             bytes: file.metadata().map_err(|error| error.to_string())?.len(),
             keep: schedule.keep,
         };

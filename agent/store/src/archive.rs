@@ -30,7 +30,7 @@ pub(super) fn archive_replica(
     let backup = publish_backup(&partial, backups, name)?;
     disk.commit(&[Write::ClearReplica])?;
     // The replica is already archived, so a failure to prune is only a warning.
-    if let Err(error) = prune_old_backups(backups) {
+    if let Err(error) = prune_old_backups(backups, &backup) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
@@ -99,7 +99,7 @@ pub(super) fn move_to_backup(
         sync_parent_dir(&backups)
     };
     attempt().map_err(|e| StoreError::from_io("move into", &backup, &e))?;
-    if let Err(error) = prune_old_backups(&backups) {
+    if let Err(error) = prune_old_backups(&backups, &backup) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
@@ -112,7 +112,7 @@ pub(super) fn move_dir_to_backups(
     name: &str,
 ) -> Result<PathBuf, StoreError> {
     let backup = publish_backup(folder, backups, name)?;
-    if let Err(error) = prune_old_backups(backups) {
+    if let Err(error) = prune_old_backups(backups, &backup) {
         tracing::warn!(%error, "an old backup could not be removed");
     }
     Ok(backup)
@@ -139,10 +139,12 @@ pub(super) fn load_backups(backups: &Path) -> impl Iterator<Item = RecoveredStat
         .filter_map(|path| journal::read_journal_file(&path.join(journal::NAME)).ok())
 }
 
-/// Removes all but the newest [`BACKUPS_MAX`] backups.
-fn prune_old_backups(backups: &Path) -> Result<(), StoreError> {
+/// Removes all but the newest [`BACKUPS_MAX`] backups. `new` counts as the newest, whatever the
+/// clock says.
+fn prune_old_backups(backups: &Path, new: &Path) -> Result<(), StoreError> {
     let attempt = || -> io::Result<()> {
         let mut paths = backup_paths_by_age(backups)?;
+        paths.sort_by_key(|path| path == new);
         let surplus = paths.len().saturating_sub(BACKUPS_MAX);
         paths.drain(..surplus).try_for_each(fs::remove_dir_all)
     };
@@ -233,5 +235,16 @@ mod tests {
         let copy = tempfile::tempdir().unwrap();
         fs::copy(backup.join("journal"), copy.path().join("journal")).unwrap();
         open_or_create_journal(copy.path()).load().unwrap()
+    }
+
+    #[test]
+    fn new_backup_outlasts_those_with_later_dates() {
+        let dir = tempfile::tempdir().unwrap();
+        let tomorrow = std::time::SystemTime::now() + std::time::Duration::from_secs(86_400);
+        for _ in 0..BACKUPS_MAX {
+            let old = move_to_backup(dir.path(), "old", &[]).unwrap();
+            fs::File::open(old).unwrap().set_modified(tomorrow).unwrap();
+        }
+        assert!(move_to_backup(dir.path(), "new", &[]).unwrap().exists());
     }
 }

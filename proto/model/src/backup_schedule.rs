@@ -13,6 +13,7 @@ use peerage_cluster::secrets::Sealer;
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
+use peerage_types::time::{TimeJump, age_without_jump_ms};
 use rand::CryptoRng;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -247,7 +248,7 @@ pub fn cluster_of_file(name: &str) -> Option<&str> {
 
 /// Returns which of the files in a directory are to be deleted now that `new` is there: those of its
 /// cluster that are neither among the `keep` newest nor younger than `age_min_s`. A file that is dated
-/// after `new` shows a wrong clock. It stays, and does not count.
+/// after `new` shows a wrong clock. It stays, and does not count. A [`TimeJump`] adds to no age.
 pub fn expired_files<'n>(
     names: &'n [String],
     new: &str,
@@ -257,17 +258,26 @@ pub fn expired_files<'n>(
     let is_older = |name: &&str| *name < new && cluster_of_file(name) == cluster_of_file(new);
     let mut older = Vec::from_iter(names.iter().map(String::as_str).filter(is_older));
     older.sort_unstable();
-    let age_s = |name| Some(time_of_file(new)?.duration_since(time_of_file(name)?).ok()?.as_secs());
+    let Some(new_ms) = time_of_file_ms(new) else { return Vec::new() };
+
+    // A gap after the oldest file is no jump: that file is the outlier. Neither is a single gap,
+    // which may be the interval.
+    let times_ms: Vec<u64> =
+        older.iter().skip(1).filter_map(|name| time_of_file_ms(name)).chain([new_ms]).collect();
+    let jump = if times_ms.len() > 2 { TimeJump::find(&times_ms) } else { None };
+    let is_old = |time_ms| age_without_jump_ms(time_ms, new_ms, jump) / 1000 >= age_min_s;
+
     let surplus = older.into_iter().rev().skip(keep.saturating_sub(1) as usize);
-    surplus.filter(|name| age_s(name).is_some_and(|age_s| age_s >= age_min_s)).collect()
+    surplus.filter(|name| time_of_file_ms(name).is_some_and(is_old)).collect()
 }
 
-fn time_of_file(name: &str) -> Option<SystemTime> {
+fn time_of_file_ms(name: &str) -> Option<u64> {
     let (date, time) = name.strip_suffix("Z.age")?.splitn(3, '-').nth(2)?.split_once('T')?;
     let hours = time.get(..2)?;
     let minutes = time.get(2..4)?;
     let seconds = time.get(4..)?;
-    humantime::parse_rfc3339(&format!("{date}T{hours}:{minutes}:{seconds}Z")).ok()
+    let time = humantime::parse_rfc3339(&format!("{date}T{hours}:{minutes}:{seconds}Z")).ok()?;
+    Some(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -311,5 +321,15 @@ mod tests {
         assert_eq!(expired(2, 2), [&names[1], &names[0]]);
         assert_eq!(expired(5, 2), [&names[0]]);
         assert_eq!(expired(1, 4), [""; 0]);
+    }
+
+    #[test]
+    fn clock_that_jumps_ahead_expires_files_at_the_usual_pace() {
+        let name = |year, day| file_name("1a2b", &format!("{year}-03-0{day}T02:00:00Z"));
+        let mut names = Vec::from([1, 2, 3, 4, 5].map(|day| name(2026, day)));
+        for (day, count) in [(5, 0), (6, 1), (7, 2)] {
+            names.push(name(2027, day));
+            assert_eq!(expired_files(&names, &name(2027, day), 1, 5 * 86_400).len(), count);
+        }
     }
 }

@@ -16,6 +16,7 @@ use peerage_base::task::{spawn, spawn_blocking};
 use peerage_host::clock::Clock;
 use peerage_model::tasks::{TaskEntry, TaskFilter, TaskRecord, TaskStatus};
 use peerage_types::id::NodeId;
+use peerage_types::time::is_in_future;
 pub use running::RunningTask;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -311,6 +312,7 @@ impl TaskLog {
                 )
             };
             let (paths, oldest_ms) = log.stored_files();
+            let now_ms = log.now_ms();
             let since_ms = filter.since_ms;
             filter.since_ms = since_ms.max(oldest_ms);
             let mut found = BTreeMap::new();
@@ -337,8 +339,10 @@ impl TaskLog {
             let classes = if filter.status == Some(TaskStatus::Running) { &[] } else { classes };
             for paths in classes.iter().filter_map(|class| paths.get(*class)) {
                 let mut too_old = 0;
-                segments::scan(paths, |task| {
-                    too_old = if add(task) { 0 } else { too_old + 1 };
+                segments::scan_with_file_times(paths, |task: TaskEntry, file_ms| {
+                    // A task from a clock that was behind says nothing about those before it.
+                    let is_misdated = file_ms <= now_ms && is_in_future(file_ms, task.time_ms());
+                    too_old = if add(task) || is_misdated { 0 } else { too_old + 1 };
                     too_old < OUT_OF_ORDER_MAX && !waiter.is_closed()
                 });
             }
@@ -506,5 +510,23 @@ mod tests {
         assert!(ids.len() == 30 && ids.is_sorted_by(|a, b| a > b), "{ids:?}");
         let filter = TaskFilter { status: Some(TaskStatus::Interrupted), ..TaskFilter::default() };
         assert_eq!(open(folder.path()).await.search(filter, 99, |_| true).await.len(), 10);
+    }
+
+    #[tokio::test]
+    async fn tasks_of_a_clock_that_was_behind_hide_no_earlier_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = open(folder.path()).await;
+        let earlier = log.begin(task("guest.stop"));
+        let id = earlier.entry().id.clone();
+        earlier.end(TaskStatus::Ok, "");
+        log.flush().await;
+
+        let mut misdated = log.find(&id).await.unwrap();
+        misdated.id = TaskRecord::id_for(1000, &log.0.me, 0);
+        for _ in 0..OUT_OF_ORDER_MAX {
+            log.update(|state| state.end(misdated.clone()));
+        }
+        log.flush().await;
+        assert!(log.find(&id).await.is_some());
     }
 }

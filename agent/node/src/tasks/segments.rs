@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use peerage_types::time::{TimeJump, age_without_jump_ms};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -55,8 +56,9 @@ impl Segments {
         let mut entries = entries.peekable();
         while entries.peek().is_some() {
             let last = self.files.last().copied();
+            // A file that is dated in the future stays open, since its successor would be too.
             let current = last.filter(|(time_ms, size)| {
-                *size < capacity && now_ms.abs_diff(*time_ms) < SEGMENT_MS_MAX
+                *size < capacity && now_ms.saturating_sub(*time_ms) < SEGMENT_MS_MAX
             });
             let (time_ms, size) =
                 current.unwrap_or_else(|| (last.map_or(now_ms, |last| now_ms.max(last.0 + 1)), 0));
@@ -89,10 +91,14 @@ impl Segments {
         self.files.iter().rev().map(|(time_ms, _)| self.path(*time_ms)).collect()
     }
 
-    /// Deletes the oldest files. Age alone never deletes the newest, in case the clock is wrong.
+    /// Deletes the oldest files. In case the clock is wrong, age alone never deletes the newest, and
+    /// does not include a jump.
     fn prune(&mut self, now_ms: u64) {
+        let times_ms: Vec<u64> = self.files.iter().map(|file| file.0).chain([now_ms]).collect();
+        let jump = TimeJump::find(&times_ms);
         while let [(oldest_ms, _), _, ..] = self.files[..] {
-            let is_expired = now_ms.saturating_sub(oldest_ms) > self.age_ms_max + SEGMENT_MS_MAX;
+            let age_ms = age_without_jump_ms(oldest_ms, now_ms, jump);
+            let is_expired = age_ms > self.age_ms_max + SEGMENT_MS_MAX;
             if !is_expired && self.files.iter().map(|file| file.1).sum::<u64>() <= self.bytes_max {
                 return;
             }
@@ -108,8 +114,19 @@ impl Segments {
 
 /// Passes the entries to `visit`, newest first, until it returns false. Damaged lines are skipped.
 pub(super) fn scan<T: DeserializeOwned>(paths: &[PathBuf], mut visit: impl FnMut(T) -> bool) {
-    for bytes in paths.iter().flat_map(fs::read) {
-        if !bytes.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice).all(&mut visit) {
+    scan_with_file_times(paths, |entry, _| visit(entry));
+}
+
+/// Like [`scan`], and also passes the time at which the entry's file was begun.
+pub(super) fn scan_with_file_times<T: DeserializeOwned>(
+    paths: &[PathBuf],
+    mut visit: impl FnMut(T, u64) -> bool,
+) {
+    for path in paths {
+        let Ok(bytes) = fs::read(path) else { continue };
+        let file_ms = path.extension().and_then(|time| time.to_str()?.parse().ok()).unwrap_or(0);
+        let mut entries = bytes.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
+        if !entries.all(|entry| visit(entry, file_ms)) {
             return;
         }
     }
@@ -155,5 +172,17 @@ mod tests {
         let mut segments = Segments::open(folder.path(), "log", 8_000, SEGMENT_MS_MAX, 2).unwrap();
         segments.append([[3]].into_iter(), 2).unwrap();
         assert_eq!(entries(&segments), [3, 1]);
+    }
+
+    #[test]
+    fn clock_that_was_ahead_costs_no_entry_and_one_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut segments =
+            Segments::open(folder.path(), "log", 8_000, 90 * SEGMENT_MS_MAX, 0).unwrap();
+        for day in [1, 2, 367, 3, 4] {
+            segments.append([[day]].into_iter(), day * SEGMENT_MS_MAX).unwrap();
+        }
+        assert_eq!(entries(&segments), [4, 3, 367, 2, 1]);
+        assert_eq!(segments.paths().len(), 3);
     }
 }

@@ -76,7 +76,13 @@ pub(super) fn sign_leaf_certificate(
     seconds: u64,
 ) -> Result<String, String> {
     let root = authority.next_certificate.as_ref().unwrap_or(&authority.certificate);
-    if x509::leaf(&x509::certificates(root)?[0])?.until_ms < now_ms + seconds * 1000 {
+    let validity = x509::leaf(&x509::certificates(root)?[0])?;
+    if validity.from_ms > now_ms {
+        return Err("the root of the internal CA is not valid yet: correct this node's clock, or \
+                    run `peerage ca rotate` if the clock is right"
+            .into());
+    }
+    if validity.until_ms < now_ms + seconds * 1000 {
         return Err("the root of the internal CA expires soon: run `peerage ca rotate`".into());
     }
     // Prefix the common name so that it does not look like a host name. Some clients would check

@@ -97,6 +97,10 @@ impl CertScheduler {
         if std::mem::replace(&mut self.offline_count, fleet.away.len()) > fleet.away.len() {
             self.returned_ms = fleet.now_ms;
         }
+        // The clock may have been set back since the last pass.
+        for time_ms in self.awaiting_permit.values_mut().chain([&mut self.returned_ms]) {
+            *time_ms = fleet.now_ms.min(*time_ms);
+        }
         let blockers = self.reconcile_accounts(fleet);
         let slots = fleet.catalog.slots_of(fleet.me, &fleet.roster);
         let cases: Vec<_> = slots.filter_map(|slot| fleet.case(&slot)).collect();

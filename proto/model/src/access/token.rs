@@ -5,6 +5,7 @@ use std::fmt;
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use peerage_crdt::Edit;
 use peerage_types::id::{TokenId, UserId};
+use peerage_types::time::is_in_future;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -185,7 +186,9 @@ impl Token {
 
     /// Whether a use at `now_ms` should be recorded, because the last recorded one is old enough.
     pub fn should_record_use(&self, now_ms: u64) -> bool {
-        self.used_ms.is_none_or(|used| now_ms >= used.saturating_add(LAST_USED_INTERVAL_MS))
+        self.used_ms.is_none_or(|used| {
+            now_ms >= used.saturating_add(LAST_USED_INTERVAL_MS) || is_in_future(used, now_ms)
+        })
     }
 
     /// Returns the edit that creates a token, for [`Subject::Token`](super::Subject::Token).

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use peerage_cluster::roster::Roster;
 use peerage_types::id::NodeId;
+use peerage_types::time::is_in_future;
 
 use super::budget::Budget;
 use super::{Catalog, MINUTE_MS, SECOND_MS, digest};
@@ -40,7 +41,13 @@ impl Fleet {
     /// Whether `at_ms` is not too far in the future. Timestamps from a wrong clock must not block
     /// the cluster.
     pub(super) fn is_plausible_timestamp(&self, at_ms: u64) -> bool {
-        at_ms <= self.now_ms + 10 * MINUTE_MS
+        !is_in_future(at_ms, self.now_ms)
+    }
+
+    /// Returns the time from which the standbys wait for their turn after a change. For a change
+    /// that is dated in the future, that is the start of this agent.
+    pub(super) fn wait_start_ms(&self, changed_ms: u64) -> u64 {
+        if self.is_plausible_timestamp(changed_ms) { changed_ms } else { self.started_ms }
     }
 
     /// Returns how many online members rank before this node for a job.
@@ -57,7 +64,7 @@ impl Fleet {
         let due_ms = match self.away.get(&setting.writer) {
             _ if setting.writer == self.me => 0,
             Some(since_ms) => since_ms + turns * 5 * SECOND_MS,
-            None => setting.changed_ms + turns * MINUTE_MS,
+            None => self.wait_start_ms(setting.changed_ms) + turns * MINUTE_MS,
         };
         Some(due_ms.max(self.started_ms + STARTUP_GRACE_MS))
     }

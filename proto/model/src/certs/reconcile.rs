@@ -239,7 +239,7 @@ impl<'f> CertCase<'f> {
     pub fn renewal_reason_and_time(&self) -> (Reason, u64) {
         // Cap the change time at the present, so that a writer whose clock is ahead cannot delay
         // the renewal.
-        let since_ms = self.changed_ms().min(self.fleet.now_ms);
+        let since_ms = self.fleet.wait_start_ms(self.changed_ms()).min(self.fleet.now_ms);
         let Some(issued) = &self.record.issued else { return (Reason::Missing, since_ms) };
         let has_other_source = issued.source != Source::Imported
             && self.source().is_ok_and(|source| source != issued.source);

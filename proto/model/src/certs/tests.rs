@@ -95,6 +95,17 @@ fn renewals_are_spread_and_bad_windows_are_clamped() {
     assert!(by(u64::MAX, u64::MAX) < leaf.until_ms);
 }
 
+#[test]
+fn standby_orders_a_certificate_that_was_defined_in_the_future() {
+    let mut fixture = CertFixture::of(2);
+    fixture.now_ms += 365 * DAY_MS;
+    let slot = fixture.add_spec("www", json!({"shape": "shared", "names": ["www.example.org"]}));
+    fixture.now_ms -= 365 * DAY_MS;
+    for node in [1, 2] {
+        assert_eq!(fixture.view_of(node).case(&slot).unwrap().next_action(), NextAction::MakeKey);
+    }
+}
+
 /// A CA whose renewal window always opens immediately would otherwise cause an order every two
 /// hours indefinitely.
 #[test]

@@ -28,7 +28,7 @@ pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of pending notifications. The oldest are dropped first.
 pub(super) const WAITING_MAX: usize = 1000;
-const WAITING_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+const WAITING_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum number of notifications in one delivery request to the sending node.
 pub(super) const OFFER_MAX: usize = 32;
@@ -60,6 +60,9 @@ pub struct Outbox {
     me: NodeId,
     /// Events observed by this node and not yet delivered, oldest first.
     pending: VecDeque<Notification>,
+    /// When each pending event is dropped, on the monotonic clock. Its own time can be from a wall
+    /// clock that has been corrected since.
+    expiries: BTreeMap<EventId, Duration>,
     /// The `down` events that this node observed while it could reach no other member.
     unreliable_downs: BTreeSet<EventId>,
     /// The current sender's index in the ranking of nodes. It advances when the sender makes no
@@ -91,6 +94,7 @@ impl Outbox {
         Self {
             me,
             pending: VecDeque::new(),
+            expiries: BTreeMap::new(),
             unreliable_downs: BTreeSet::new(),
             sender_index: 0,
             failover_at: Duration::ZERO,
@@ -118,6 +122,13 @@ impl Outbox {
             }
             self.restart_failover_timer(now.mono + BATCH_DELAY);
         }
+        if self.pending.is_empty() || self.expiries.len() > 2 * WAITING_MAX {
+            let pending: BTreeSet<EventId> = self.pending.iter().map(|one| one.id).collect();
+            self.expiries.retain(|id, _| pending.contains(id));
+        }
+        // An event from before a restart has already waited.
+        let waited = Duration::from_millis(now.wall_ms.saturating_sub(notification.at_ms));
+        self.expiries.insert(notification.id, now.mono + WAITING_TIME_MAX.saturating_sub(waited));
         self.pending.push_back(notification);
         if self.pending.len() > WAITING_MAX {
             self.pending.pop_front();
@@ -218,7 +229,7 @@ impl Outbox {
     pub fn step(&mut self, now: Now, senders: impl FnOnce() -> Vec<NodeId>) -> Option<Step> {
         if !self.pending.is_empty() && self.next_offer <= now.mono {
             let before = self.pending.len();
-            self.pending.retain(|one| now.wall_ms.saturating_sub(one.at_ms) < WAITING_MS_MAX);
+            self.pending.retain(|one| self.expiries.get(&one.id).is_some_and(|at| now.mono < *at));
             self.dropped += (before - self.pending.len()) as u64;
             if now.mono >= self.failover_at {
                 self.sender_index += 1;

@@ -80,6 +80,15 @@ fn queue_is_bounded_by_count_and_age_and_counts_drops() {
 }
 
 #[test]
+fn step_of_the_clock_drops_no_notification() {
+    let mut outbox = Outbox::new(NodeId([1; 32]));
+    outbox.enqueue(event("down", "a"), time_at_second(0));
+    let corrected = Now { mono: Duration::from_secs(5), ..time_at_second(9 * 86_400) };
+    assert_eq!(outbox.step(corrected, Vec::new), None);
+    assert_eq!(outbox.waiting().len(), 1);
+}
+
+#[test]
 fn refusals_back_off_exponentially_across_all_nodes() {
     let mut sim = NotifySim { refusal: Some(FailureKind::Refused), ..NotifySim::with_nodes(5) };
     sim.observe_on_all("down", "pve-9");

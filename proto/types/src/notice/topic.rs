@@ -68,6 +68,10 @@ pub enum NoticeTopic {
     Backups,
     /// The backup of a VM has failed or is overdue.
     VmBackups,
+    /// A backup job cannot run on this node.
+    BackupJobs,
+    /// A VM has dropped out of its backup job.
+    BackupCoverage,
 }
 
 impl NoticeTopic {
@@ -102,6 +106,8 @@ impl NoticeTopic {
         Self::Rollout,
         Self::Backups,
         Self::VmBackups,
+        Self::BackupJobs,
+        Self::BackupCoverage,
     ];
 
     /// Looks up a topic by its name.
@@ -156,6 +162,8 @@ impl NoticeTopic {
             Self::Rollout => "rollout",
             Self::Backups => "backups",
             Self::VmBackups => "vm-backups",
+            Self::BackupJobs => "backup-jobs",
+            Self::BackupCoverage => "backup-coverage",
         }
     }
 
@@ -191,6 +199,8 @@ impl NoticeTopic {
             Self::Migration => "no migration of a VM is in doubt on this node any more",
             Self::VmRecovery => "the interrupted work on VMs and images is finished or undone",
             Self::VmBackups => "no backup of a VM is failing or overdue on this node any more",
+            Self::BackupJobs => "all backup jobs can run on this node again",
+            Self::BackupCoverage => "no VM of this node is missing from its backup job any more",
         }
     }
 
