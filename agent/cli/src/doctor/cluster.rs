@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::UNIX_EPOCH;
 
-use peerage_api::Detailed;
 use peerage_api::approvals::ListPendingApprovals;
 use peerage_api::backup_schedule::{GetBackupSchedule, ScheduleDetails};
 use peerage_api::certs::{Cert, CertState, ListCerts};
@@ -16,7 +15,9 @@ use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
 use peerage_api::vm_backups::BACKUP_NOTICE;
+use peerage_api::{Detailed, Since};
 
+use super::backup_jobs::check_backup_jobs;
 use super::not_checked;
 use crate::Client;
 
@@ -41,6 +42,8 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
     let backups = ListTasks {
         action: Some("cluster.backup".to_owned()),
         status: Some(TaskStatus::Ok),
+        // A backup from a clock that was ahead would look recent until its date.
+        until: Some(Since::At(now_ms() + DAY_MS)),
         limit: Some(NonZeroU32::MIN),
         ..ListTasks::default()
     };
@@ -75,6 +78,7 @@ pub(super) async fn check_cluster(status: &Status, client: &Client) -> Vec<Findi
             }),
         ),
         ("backup", backups.map(|page| vec![check_backup(&page)])),
+        ("the backup jobs", check_backup_jobs(client).await),
         (
             "the schedule of backups",
             schedule.map(|schedule| schedule.map(check_schedule).unwrap_or_default()),

@@ -1,5 +1,6 @@
 //! `peerage doctor`: checks a node and its cluster, and prints a remedy for each problem.
 
+mod backup_jobs;
 mod bundle;
 mod cluster;
 

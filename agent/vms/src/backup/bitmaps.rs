@@ -74,6 +74,7 @@ impl<'a> DiskBitmaps<'a> {
         &self,
         catalog: &'c Catalog,
         cluster: &str,
+        new: &BackupName,
     ) -> Result<BaseBackup<'c>> {
         if self.spec.template {
             fail!(Refused, "the disks of a template have no dirty bitmaps");
@@ -88,11 +89,16 @@ impl<'a> DiskBitmaps<'a> {
         // the checks instead, so that the user learns why it is unsuitable.
         let tracked =
             catalog.of_cluster(cluster).find(|(_, backup)| self.valid_bitmap(backup).is_some());
-        let newest = catalog.of_cluster(cluster).next();
+        let newest = catalog.of_cluster(cluster).max_by_key(|(name, _)| (*name < new, *name));
         let Some((name, candidate)) = tracked.or(newest) else {
             fail!(Refused, "the storage has no earlier one");
         };
 
+        // Pruning relies on a base being dated before its increments. This also leaves a misdated
+        // backup free to be removed.
+        if name > new {
+            fail!(Refused, "the last one is dated in the future");
+        }
         if !has_same_disks(&candidate.spec, self.spec) {
             fail!(Refused, "a disk was added, removed, grown, moved or restored");
         }

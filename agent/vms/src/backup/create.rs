@@ -20,7 +20,7 @@ use peerage_vm::spec::VmSpec;
 use tracing::{info, warn};
 
 use super::bitmaps::{BaseBackup, DiskBitmaps};
-use super::maintenance::{is_of_job, verify_and_prune};
+use super::maintenance::verify_and_prune;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use super::transfer::NewBackup;
@@ -50,7 +50,11 @@ pub(super) fn create(worker: &Worker, order: &BackupOrder) -> Result<BackupRepor
         Ok(catalog)
     })?;
 
-    let name = match find_backup_of_run(&catalog, &worker.context.cluster, order) {
+    let backup_of_run = match &order.job {
+        Some(job) => catalog.backup_of_run(&worker.context.cluster, job, now_ms()),
+        None => None,
+    };
+    let name = match backup_of_run.cloned() {
         Some(name) => {
             worker.channel.report("the storage already has the backup of this run");
             // The earlier attempt may have failed to sync this backup. It must be durable before
@@ -103,18 +107,6 @@ fn discard_incomplete(repository: &Repository, catalog: &Catalog, cluster: &str)
     Ok(())
 }
 
-/// Returns the undamaged backup that an earlier attempt at the same run of a job has made.
-fn find_backup_of_run(catalog: &Catalog, cluster: &str, order: &BackupOrder) -> Option<BackupName> {
-    let job = order.job.as_ref()?;
-    for (name, manifest) in catalog.of_cluster(cluster) {
-        let is_of_run = is_of_job(manifest, job) && manifest.run_ms == Some(job.run_ms);
-        if is_of_run && catalog.check(name).is_ok() {
-            return Some(name.clone());
-        }
-    }
-    None
-}
-
 /// Exports the disks, copies them and commits the backup. The caller holds the VM's lock.
 fn back_up(
     worker: &Worker,
@@ -132,7 +124,7 @@ fn back_up(
     let editor = DiskEditor::new(worker, &order.vm)?;
     let bitmaps = DiskBitmaps::inspect(&editor, &spec, &order.storage)?;
 
-    let possible_base = bitmaps.find_base(catalog, &worker.context.cluster);
+    let possible_base = bitmaps.find_base(catalog, &worker.context.cluster, &name);
     // Even a full backup keeps this bitmap until the commit, so that a failure does not prevent
     // the next backup from being incremental.
     let old_bitmap = possible_base.as_ref().ok().map(|base| base.bitmap);
@@ -146,6 +138,7 @@ fn back_up(
         files: BTreeMap::new(),
         origin: describe_origin(worker, order, time_ms, base.as_ref()),
         run_ms: order.job.as_ref().map(|job| job.run_ms),
+        sequence: Some(catalog.next_sequence()),
         bitmap: new_bitmap.clone(),
         spec: spec.clone(),
     };

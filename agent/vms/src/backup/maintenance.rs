@@ -27,7 +27,13 @@ pub(super) fn verify_and_prune(
     repository.verify(&mut catalog, &due)?;
     check_no_new_damage(&catalog_before, &catalog, &due)?;
 
-    prune(repository, job, new_backup)?;
+    if catalog.defers_pruning(job, new_backup) {
+        repository.channel.report(
+            "this run is over a week late, so the next one prunes, in case the clock is wrong",
+        );
+    } else {
+        prune(repository, job, new_backup)?;
+    }
     // An unreadable manifest keeps all older backups from being pruned, so warn the user.
     match catalog.newest_unreadable() {
         Some(name) => Err(unreadable_manifest(name)),
@@ -96,6 +102,6 @@ fn is_due(entry: &CatalogEntry, job: &JobOrder) -> bool {
     }
 }
 
-pub(super) fn is_of_job(manifest: &Manifest, job: &JobOrder) -> bool {
+fn is_of_job(manifest: &Manifest, job: &JobOrder) -> bool {
     manifest.origin.job.as_ref() == Some(&job.id)
 }

@@ -47,6 +47,8 @@ texts! {
         state: "State", "狀態";
         verified: "Verified", "已驗證";
         not_verified: "Not verified", "尚未驗證";
+        in_future: "Dated in the future", "日期在未來";
+        out_of_order: "Not the latest backup", "不是最新的備份";
         damaged: "Damaged", "已損毀";
         verify: "Verify", "驗證";
         restore: "Restore", "還原";

@@ -2,7 +2,7 @@
 
 use peerage_guest::vm::VmId;
 use peerage_model::access::{Privilege, Resource};
-use peerage_model::vm_backups::{BackupJob, BackupRecord};
+use peerage_model::vm_backups::{BackupJob, BackupRecord, JobRun};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +63,7 @@ pub struct VmCoverage {
     pub jobs: Vec<String>,
     /// Its state.
     pub state: BackupState,
-    /// What has failed.
+    /// What has failed. Otherwise, why one of its jobs cannot run, or which it has dropped out of.
     pub problem: Option<String>,
     /// Its last good backup.
     pub last: Option<LastVmBackup>,
@@ -175,7 +175,20 @@ impl JobFilter {
 
     /// Returns whether the job selects a VM.
     pub fn matches(&self, vm: &impl Subject) -> bool {
-        self.target.matches(vm) && !self.exclude.as_ref().is_some_and(|exclude| exclude.matches(vm))
+        self.target.matches(vm) && !self.excludes(vm)
+    }
+
+    /// Returns whether a VM has dropped out of `job`, whose filter this is: the job has selected it
+    /// for `run`, has not been saved since, and neither selects nor excludes it now.
+    pub fn has_dropped(&self, job: &BackupJob, vm: &impl Subject, run: &JobRun) -> bool {
+        job.enabled
+            && !self.target.matches(vm)
+            && !self.excludes(vm)
+            && run.selection == Some(job.selection_digest())
+    }
+
+    fn excludes(&self, vm: &impl Subject) -> bool {
+        self.exclude.as_ref().is_some_and(|exclude| exclude.matches(vm))
     }
 }
 
@@ -199,7 +212,7 @@ fn is_allowed_term(term: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use peerage_model::vm_backups::{BackupFailure, JobRun};
+    use peerage_model::vm_backups::BackupFailure;
 
     use super::BackupState::{Due, Failed, Overdue, Scheduled, Uncovered};
     use super::*;
@@ -220,6 +233,7 @@ mod tests {
             comment: String::new(),
             since_ms: 0,
             requested_ms: 0,
+            revision: 0,
         };
         assess([(&"nightly".to_owned(), &job)].into_iter(), record, hour * HOUR_MS).0
     }

@@ -17,3 +17,4 @@ pub use jobs::{
 };
 pub use peerage_guest::vm::{BackupName, BackupRef, Consistency, RestoreOptions, VmBackup};
 pub use peerage_model::vm_backups::{Retention, Schedule};
+pub use peerage_types::time::is_in_future;

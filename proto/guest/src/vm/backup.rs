@@ -85,6 +85,9 @@ pub struct VmBackup {
     pub origin: BackupOrigin,
     /// The size of its own files.
     pub size: ByteSize,
+    /// Whether a backup with an earlier date was made after it, because a clock was wrong.
+    #[serde(default)]
+    pub out_of_order: bool,
     /// When it and all backups that it is based on were last read again, in milliseconds since the
     /// Unix epoch.
     pub verified_ms: Option<u64>,
@@ -96,6 +99,11 @@ pub struct VmBackup {
 }
 
 impl VmBackup {
+    /// Returns a key that is greatest for the backup of a VM that was made last.
+    pub fn recency(&self) -> (bool, &BackupName) {
+        (!self.out_of_order, &self.id.backup)
+    }
+
     /// Returns how users name it: `STORAGE/VM/TIME`.
     pub fn label(&self) -> String {
         let (time, _cluster) = self.id.backup.as_str().rsplit_once('-').unwrap_or_default();

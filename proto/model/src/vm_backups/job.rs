@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use peerage_cluster::roster::Roster;
 use peerage_crdt::{Edit, Path, Replica};
+use peerage_types::time::is_in_future;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::record::JobRun;
 use super::retention::Retention;
@@ -19,10 +22,6 @@ const ID_BYTES_MAX: usize = 64;
 
 const ROOT: &str = "@vm-backup/job/";
 const FIELD: &str = "job";
-
-/// How far in the future a stored time may be. A later time was written by a wrong clock, and is
-/// ignored so that it does not delay backups.
-const CLOCK_SKEW_MS: u64 = 3_600_000;
 
 /// Which VMs are backed up, when, and where to. It is one value, so that concurrent edits cannot
 /// merge into a job that nobody has authorized.
@@ -53,6 +52,9 @@ pub struct BackupJob {
     pub since_ms: u64,
     /// When someone last asked for a run outside of the schedule. 0 for never.
     pub requested_ms: u64,
+    /// Changes whenever a user saves the job. 0.3 resets it to 0.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 impl BackupJob {
@@ -87,6 +89,13 @@ impl BackupJob {
         system_record::remove(job_path(id))
     }
 
+    /// Returns a digest that changes whenever a user saves the job, and so accepts the VMs that it
+    /// selects. It covers the filters, because 0.3 changes them without a new revision.
+    pub fn selection_digest(&self) -> String {
+        let selection = serde_json::json!([self.revision, self.target, self.exclude]);
+        HEXLOWER.encode(&Sha256::digest(selection.to_string())[..8])
+    }
+
     /// Returns why the job cannot use its storage, if the settings are the reason.
     pub fn storage_problem(&self, id: &str, replica: &Replica, roster: &Roster) -> Option<String> {
         match BackupStorage::find(&self.storage, replica, roster) {
@@ -104,7 +113,12 @@ impl BackupJob {
     /// backup makes up for all runs that were missed.
     pub fn next_run_ms(&self, run: &JobRun, now_ms: u64) -> Option<u64> {
         let scheduled_ms = self.next_scheduled_ms(run, now_ms);
-        let has_open_request = self.requested_ms > run.requested_ms;
+        let has_open_request = if is_in_future(run.requested_ms, now_ms) {
+            // Disabling a job resets its request, so the next one can have an earlier time.
+            self.requested_ms != 0 && self.requested_ms != run.requested_ms
+        } else {
+            self.requested_ms > run.requested_ms
+        };
         if !has_open_request {
             return scheduled_ms;
         }
@@ -125,8 +139,8 @@ impl BackupJob {
 
         let mut after_ms: u64 = 0;
         for time_ms in [self.since_ms, run.done_ms] {
-            let is_plausible = time_ms <= now_ms + CLOCK_SKEW_MS;
-            if is_plausible {
+            // A time from a wrong clock must not delay backups.
+            if !is_in_future(time_ms, now_ms) {
                 after_ms = after_ms.max(time_ms);
             }
         }

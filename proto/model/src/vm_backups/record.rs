@@ -47,6 +47,12 @@ pub struct JobRun {
     pub requested_ms: u64,
     /// Why the last attempt has failed.
     pub problem: Option<String>,
+    /// The job's [digest](super::BackupJob::selection_digest) when it last selected the VM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selection: Option<String>,
+    /// Why the VM's node cannot make the next run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 /// A failure outside of a job.

@@ -48,6 +48,11 @@ impl Retention {
         backups.iter().map(|backup| backup.verdict == Verdict::Keep).collect()
     }
 
+    /// Returns whether it has a rule other than `keep-last`.
+    pub fn depends_on_dates(&self) -> bool {
+        self.0[1..].iter().any(|count| *count > 0)
+    }
+
     fn keeps_all(&self) -> bool {
         *self == Self::default()
     }

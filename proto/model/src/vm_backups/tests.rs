@@ -125,4 +125,7 @@ fn missed_runs_are_made_up_once_and_a_wrong_clock_holds_none_up() {
     assert_eq!(next(&job, 0), None);
     job.requested_ms = now_ms + 600_000;
     assert_eq!(next(&job, now_ms).unwrap(), "01-05 12:00");
+
+    let served_in_future = JobRun { requested_ms: at("2031-01-01 00:00"), ..JobRun::default() };
+    assert_eq!(job.next_run_ms(&served_in_future, now_ms), Some(now_ms));
 }

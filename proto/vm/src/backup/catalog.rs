@@ -97,6 +97,7 @@ impl Catalog {
     /// Returns what users see of the backups, the newest first.
     pub fn to_api(&self, storage: &str, vm: &VmId) -> Vec<VmBackup> {
         let newest_manifest = self.0.values().rev().find_map(|entry| entry.manifest.as_ref());
+        let out_of_order = self.out_of_order();
         let mut backups = Vec::new();
         for (name, entry) in self.0.iter().rev() {
             let manifest = entry.manifest.as_ref();
@@ -115,6 +116,7 @@ impl Catalog {
                 name: vm_name,
                 origin: manifest.map(|manifest| manifest.origin.clone()).unwrap_or_default(),
                 size: manifest.map(total_size).unwrap_or_default(),
+                out_of_order: out_of_order.contains(name),
                 verified_ms: self.chain_verified_ms(name),
                 problem: self.check(name).err().map(|error| error.message),
             });

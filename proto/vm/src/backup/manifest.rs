@@ -20,6 +20,10 @@ pub struct Manifest {
     pub origin: BackupOrigin,
     /// The time of the job run for which the backup was made.
     pub run_ms: Option<u64>,
+    /// Exceeds the numbers of the backups that the VM had on this storage before. Unlike the time,
+    /// it does not depend on a clock. 0.3 does not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
     /// The dirty bitmap in the VM's disks that records the writes since this backup.
     pub bitmap: Option<String>,
     /// The VM, with only the disks that are in the backup.

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod manifest;
+mod order;
 mod pruning;
 mod qcow2;
 mod xml;

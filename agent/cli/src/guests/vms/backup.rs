@@ -6,6 +6,7 @@ use peerage_api::vm_backups::{
     BackUpVm, BackupRef, GetBackupCoverage, ListVmBackups, RemoveVmBackup, VerifyVmBackup, VmBackup,
 };
 
+use super::backup_dates::warn_if_in_future;
 use super::backup_selector::{Choice, Nodes, select_backup, unique_label};
 use crate::completion::{guest_completer, node_completer, object_completer};
 use crate::confirm::Confirmation;
@@ -178,6 +179,7 @@ async fn list_backups(
 
     let mut table = Table::new(&["BACKUP", "TYPE", "SIZE", "CONSISTENCY", "NODE", "JOB", "STATE"]);
     for backup in &list.backups {
+        warn_if_in_future(backup, console);
         let origin = &backup.origin;
         let kind = if origin.parent.is_some() { "incremental" } else { "full" };
         let size = backup.size.to_string();

@@ -102,9 +102,8 @@ pub(super) async fn select_backup(
         return Err(usage_error(message).hint(HINT));
     }
 
-    // A backup's name (`id.backup`) starts with its time, so the greatest name is the newest.
-    // Of its copies, the first in the list is taken.
-    let Some(newest) = matches.iter().rev().max_by_key(|backup| &backup.id.backup) else {
+    // Of the copies of the newest backup, the first in the list is taken.
+    let Some(newest) = matches.iter().rev().max_by_key(|backup| backup.recency()) else {
         let message = if all_nodes {
             format!("no backup {text} was found")
         } else {

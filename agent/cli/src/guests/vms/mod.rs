@@ -2,6 +2,7 @@
 
 mod adopt;
 mod backup;
+mod backup_dates;
 mod backup_job;
 mod backup_selector;
 mod change;

@@ -6,6 +6,7 @@ use peerage_api::guests::{Guest, ListGuests};
 use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm, VmBackup};
 use peerage_api::vms::VmName;
 
+use super::backup_dates::warn_if_in_future;
 use super::backup_selector::{Choice, Nodes, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
@@ -62,6 +63,7 @@ pub(super) async fn restore_vm(
         select_backup(&args.backup, Nodes::All(node), Choice::Newest, client, console).await?
     };
 
+    warn_if_in_future(&selected, console);
     let label = selected.label();
     let BackupRef { storage, uuid, backup } = selected.id;
     let options = RestoreOptions {

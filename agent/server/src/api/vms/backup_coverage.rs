@@ -15,6 +15,7 @@ use peerage_host::clock::rfc3339;
 use peerage_model::access::Caller;
 use peerage_model::guests::Engine;
 use peerage_model::vm_backups::{BackupJob, BackupRecord};
+use peerage_types::time::is_in_future;
 
 use crate::api::failure::{require_membership, write_error_to_api};
 use crate::api::{Agent, ApiResult, Serve, VisibilityFilter};
@@ -57,7 +58,7 @@ impl Serve<GetBackupCoverage> for Agent {
                 vms.push(vm);
             }
         }
-        vms.sort_by_key(|vm| vm.state);
+        vms.sort_by_key(|vm| (!vm.state.is_warning() && vm.problem.is_none(), vm.state));
         Ok(BackupCoverage { vms, missing: unknown_nodes })
     }
 }
@@ -71,6 +72,26 @@ fn parse_filters(jobs: &BTreeMap<String, BackupJob>) -> Vec<ParsedJob<'_>> {
         }
     }
     parsed_jobs
+}
+
+/// Returns why a job will not back a VM up, although no run has failed yet.
+fn describe_gap(guest: &Guest, record: &BackupRecord, jobs: &[ParsedJob<'_>]) -> Option<String> {
+    for ParsedJob { id, job, filter } in jobs {
+        let Some(run) = record.runs.get(*id) else { continue };
+        if filter.has_dropped(job, guest, run) {
+            return Some(format!(
+                "the backup job {id} no longer selects this VM: check the VM's tags, name and \
+                 node, or accept this with `peerage guest backup-job set {id}`"
+            ));
+        }
+        if let Some(why) = &run.obstacle
+            && job.enabled
+            && filter.matches(guest)
+        {
+            return Some(format!("the backup job {id} cannot run: {why}"));
+        }
+    }
+    None
 }
 
 impl VisibilityFilter {
@@ -88,8 +109,11 @@ impl VisibilityFilter {
             .map(|parsed| (parsed.id, parsed.job))
             .collect();
         let (state, problem) = assess(matching_jobs.iter().copied(), &record, now_ms);
+        let problem = problem.or_else(|| describe_gap(&guest, &record, jobs));
         let last_good_by_storage = record.last;
-        let newest = last_good_by_storage.into_iter().max_by_key(|(_, backup)| backup.time_ms);
+        let newest = last_good_by_storage
+            .into_iter()
+            .max_by_key(|(_, backup)| (!is_in_future(backup.time_ms, now_ms), backup.time_ms));
         Some(VmCoverage {
             uuid: guest.key.parse().ok()?,
             node: guest.node,

@@ -129,6 +129,7 @@ fn default_job(options: &JobOptions) -> RequestResult<BackupJob> {
         comment: String::new(),
         since_ms: NEVER_MS,
         requested_ms: NEVER_MS,
+        revision: 0,
     })
 }
 
@@ -162,6 +163,7 @@ fn apply_options(old: BackupJob, options: JobOptions, now_ms: u64) -> RequestRes
         // Disabling a job also ends a requested run that keeps failing.
         requested_ms: if options.enabled == Some(false) { NEVER_MS } else { old.requested_ms },
         location: old.location,
+        revision: now_ms.max(old.revision.saturating_add(1)),
     };
     check_job(&job)?;
     Ok(job)

@@ -83,6 +83,22 @@ pub(super) struct LocalVm<'a> {
     pub(super) membership: &'a Membership,
 }
 
+impl LocalVm<'_> {
+    /// Returns the IDs of the jobs that the VM has dropped out of. A VM that another job newly selects
+    /// has moved to that job, and has lost none.
+    pub(super) fn lost_jobs(&self, jobs: &[JobEntry], record: &BackupRecord) -> Vec<String> {
+        let mut lost = Vec::new();
+        for JobEntry { id, job, filter, .. } in jobs {
+            match record.runs.get(id) {
+                Some(run) if filter.has_dropped(job, self, run) => lost.push(id.clone()),
+                None if job.enabled && filter.matches(self) => return Vec::new(),
+                _ => {}
+            }
+        }
+        lost
+    }
+}
+
 impl Subject for LocalVm<'_> {
     /// Returns whether one of the VM's values for `key`, such as one of its tags, fits `predicate`.
     fn has(&self, key: Option<Key>, predicate: &dyn Fn(&str) -> bool) -> bool {

@@ -2,6 +2,8 @@
 
 mod attempts;
 mod jobs;
+mod readiness;
 mod records;
 mod scheduler;
 mod tasks;
+mod warning;

@@ -165,7 +165,11 @@ impl Vms {
     pub(super) fn last_good_backup(&self, report: &BackupReport) -> Option<GoodBackup> {
         let last = match created_backup(report) {
             Some(backup) => backup,
-            None => report.backups.iter().find(|backup| backup.problem.is_none())?,
+            None => report
+                .backups
+                .iter()
+                .filter(|backup| backup.problem.is_none())
+                .max_by_key(|backup| backup.recency())?,
         };
         Some(GoodBackup {
             name: last.id.backup.to_string(),

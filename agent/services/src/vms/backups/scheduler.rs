@@ -17,12 +17,14 @@ use peerage_model::guests::Guest;
 use peerage_model::vm_backups::{BackupRecord, JobRun};
 use peerage_node::membership::Membership;
 use peerage_node::replica::WriteFailure;
-use peerage_types::notice::{NoticeText, NoticeTopic};
+use peerage_types::notice::NoticeTopic;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::attempts::AttemptQueue;
 use super::jobs::{JobEntry, LocalVm, read_jobs};
+use super::readiness::Readiness;
+use super::warning::Warning;
 use crate::vms::Vms;
 use crate::vms::snapshots::vm_id;
 
@@ -36,6 +38,13 @@ const BOOT_DELAY: Duration = Duration::from_secs(15 * 60);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
+const BLOCKED_NOTICE: &str = "a backup job cannot run on this node";
+const DROPPED_NOTICE: &str = "a VM has dropped out of its backup job";
+
+/// These two warnings wait this long, because the removal of a VM or a change of its tags can take
+/// several writes.
+const WARNING_DELAY: Duration = Duration::from_secs(5);
+
 struct Scheduler<'a> {
     vms: &'a Vms,
     membership: &'a Membership,
@@ -45,8 +54,10 @@ struct Scheduler<'a> {
     /// backup would keep a new VM from starting.
     baselines: BTreeMap<String, JobRun>,
     attempts: AttemptQueue,
-    /// The VMs that the health warning is about.
-    affected: BTreeSet<VmId>,
+    readiness: Readiness,
+    failed: Warning,
+    blocked: Warning,
+    dropped: Warning,
 }
 
 impl Vms {
@@ -73,7 +84,10 @@ impl Vms {
                 started,
                 baselines: BTreeMap::new(),
                 attempts: AttemptQueue::default(),
-                affected: BTreeSet::new(),
+                readiness: Readiness::default(),
+                failed: Warning::new(NoticeTopic::VmBackups, BACKUP_NOTICE, Duration::ZERO),
+                blocked: Warning::new(NoticeTopic::BackupJobs, BLOCKED_NOTICE, WARNING_DELAY),
+                dropped: Warning::new(NoticeTopic::BackupCoverage, DROPPED_NOTICE, WARNING_DELAY),
             };
             scheduler.run().await;
         }
@@ -106,7 +120,7 @@ impl Scheduler<'_> {
 
             // Time alone can make a run due, or change the warning.
             let has_jobs = !self.baselines.is_empty();
-            let needs_timer = has_jobs || !self.affected.is_empty();
+            let needs_timer = has_jobs || self.failed.is_raised();
             tokio::select! {
                 biased;
                 () = self.attempts.wait_for_attempt() => {}
@@ -130,20 +144,31 @@ impl Scheduler<'_> {
         }
         let ids: Vec<VmId> = local_vms.iter().map(|(_, vm)| vm.clone()).collect();
         let (jobs, records) = self.read_jobs_and_records(ids).await?;
+        if !local_vms.is_empty() && jobs.iter().any(|entry| entry.job.enabled) {
+            self.readiness.refresh(self.vms).await;
+        }
 
         let mut due = Vec::new();
-        let mut affected = BTreeSet::new();
+        let mut failed = BTreeSet::new();
+        let mut blocked = BTreeSet::new();
+        let mut dropped = BTreeSet::new();
         for ((guest, vm), mut record) in local_vms.into_iter().zip(records) {
             let subject = LocalVm { guest, membership: self.membership };
             let vm_jobs: Vec<&JobEntry> =
                 jobs.iter().filter(|entry| entry.filter.matches(&subject)).collect();
-            let job_ids = vm_jobs.iter().map(|entry| entry.id.clone()).collect();
-            self.save_selected_jobs(&vm, &mut record, job_ids).await;
+            let lost_jobs = subject.lost_jobs(&jobs, &record);
+            if !lost_jobs.is_empty() {
+                dropped.insert(vm.clone());
+            }
+            if vm_jobs.iter().any(|entry| self.readiness.obstacle(entry).is_some()) {
+                blocked.insert(vm.clone());
+            }
+            self.save_jobs(&vm, &mut record, &vm_jobs, lost_jobs).await;
 
             let jobs_by_id = vm_jobs.iter().map(|entry| (&entry.id, &entry.job));
             let (backup_state, _problem) = assess(jobs_by_id, &record, now_ms);
             if backup_state.is_warning() {
-                affected.insert(vm.clone());
+                failed.insert(vm.clone());
             }
             if self.must_wait(guest) {
                 continue;
@@ -156,7 +181,10 @@ impl Scheduler<'_> {
         }
 
         self.reset_baselines(jobs, now_ms);
-        self.update_notice(affected);
+        let notices = self.vms.0.node.notices();
+        self.failed.update(failed, notices);
+        self.blocked.update(blocked, notices);
+        self.dropped.update(dropped, notices);
         self.attempts.start_next(self.vms, due);
         Ok(())
     }
@@ -180,7 +208,7 @@ impl Scheduler<'_> {
         self.baselines.clear();
         for JobEntry { id, job, .. } in jobs {
             let baseline =
-                JobRun { done_ms: now_ms, requested_ms: job.requested_ms, problem: None };
+                JobRun { done_ms: now_ms, requested_ms: job.requested_ms, ..JobRun::default() };
             self.baselines.insert(id, baseline);
         }
     }
@@ -195,38 +223,37 @@ impl Scheduler<'_> {
         is_booting || views.marks.maintenance(&self.membership.me).is_some()
     }
 
-    /// Makes a VM's record list exactly the jobs `job_ids`, and saves the change in the replica. A
-    /// job that is new for the VM begins at its baseline.
-    async fn save_selected_jobs(&self, vm: &VmId, record: &mut BackupRecord, job_ids: Vec<String>) {
-        if record.runs.keys().eq(&job_ids) {
-            return;
+    /// Makes a VM's record list exactly the jobs that select it and those that it has dropped out of,
+    /// and saves any change in the replica. A job that is new for the VM begins at its baseline.
+    async fn save_jobs(
+        &self,
+        vm: &VmId,
+        record: &mut BackupRecord,
+        vm_jobs: &[&JobEntry],
+        lost_jobs: Vec<String>,
+    ) {
+        let mut selected = BTreeMap::new();
+        for entry in vm_jobs {
+            let run = JobRun {
+                selection: Some(entry.job.selection_digest()),
+                obstacle: self.readiness.obstacle(entry).map(str::to_owned),
+                ..self.baselines.get(&entry.id).cloned().unwrap_or_default()
+            };
+            selected.insert(entry.id.clone(), run);
         }
-        let baselines = self.baselines.clone();
         let change = move |record: &mut BackupRecord| {
-            let mut runs = BTreeMap::new();
-            for id in &job_ids {
-                let run = record.runs.get(id).or(baselines.get(id));
-                runs.insert(id.clone(), run.cloned().unwrap_or_default());
+            record.runs.retain(|id, _| selected.contains_key(id) || lost_jobs.contains(id));
+            for (id, current) in &selected {
+                let run = record.runs.entry(id.clone()).or_insert_with(|| current.clone());
+                run.selection.clone_from(&current.selection);
+                run.obstacle.clone_from(&current.obstacle);
             }
-            record.runs = runs;
         };
-        change(record);
-        self.vms.update_backup_record(vm, change).await;
-    }
 
-    /// Raises or clears the health warning, and reports it again if it affects further VMs.
-    fn update_notice(&mut self, affected: BTreeSet<VmId>) {
-        const HINT: &str = "`peerage guest backup status` shows which VM, and why";
-        let notices = self.vms.0.node.notices();
-        let was_raised = !self.affected.is_empty();
-        let affects_more_vms = !affected.is_subset(&self.affected);
-        if was_raised && affects_more_vms {
-            notices
-                .report_newly_affected(NoticeTopic::VmBackups, format!("{BACKUP_NOTICE}; {HINT}"));
+        let before = record.clone();
+        change(record);
+        if *record != before {
+            self.vms.update_backup_record(vm, change).await;
         }
-        let warning =
-            if affected.is_empty() { None } else { Some(NoticeText::new(BACKUP_NOTICE, HINT)) };
-        notices.set(NoticeTopic::VmBackups, warning);
-        self.affected = affected;
     }
 }

@@ -166,6 +166,7 @@ fn render_vm(view: &View, vm: &VmCoverage) -> Markup {
         BackupState::Scheduled => ("soft", labels.scheduled),
         BackupState::Ok => ("s ok", labels.ok),
     };
+    let class = if vm.problem.is_some() { "s warn" } else { class };
     html! {
         tr data-key={ (vm.node_id) "/" (vm.uuid) } {
             td.lead-c.break {

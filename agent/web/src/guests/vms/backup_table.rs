@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use peerage_api::snapshots::format_time_ms;
 use peerage_api::vm_backups::{BackupRef, Consistency, VmBackup, VmBackupList};
 use peerage_server::api::ApiResult;
+use peerage_types::time::is_in_future;
 
 use super::backup_list_url::{PATH, restore_url};
 use super::row_action::RowAction;
@@ -70,6 +71,11 @@ fn render_row(view: &View, node: &str, details: &VmBackup) -> Markup {
             } @else {
                 td.nowrap data-th=(labels.time) {
                     (view.render_time(&format_time_ms(origin.time_ms)))
+                    @if is_in_future(origin.time_ms, view.agent.now_ms()) {
+                        span.sub2 { (labels.in_future) }
+                    } @else if details.out_of_order {
+                        span.sub2 { (labels.out_of_order) }
+                    }
                 }
                 td data-th=(labels.kind) {
                     (if is_incremental { labels.incremental } else { labels.full })

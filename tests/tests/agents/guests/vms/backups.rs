@@ -221,6 +221,66 @@ fn run_waits_for_the_end_of_maintenance_and_for_a_start_at_boot() {
     assert_eq!([0, 1].map(|it| hosts[it].state().backups.len()), [2, 1]);
 }
 
+/// Waits until the problem of the only VM contains `text`, where `null` stands for none.
+#[track_caller]
+fn wait_for_problem(fleet: &Fleet, text: &str) {
+    let problem =
+        || fleet[0].client().get("vm-backups/coverage").unwrap()["vms"][0]["problem"].to_string();
+    until(text, LATER, problem, |problem| problem.contains(text));
+}
+
+#[track_caller]
+fn wait_for_notice(fleet: &Fleet, text: &str, is_raised: bool) {
+    let members = || fleet[0].client().get("members").unwrap().to_string();
+    until(text, LATER, members, |members| members.contains(text) == is_raised);
+}
+
+#[test]
+fn dropped_vm_and_job_that_cannot_run_are_reported_before_the_next_run() {
+    let (fleet, _hosts) = fleet_with_vault();
+    let assert_diagnosed = |text: &str| {
+        let findings = fleet[0].run_cli(&["doctor", "--json"]).stdout;
+        assert!(findings.contains(text), "{findings}");
+    };
+    create_vm(&fleet[0], "pve-2", "db", &json!({}));
+    run(&fleet, "guest tag pve-2/db --add prod");
+    run(&fleet, "storage add near type=dir path=/mnt/near content=backup nodes=pve-1");
+    run(&fleet, "guest backup-job add nightly --storage near --target tag:prod --schedule 2-29");
+    wait_for_notice(&fleet, "a backup job cannot run", true);
+    wait_for_problem(&fleet, "not active on the VM's node");
+    assert_diagnosed("pve-2/db: the backup job nightly cannot run");
+    run(&fleet, "guest backup-job set nightly --storage vault --exclude tag:scratch");
+    wait_for_notice(&fleet, "a backup job cannot run", false);
+    wait_for_problem(&fleet, "null");
+
+    run(&fleet, "guest tag pve-2/db --remove prod");
+    wait_for_notice(&fleet, "dropped out", true);
+    assert_diagnosed("pve-2/db: the backup job nightly no longer selects");
+
+    // Each of these ends the warning.
+    for (remedy, undo) in [
+        ("guest tag pve-2/db --add scratch", Some("guest tag pve-2/db --remove scratch")),
+        ("guest backup-job set nightly", None),
+        (
+            "guest backup-job add rest --storage vault --schedule 2-29",
+            Some("guest backup-job remove rest --yes"),
+        ),
+    ] {
+        run(&fleet, "guest tag pve-2/db --add prod");
+        wait_for_problem(&fleet, "null");
+        run(&fleet, "guest backup-job run nightly");
+        wait_for_states(&fleet, json!({"db": "ok"}));
+        run(&fleet, "guest tag pve-2/db --remove prod");
+        wait_for_problem(&fleet, "no longer selects");
+        run(&fleet, remedy);
+        wait_for_problem(&fleet, "null");
+        if let Some(undo) = undo {
+            run(&fleet, undo);
+        }
+    }
+    wait_for_notice(&fleet, "dropped out", false);
+}
+
 /// A trial restore must not write to the storage of the real cluster.
 #[test]
 fn restored_cluster_has_the_jobs_disabled() {

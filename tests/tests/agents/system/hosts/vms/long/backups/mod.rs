@@ -1,6 +1,7 @@
 //! Backups with real libvirt: their chains, their jobs, and the faults.
 
 mod chains;
+mod clocks;
 mod decay;
 mod faults;
 mod in_place;
