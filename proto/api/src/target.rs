@@ -5,10 +5,8 @@
 //! on names and addresses.
 
 use peerage_model::guests::{Engine, State};
+use peerage_model::succession::FILTER_BYTES_MAX as TEXT_BYTES_MAX;
 use wildmatch::WildMatch;
-
-/// Maximum length of a selector, in bytes.
-const TEXT_BYTES_MAX: usize = 1024;
 
 /// The attribute that a selector term matches on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,6 +18,7 @@ pub mod notify;
 pub mod resources;
 pub mod rollout;
 pub mod settings;
+pub mod succession;
 mod system_record;
 pub mod tasks;
 pub mod updates;

@@ -18,7 +18,7 @@ use peerage_crdt::sync::{ProvenVector, chunks, watermark_fragments};
 use peerage_crdt::{Actor, Replica, ReplicaSnapshot};
 use peerage_host::clock::Clock;
 use peerage_mesh::PendingJoin;
-use peerage_model::access::Access;
+use peerage_model::succession::{replacement_edits, retarget_edits};
 use peerage_types::address::Address;
 use peerage_types::id::{DataCenterId, NodeId};
 use quinn::{Connection, RecvStream, SendStream};
@@ -291,7 +291,12 @@ impl<S: AdmissionTransport> Admitter<S> {
             let mut edits =
                 context.admission_edits(&views.roster, &validated, &attempt, &observed_addresses);
             if let Some(replaced) = validated.replaces {
-                edits.extend(Access::replace_node_edits(replica, replaced, attempt.joiner));
+                edits.extend(replacement_edits(replica, &views.access, replaced, attempt.joiner));
+            } else if let Some(former) = views.roster.member(&attempt.joiner)
+                && views.roster.holder_of(&former.name).is_none()
+            {
+                // A node that has left can return under another name.
+                edits.extend(retarget_edits(replica, &former.name, validated.name.as_str()));
             }
             Ok((validated, edits))
         };

@@ -6,7 +6,7 @@ use peerage_model::access::{Access, AuditStamp};
 use peerage_model::backup_schedule::BackupSchedule;
 use peerage_model::settings::documents_with_nodes;
 use peerage_model::vm_backups::BackupJob;
-use peerage_model::{approval, network};
+use peerage_model::{approval, network, succession};
 use peerage_types::id::NodeId;
 use peerage_types::sealing::is_sealed;
 
@@ -92,9 +92,15 @@ impl Backup {
             )
         });
         let jobs = BackupJob::all(&self.replica);
-        edits.extend(jobs.iter().map(|(id, job)| {
-            BackupJob { enabled: false, requested_ms: 0, ..job.clone() }.edit(id)
-        }));
+        for (id, job) in &jobs {
+            let mut job = BackupJob { enabled: false, requested_ms: 0, ..job.clone() };
+            if let Some(old) = old_member {
+                job = succession::retarget_job(job, &old.to_string(), &me.to_string());
+                job = succession::retarget_job(job, &self.roster.name_of(&old), name);
+            }
+            edits.push(job.edit(id));
+        }
+        edits.extend(succession::restore_edits(&self.replica, &self.access, old_member, me));
         let jobs = jobs.iter().filter(|job| job.1.enabled).map(|(id, _)| {
             format!("the backup job {id} is disabled; `peerage guest backup-job set {id} --enable` enables it")
         });

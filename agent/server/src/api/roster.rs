@@ -13,6 +13,7 @@ use peerage_cluster::roster::{
 };
 use peerage_crdt::Replica;
 use peerage_model::access::Caller;
+use peerage_model::succession::retarget_edits;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
 use peerage_types::id::NodeId;
@@ -35,7 +36,7 @@ impl Serve<RenameMember> for Agent {
             .map_err(|e: roster::NameError| ApiError::new(ErrorCode::BadRequest, e.to_string()))?;
         let actor = caller.actor();
         // Check and write in one transaction, so that this node cannot assign the name twice.
-        let decide = move |_: &Replica, views: &Views| {
+        let decide = move |replica: &Replica, views: &Views| {
             let roster = &views.roster;
             let member = find_current_member(roster, &request.node)?;
             let name_owner =
@@ -46,9 +47,12 @@ impl Serve<RenameMember> for Agent {
             }
             // Write nothing if the name is unchanged. Name conflicts are won by the earlier write,
             // so a rewrite could make the member lose its name.
-            let is_news = member.given_name != name.as_str();
-            let edits = is_news.then(|| (member_path(&member.id), Roster::rename_edit(&name)));
-            Ok(((member.id, member.name.clone()), edits.into_iter().collect()))
+            let mut edits = Vec::new();
+            if member.given_name != name.as_str() {
+                edits.push((member_path(&member.id), Roster::rename_edit(&name)));
+                edits.extend(retarget_edits(replica, &member.name, name.as_str()));
+            }
+            Ok(((member.id, member.name.clone()), edits))
         };
         let renamed = membership.replica.transact(actor, false, decide).await;
         let ((id, was), _) = renamed.map_err(transaction_error_to_api)?;

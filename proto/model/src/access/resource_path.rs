@@ -118,9 +118,28 @@ impl ResourcePath {
     }
 
     /// Returns the node in the path, if any.
-    pub(super) fn node(&self) -> Option<NodeId> {
+    #[doc(hidden)]
+    pub fn node(&self) -> Option<NodeId> {
         match self.id {
             Some(Id::Node(id)) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the engine and the key, if this is the path of one guest.
+    #[doc(hidden)]
+    pub fn guest(&self) -> Option<(Engine, &str)> {
+        let segments: Vec<&str> = self.text.split('/').collect();
+        let ["", "nodes", _, "guests", name, key] = segments[..] else { return None };
+        let engine = Engine::ALL.into_iter().find(|engine| engine.as_str() == name)?;
+        Some((engine, key))
+    }
+
+    /// Returns the UUID, if this is the path of one libvirt VM.
+    #[doc(hidden)]
+    pub fn vm_uuid(&self) -> Option<&str> {
+        match self.guest()? {
+            (Engine::Libvirt, uuid) => Some(uuid),
             _ => None,
         }
     }

@@ -152,6 +152,10 @@ impl Access {
             self.custom_roles().find(|role| role.id == id)?;
         }
         let place = match grant.place.node() {
+            // A VM outlives its node, so its rules wait for it under the old ID.
+            Some(node) if grant.place.vm_uuid().is_some() => {
+                grant.place.with_node(replacement_of(&node).unwrap_or(node))
+            }
             Some(node) => grant.place.with_node(replacement_of(&node)?),
             None => grant.place.clone(),
         };

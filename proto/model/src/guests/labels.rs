@@ -21,7 +21,7 @@ use crate::settings::is_tag;
 /// Maximum number of tags on a node or guest.
 pub const TAGS_MAX: usize = 32;
 
-const TAGS: &str = "@tags/";
+pub(crate) const TAGS: &str = "@tags/";
 const MAINTENANCE: &str = "@maintenance/";
 const STATE: &str = "state";
 

@@ -32,6 +32,7 @@ pub use exchange::{
 };
 pub use guest::{Guest, GuestKey, Kind, Manager, ManagerKind, State, mac, machine_id_hash};
 pub use inventory::{Delta, GUESTS_MAX, Inventory, SignedInventory, Summary};
+pub(crate) use labels::TAGS as TAG_RECORDS;
 pub use labels::{DrainedGuest, Labels, Maintenance, Phase, TAGS_MAX, TagRules};
 pub use moved::MovedGuest;
 pub use nesting::hosts;
@@ -44,6 +45,7 @@ pub use power::{
 };
 pub use pve::PveHosts;
 pub use pve_details::PveDetails;
+pub(crate) use vm_hosts::ROOT as VM_HOST_RECORDS;
 pub use vm_hosts::VmHosts;
 
 /// Maximum timeout for a power action.

@@ -13,7 +13,7 @@ use peerage_types::id::NodeId;
 use serde::Deserialize;
 use serde_json::json;
 
-pub(super) const ROOT: &str = "@vm/";
+pub(crate) const ROOT: &str = "@vm/";
 
 /// The hosts of each VM, by UUID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl VmHosts {
     }
 
     /// Returns the hosts of a VM, if `node` is one of them.
-    pub(super) fn with(&self, node: &NodeId, uuid: &str) -> Option<&BTreeSet<NodeId>> {
+    pub(crate) fn with(&self, node: &NodeId, uuid: &str) -> Option<&BTreeSet<NodeId>> {
         let hosts = self.0.get(uuid)?;
         if hosts.contains(node) { Some(hosts) } else { None }
     }

@@ -1,0 +1,175 @@
+//! The edits with which references to a node follow it to a new name or a new ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::{Document, Edit, Path, Replica};
+use peerage_types::id::NodeId;
+
+use crate::access::{Access, Scope};
+use crate::guests::{TAG_RECORDS, VM_HOST_RECORDS};
+use crate::system_record;
+use crate::vm_backups::BackupJob;
+
+/// Maximum length of a filter for nodes or guests, in bytes.
+pub const FILTER_BYTES_MAX: usize = 1024;
+
+/// Returns the edits that make the backup jobs select a node by `new` in place of `old`. Both are
+/// names, or both are IDs.
+pub fn retarget_edits(replica: &Replica, old: &str, new: &str) -> Vec<(Path, Edit)> {
+    let mut edits = Vec::new();
+    for (id, job) in BackupJob::all(replica) {
+        let changed = retarget_job(job.clone(), old, new);
+        if changed != job {
+            edits.push(changed.edit(&id));
+        }
+    }
+    edits
+}
+
+/// Returns the job with `node:new` in place of `node:old` in its filters.
+pub fn retarget_job(job: BackupJob, old: &str, new: &str) -> BackupJob {
+    BackupJob {
+        target: retarget_filter(&job.target, old, new),
+        exclude: retarget_filter(&job.exclude, old, new),
+        ..job
+    }
+}
+
+/// Leaves the filter unchanged if it would get too long, because it would then select nothing.
+fn retarget_filter(filter: &str, old: &str, new: &str) -> String {
+    let mut is_changed = false;
+    let mut terms = Vec::new();
+    for term in filter.split_whitespace() {
+        let node_term = term.split_once(':').filter(|(key, _)| key.eq_ignore_ascii_case("node"));
+        let Some((key, values)) = node_term else {
+            terms.push(term.to_owned());
+            continue;
+        };
+        let mut values: Vec<&str> = values.split(',').collect();
+        for value in &mut values {
+            if value.eq_ignore_ascii_case(old) && !value.eq_ignore_ascii_case(new) {
+                *value = new;
+                is_changed = true;
+            }
+        }
+        terms.push(format!("{key}:{}", values.join(",")));
+    }
+
+    let changed = terms.join(" ");
+    if is_changed && changed.len() <= FILTER_BYTES_MAX { changed } else { filter.to_owned() }
+}
+
+/// Returns the edits that give the node `new` the permissions, the tags and the backup jobs of the
+/// member `old`, which it replaces.
+pub fn replacement_edits(
+    replica: &Replica,
+    access: &Access,
+    old: NodeId,
+    new: NodeId,
+) -> Vec<(Path, Edit)> {
+    let mut edits = Access::replace_node_edits(replica, old, new);
+    edits.extend(vm_host_edits(replica, access, old, new));
+    edits.extend(retarget_edits(replica, &old.to_string(), &new.to_string()));
+
+    let tags_path = |node: NodeId| system_record::path(&format!("{TAG_RECORDS}{node}"));
+    if let Some(edit) = replica.document(&tags_path(old)).and_then(copy_edit) {
+        edits.push((tags_path(new), edit));
+    }
+    edits
+}
+
+/// Returns the edits that restore the tags, and the hosts of each VM, from a backup into the new
+/// cluster of `me`, which takes the place of `old_member`.
+///
+/// The records keep the old IDs, because a host that joins again can still have its ID.
+pub fn restore_edits(
+    backup: &Replica,
+    access: &Access,
+    old_member: Option<NodeId>,
+    me: NodeId,
+) -> Vec<(Path, Edit)> {
+    let mut edits = BTreeMap::new();
+    for (path, document) in backup.documents(TAG_RECORDS).chain(backup.documents(VM_HOST_RECORDS)) {
+        if let Some(edit) = copy_edit(document) {
+            edits.insert(path.clone(), edit);
+        }
+    }
+
+    if let Some(old) = old_member.filter(|old| *old != me) {
+        let mut inherited = vm_host_edits(backup, access, old, me);
+        let old_tags = format!("{TAG_RECORDS}{old}");
+        for (path, edit) in &edits {
+            if let Some(guest) = path.as_str().strip_prefix(&old_tags) {
+                let path = system_record::path(&format!("{TAG_RECORDS}{me}{guest}"));
+                inherited.push((path, edit.clone()));
+            }
+        }
+        for (path, edit) in inherited {
+            edits.entry(path).or_default().set.extend(edit.set);
+        }
+    }
+    edits.into_iter().collect()
+}
+
+/// Returns the edits that add `new` to the hosts of the VMs that `old` is known to have hosted.
+///
+/// A rule that is rewritten from `old` to `new` would otherwise no longer reach a VM that has left
+/// `old`, or that is recovered from it later.
+fn vm_host_edits(
+    replica: &Replica,
+    access: &Access,
+    old: NodeId,
+    new: NodeId,
+) -> Vec<(Path, Edit)> {
+    let mut paths: Vec<_> = access.grants().map(|grant| &grant.place).collect();
+    for scope in access.tokens().flat_map(|token| &token.scopes) {
+        if let Scope::Role(_, path) = scope {
+            paths.push(path);
+        }
+    }
+    paths.retain(|path| path.node() == Some(old));
+    let mut uuids: BTreeSet<&str> = paths.into_iter().filter_map(|path| path.vm_uuid()).collect();
+
+    let hosts = access.pve_hosts().vms();
+    for (path, _) in replica.documents(VM_HOST_RECORDS) {
+        let Some(uuid) = path.as_str().strip_prefix(VM_HOST_RECORDS) else { continue };
+        if hosts.with(&old, uuid).is_some() {
+            uuids.insert(uuid);
+        } else {
+            // A rule on `old` can name any UUID. It must not come to reach a VM of other nodes.
+            uuids.remove(uuid);
+        }
+    }
+    uuids.into_iter().filter_map(|uuid| hosts.edit(uuid, new, old)).collect()
+}
+
+/// Returns the edit that sets all fields of a document, if it has any.
+fn copy_edit(document: &Document) -> Option<Edit> {
+    let fields = document.fields().map(|(field, value, _)| (field.clone(), value.clone()));
+    let edit = Edit { set: fields.collect(), ..Edit::default() };
+    if edit.set.is_empty() { None } else { Some(edit) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_values_of_node_terms_are_replaced() {
+        for (filter, expected) in [
+            ("node:pve-2", "node:web"),
+            ("tag:prod NODE:pve-1,PVE-2,pve-20", "tag:prod NODE:pve-1,web,pve-20"),
+            ("name:pve-2  node-tag:pve-2 node:pve-*", "name:pve-2  node-tag:pve-2 node:pve-*"),
+            ("all", "all"),
+            ("", ""),
+        ] {
+            assert_eq!(retarget_filter(filter, "pve-2", "web"), expected);
+        }
+    }
+
+    #[test]
+    fn filter_does_not_grow_beyond_its_limit() {
+        let filter = format!("node:a,{}", "b".repeat(FILTER_BYTES_MAX - 7));
+        assert_eq!(retarget_filter(&filter, "a", "aa"), filter);
+    }
+}
