@@ -14,6 +14,7 @@ use serde_json::json;
 use super::allowlist_file::{AllowlistEntry, AllowlistFile};
 use super::settings::{StoredOnly, document_type, is_meant_for_node};
 use super::table::Table;
+use super::vm_warnings::warn_of_denial;
 use super::{CliError, CliResult, Client, Console};
 
 /// The names that can be allowed.
@@ -198,6 +199,7 @@ pub(super) async fn run_allowlist_command(
             print_outcome(&*editor, &names.names, console);
             if !editor.changed_paths().is_empty() {
                 console.print_info("what the helper has already set up stays in place");
+                warn_of_denial(&names.names, client, console).await;
             }
             (editor, Some(Vec::new()))
         }

@@ -6,13 +6,15 @@ use clap::Args;
 use peerage_api::former_nodes::ListFormerNodes;
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::node::{CheckJoin, Join, JoinChecks, Joined};
-use peerage_api::{ApiError, ErrorCode, text};
+use peerage_api::node_vms::WithVmWarnings;
+use peerage_api::{ApiError, Detailed, ErrorCode, text};
 
 use super::allowlist::AllowArgs;
 use super::inspect::inspection_table;
 use super::table::Table;
 use super::text::format_count;
 use super::token::read_token;
+use super::vm_warnings::print_vm_warnings;
 use super::{CliError, CliResult, Client, Console};
 
 /// Join a cluster with its Join Information.
@@ -74,9 +76,10 @@ pub(super) async fn join_cluster(
         let results = console.with_progress(&doing, client.call(&request)).await?;
         return print_checks(&results, console);
     }
-    let request = Join { token, name: args.name, password, replace: args.replace };
+    let request = Detailed(Join { token, name: args.name, password, replace: args.replace });
     let joined = console.with_progress(&doing, client.call(&request)).await?;
     let printed = print_joined(&joined, console);
+    print_vm_warnings(&joined.vm_warnings, console);
     if args.replace {
         for document in client.call(&ListFormerNodes {}).await.unwrap_or_default() {
             console.warn(format_args!("{}; {}", document.message(), document.hint()));
@@ -86,10 +89,11 @@ pub(super) async fn join_cluster(
     printed
 }
 
-fn print_joined(joined: &Joined, console: &mut Console) -> CliResult {
+fn print_joined(joined: &WithVmWarnings<Joined>, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(joined);
     }
+    let joined = &joined.result;
     let datacenter = &joined.datacenter.name;
     let node = &joined.node.name;
     let seed = &joined.seed;

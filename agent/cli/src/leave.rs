@@ -2,10 +2,11 @@
 
 use clap::Args;
 use peerage_api::node::{GetStatus, Leave};
-use peerage_api::{ApiError, ErrorCode, Named};
+use peerage_api::{ApiError, Detailed, ErrorCode, Named};
 
 use super::table::Table;
 use super::text::abbreviate_id;
+use super::vm_warnings::VmWarnings;
 use super::{CliResult, Client, Console};
 
 /// Leave the cluster.
@@ -29,7 +30,9 @@ pub(super) async fn leave_cluster(
         false => None,
     };
     let datacenter = status.as_ref().and_then(|status| status.datacenter.as_ref());
+    let mut warnings = VmWarnings::default();
     if let (Some(status), Some(Named { name, id }), false) = (&status, datacenter, args.yes) {
+        warnings.preview_departure(&status.node.id, client, console).await;
         let mut about = Table::default();
         about.add_row(["Cluster", &format!("{name} ({})", abbreviate_id(id))]);
         about.add_row([
@@ -40,19 +43,22 @@ pub(super) async fn leave_cluster(
             return Err(declined_error());
         }
     }
-    let left = console.with_progress("leaving", client.call(&Leave { force: args.force })).await;
+    let left =
+        console.with_progress("leaving", client.call(&Detailed(Leave { force: args.force }))).await;
     let departure = match (left, datacenter) {
         (Err(error), Some(Named { name, .. })) if error.code == ErrorCode::NeedsForce => {
             if !console.confirm_by_name(&error, name)? {
                 return Err(declined_error());
             }
-            console.with_progress("leaving", client.call(&Leave { force: true })).await?
+            console.with_progress("leaving", client.call(&Detailed(Leave { force: true }))).await?
         }
         (left, _) => left?,
     };
+    warnings.print(&departure.vm_warnings, console);
     if console.wants_json() {
         return console.print_json(&departure);
     }
+    let departure = departure.result;
     console.print_info(format_args!(
         "left {}; this node is standalone now",
         departure.datacenter.name

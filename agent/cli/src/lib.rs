@@ -71,6 +71,7 @@ mod top;
 mod ui;
 mod updates;
 mod user;
+mod vm_warnings;
 
 use std::ffi::OsString;
 use std::io;

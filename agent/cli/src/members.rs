@@ -11,6 +11,7 @@ use peerage_api::members::{
     RenameMember,
 };
 use peerage_api::node::RenameDataCenter;
+use peerage_api::node_vms::WithVmWarnings;
 use peerage_api::secrets::ListExposed;
 use peerage_api::target::Target;
 use peerage_api::{ApiError, Detailed, ErrorCode};
@@ -23,6 +24,7 @@ use super::follow::{is_transient, retry_while_unavailable};
 use super::sse::Subscription;
 use super::table::Table;
 use super::text::{NOT_MEASURED, UNKNOWN, abbreviate_id, format_count, or_unknown};
+use super::vm_warnings::{VmWarnings, print_vm_warnings};
 use super::{CliResult, Client, Console};
 
 /// Intervals at which `--watch` polls when no event arrives. On a terminal, polling keeps ages and
@@ -97,9 +99,14 @@ pub(super) async fn decide_on_member(
     match command {
         MembersCommand::Accept { node } => accept_member(node, client, console).await,
         MembersCommand::Confirm { node, confirmation } => {
+            let mut warnings = VmWarnings::default();
+            if console.can_prompt() && !confirmation.yes {
+                warnings.preview_departure(&node, client, console).await;
+            }
             confirmation.ask(&format!("Remove {node} from the cluster permanently?"), console)?;
-            let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
+            let request = Detailed(RemoveMember { node, confirm: true, ..RemoveMember::default() });
             let removed = console.with_progress("removing", client.call(&request)).await?;
+            warnings.print(&removed.vm_warnings, console);
             print_removal_result(&removed, console)
         }
     }
@@ -356,12 +363,14 @@ pub(super) async fn rename_member_or_cluster(
     }
     let node = args.node.unwrap_or_default();
     let name = args.new.unwrap_or_default();
-    let request = RenameMember { node, name };
+    let request = Detailed(RenameMember { node, name });
     let renamed = console.with_progress("renaming", client.call(&request)).await?;
+    print_vm_warnings(&renamed.vm_warnings, console);
     if console.wants_json() {
         return console.print_json(&renamed);
     }
-    console.print_info(format_args!("{} was renamed to {}", renamed.was, renamed.name));
+    console
+        .print_info(format_args!("{} was renamed to {}", renamed.result.was, renamed.result.name));
     Ok(())
 }
 
@@ -384,12 +393,16 @@ pub(super) async fn remove_member(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
+    let mut warnings = VmWarnings::default();
     if console.can_prompt() && !args.yes && !args.force {
+        warnings.preview_departure(&args.node, client, console).await;
         confirm_removal(&args.node, client, console).await?;
     }
-    let request = RemoveMember { node: args.node, force: args.force, confirm: false };
+    let request = Detailed(RemoveMember { node: args.node, force: args.force, confirm: false });
     let removed = console.with_progress("removing", client.call(&request)).await?;
+    warnings.print(&removed.vm_warnings, console);
     print_removal_result(&removed, console)?;
+    let removed = removed.result;
     // An error in listing the secrets that the node knew is ignored, because the removal has
     // already succeeded.
     let exposed = client.call(&ListExposed {}).await.unwrap_or_default();
@@ -404,10 +417,11 @@ pub(super) async fn remove_member(
     Ok(())
 }
 
-fn print_removal_result(removed: &Removed, console: &mut Console) -> CliResult {
+fn print_removal_result(removed: &WithVmWarnings<Removed>, console: &mut Console) -> CliResult {
     if console.wants_json() {
         return console.print_json(removed);
     }
+    let removed = &removed.result;
     console.print_info(format_args!("{} is {}", removed.name, removed.state));
     if !removed.told.is_empty() {
         console.print_info(format_args!("notified: {}", removed.told.join(", ")));

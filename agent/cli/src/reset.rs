@@ -98,6 +98,10 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
     ));
     if let Some(backup) = &reset.backup {
         console.print_info(format_args!("its old data is archived in {backup}"));
+        console.print_info(
+            "any VMs stay on this host, and no backup job covers them until it joins a cluster; \
+             `peerage guest list` lists them",
+        );
     }
     if let Some(old_key) = &reset.old_key {
         console.print_info(format_args!(

@@ -38,6 +38,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "members/{node}/accept", "member.modify", "/nodes/x"),
     ("DELETE", "members/{node}", "member.modify", "/nodes/x"),
     ("GET", "lag", "member.audit", "any"),
+    ("GET", "members/{node}/vms", "guest.audit", "any"),
     ("PATCH", "members/{node}/tags", "node.modify", "/nodes/x"),
     ("POST", "members/{node}/drain", "node.modify", "/nodes/x"),
     ("POST", "members/{node}/resume", "node.modify", "/nodes/x"),

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use axum::extract::Form;
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{Html, IntoResponse, Response};
 use maud::{Markup, html};
-use peerage_api::ApiError;
 use peerage_api::invites::{Inspect, Inspection};
 use peerage_api::links::{GetLinks, Links};
 use peerage_api::node::{CheckJoin, GetStatus, Join, JoinCheck, JoinChecks, JoinStep};
+use peerage_api::{ApiError, Detailed};
 use peerage_server::api::ApiResult;
 use tokio::time::timeout;
 
@@ -115,7 +115,7 @@ pub(super) async fn handle_join_form(
     let mut failure = None;
     if join_form.is_confirmed && input_error.is_none() {
         match set_addresses_and_join(&view, &join_form, links.as_ref()).await {
-            Ok(()) => return Redirect::to("/").into_response(),
+            Ok(warnings) => return view.continue_after_warnings(&warnings, "/"),
             Err(why) => failure = Some(why),
         }
     }
@@ -138,12 +138,12 @@ pub(super) async fn handle_join_form(
     )
 }
 
-/// Applies the chosen addresses, then joins.
+/// Applies the chosen addresses, then joins. Returns the warnings about this node's VMs.
 async fn set_addresses_and_join(
     view: &View,
     join_form: &JoinForm,
     links: Option<&Links>,
-) -> Result<(), JoinFailure> {
+) -> Result<Vec<String>, JoinFailure> {
     let request = links.and_then(|known| {
         join_form.addresses.to_set_links_request(&known.links, known.tried_until.is_some())
     });
@@ -158,8 +158,8 @@ async fn set_addresses_and_join(
         })?;
     }
     let JoinForm { token, name, password, replace, .. } = join_form.clone();
-    let joined = view.call(Join { token, name, password, replace }).await;
-    joined.map(drop).map_err(|error| JoinFailure { error, has_addresses })
+    let joined = view.call(Detailed(Join { token, name, password, replace })).await;
+    joined.map(|joined| joined.vm_warnings).map_err(|error| JoinFailure { error, has_addresses })
 }
 
 async fn run_pre_join_checks(view: &View, join_form: &JoinForm) -> JoinCheckOutcome {

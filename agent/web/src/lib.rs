@@ -78,6 +78,7 @@ mod unsent_form;
 mod updates;
 mod value;
 mod view;
+mod vm_warnings;
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use peerage_api::members::{AcceptMember, Member, MemberState, RemoveMember, RenameMember};
 use peerage_api::node::{Departure, Leave, RenameDataCenter};
-use peerage_api::{ApiError, ErrorCode, RequestError};
+use peerage_api::{ApiError, Detailed, ErrorCode, RequestError};
 use peerage_server::http::session_cookie;
 use serde::Deserialize;
 
@@ -36,8 +36,11 @@ pub(super) async fn rename_member(
     Form(renaming): Form<RenameForm>,
 ) -> Response {
     let name = renaming.name.trim().to_owned();
-    match view.call(RenameMember { node: node.clone(), name }).await {
-        Ok(renamed) => Redirect::to(&format!("/nodes/{}", renamed.name)).into_response(),
+    match view.call(Detailed(RenameMember { node: node.clone(), name })).await {
+        Ok(renamed) => {
+            let next = format!("/nodes/{}", renamed.result.name);
+            view.continue_after_warnings(&renamed.vm_warnings, &next)
+        }
         Err(error) => render_rename_member_page(&view, &node, Some(&renaming.name), Some(&error)),
     }
 }
@@ -83,8 +86,9 @@ pub(super) async fn accept_member(view: View, Path(node): Path<String>) -> Respo
 }
 
 pub(super) async fn confirm_member_removal(view: View, Path(node): Path<String>) -> Response {
-    match view.call(RemoveMember { node, confirm: true, ..RemoveMember::default() }).await {
-        Ok(_) => Redirect::to(Page::Cluster.path()).into_response(),
+    let request = RemoveMember { node, confirm: true, ..RemoveMember::default() };
+    match view.call(Detailed(request)).await {
+        Ok(removed) => view.continue_after_warnings(&removed.vm_warnings, Page::Cluster.path()),
         Err(error) => view.render_error_page(&error),
     }
 }
@@ -133,7 +137,7 @@ type RemovalFields = Vec<(String, String)>;
 
 /// Shows the form that confirms the removal of members.
 pub(super) async fn show_removal_form(view: View, Query(fields): Query<RemovalFields>) -> Response {
-    render_removal_page(&view, &selected_nodes(&fields), None)
+    render_removal_page(&view, &selected_nodes(&fields), None).await
 }
 
 pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>) -> Response {
@@ -147,7 +151,7 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
     if !value("typed").is_some_and(|typed| typed.trim().eq_ignore_ascii_case(&expected)) {
         let error =
             ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
-        return render_removal_page(&view, &nodes, Some(&error));
+        return render_removal_page(&view, &nodes, Some(&error)).await;
     }
     let force = value("force").is_some();
     for (done, node) in nodes.iter().enumerate() {
@@ -156,7 +160,7 @@ pub(super) async fn remove_members(view: View, Form(fields): Form<RemovalFields>
         {
             // The nodes before this one were removed successfully, so show the form again for the
             // remaining nodes only.
-            return render_removal_page(&view, &nodes[done..], Some(&error));
+            return render_removal_page(&view, &nodes[done..], Some(&error)).await;
         }
     }
     Redirect::to(Page::Cluster.path()).into_response()
@@ -184,7 +188,11 @@ fn selected_nodes(fields: &RemovalFields) -> Vec<String> {
     named.map(|(_, node)| node.clone()).collect()
 }
 
-fn render_removal_page(view: &View, nodes: &[String], error: Option<&RequestError>) -> Response {
+async fn render_removal_page(
+    view: &View,
+    nodes: &[String],
+    error: Option<&RequestError>,
+) -> Response {
     let labels = &view.messages().nodes;
     let members: Result<Vec<&Member>, ApiError> =
         nodes.iter().map(|node| view.find_member(node)).collect();
@@ -201,6 +209,7 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&RequestErro
         Ok(members) => members,
         Err(error) => return view.render_error_page(&error),
     };
+    let vm_warnings = view.render_departure_warnings(nodes).await;
     let title = match &members[..] {
         [member] => (labels.remove_title_one)(&member.name),
         many => (labels.remove_title)(many.len()),
@@ -226,6 +235,7 @@ fn render_removal_page(view: &View, nodes: &[String], error: Option<&RequestErro
                         }
                     }
                     p { (labels.stays_out) }
+                    (vm_warnings)
                     @if there.is_empty() { p.soft { (labels.may_come_back) } }
                     @else {
                         div.notice.warned {
@@ -260,18 +270,18 @@ pub(super) struct LeaveForm {
 
 /// Shows the form that confirms leaving the cluster.
 pub(super) async fn show_leave_form(view: View) -> Response {
-    render_leave_page(&view, None)
+    render_leave_page(&view, None).await
 }
 
 pub(super) async fn leave_cluster(view: View, Form(submitted): Form<LeaveForm>) -> Response {
     if !submitted.typed.trim().eq_ignore_ascii_case(&view.agent.names().0) {
         let error =
             ApiError::new(ErrorCode::BadRequest, view.messages().nodes.mistyped).at("typed");
-        return render_leave_page(&view, Some(&error));
+        return render_leave_page(&view, Some(&error)).await;
     }
     match view.submit(Leave { force: submitted.force.is_some() }).await {
         Ok(departure) => render_leave_result(&view, &departure),
-        Err(error) => render_leave_page(&view, Some(&error)),
+        Err(error) => render_leave_page(&view, Some(&error)).await,
     }
 }
 
@@ -303,12 +313,13 @@ fn render_leave_result(view: &View, departure: &Departure) -> Response {
     response
 }
 
-fn render_leave_page(view: &View, error: Option<&RequestError>) -> Response {
+async fn render_leave_page(view: &View, error: Option<&RequestError>) -> Response {
     let labels = &view.messages().nodes;
     let member = match view.find_member(&view.agent.id()) {
         Ok(member) => member,
         Err(error) => return view.render_error_page(&error),
     };
+    let vm_warnings = view.render_departure_warnings(from_ref(&member.id)).await;
     let title = (labels.leave_title)(&view.cluster_name());
     let needs_force = error.is_some_and(|error| error.code == ErrorCode::NeedsForce);
     let typed = html! { input #typed name="typed" required autocomplete="off" spellcheck="false"; };
@@ -320,6 +331,7 @@ fn render_leave_page(view: &View, error: Option<&RequestError>) -> Response {
                 header { h2 { (title) } }
                 div.body {
                     p { (labels.leave_means) }
+                    (vm_warnings)
                     (render_field("typed", labels.type_name, "", &typed))
                     @if needs_force { (render_checkbox("force", labels.leave_force, labels.leave_force_help, false)) }
                 }

@@ -47,6 +47,7 @@ pub mod members;
 pub mod migration;
 pub mod network;
 pub mod node;
+pub mod node_vms;
 pub mod openapi;
 mod operation;
 mod params;

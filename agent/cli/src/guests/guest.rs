@@ -8,7 +8,7 @@ use peerage_api::guests::{
     Action, GetGuest, Guest, GuestDetail, PowerGuest, PowerRequirement, TagGuest,
 };
 use peerage_api::settings::GetDocument;
-use peerage_api::{ApiError, ErrorCode, Span};
+use peerage_api::{ApiError, Detailed, ErrorCode, Span};
 use serde_json::json;
 
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
@@ -22,6 +22,7 @@ use crate::completion::guest_completer;
 use crate::logs::{LogArgs, print_guest_log};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown, to_single_line};
+use crate::vm_warnings::print_vm_warnings;
 use crate::{CliResult, Client, Console};
 
 /// Maximum number of start, stop and other power requests in flight at once. `max_workers` in
@@ -333,19 +334,20 @@ async fn tag_guests(
     let choice = selector::select_guests(selectors, client, console).await?;
     for Guest { node_id, engine, key, .. } in choice.guests.clone() {
         let tagged = client
-            .call(&TagGuest {
+            .call(&Detailed(TagGuest {
                 node: node_id,
                 engine,
                 key,
                 add: add.clone(),
                 remove: remove.clone(),
-            })
+            }))
             .await?;
         console.print_info(format_args!(
             "{}: {}",
-            to_single_line(&tagged.name),
-            or_unknown(Some(&tagged.tags.join(",")))
+            to_single_line(&tagged.result.name),
+            or_unknown(Some(&tagged.result.tags.join(",")))
         ));
+        print_vm_warnings(&tagged.vm_warnings, console);
         all.push(tagged);
     }
     if console.wants_json() {

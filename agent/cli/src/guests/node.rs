@@ -21,6 +21,7 @@ use crate::jobs::{format_bar, print_follow_hint};
 use crate::rollout::{NodePowerArgs, power_node};
 use crate::table::Table;
 use crate::text::{format_count, or_unknown};
+use crate::vm_warnings::{VmWarnings, print_vm_warnings};
 use crate::{CliResult, Client, Console, inventory, invite, members, reachability};
 
 #[derive(Debug, Subcommand)]
@@ -150,10 +151,12 @@ pub(crate) async fn run_node_command(
                 detach,
                 mark_only,
             };
+            let mut warnings = VmWarnings::default();
             if !dry_run && !mark_only {
                 let check = StartDrain { dry_run: true, ..request.clone() };
-                let DrainDetails { report: plan, migrated, .. } =
+                let DrainDetails { report: plan, migrated, vm_warnings, .. } =
                     console.with_progress("checking", client.call(&check)).await?;
+                warnings.print(&vm_warnings, console);
                 let planned =
                     plan.steps.iter().filter(|step| step.outcome == StepOutcome::Planned).count();
                 let stops = format_count(planned.saturating_sub(migrated.len()) as u64, "guest");
@@ -174,6 +177,7 @@ pub(crate) async fn run_node_command(
             let bar = async || fetch_bar(&request.node, "node.drain", client).await;
             let report =
                 console.with_progress_detail("draining", bar, client.call(&request)).await?;
+            warnings.print(&report.vm_warnings, console);
             print_drain_report(&report, dry_run || detach, console)
         }
         NodeCommand::Resume {
@@ -285,13 +289,15 @@ async fn tag_nodes(
     }
     let mut all = Vec::new();
     for node in nodes {
-        let tagged =
-            client.call(&TagNode { node, add: add.clone(), remove: remove.clone() }).await?;
+        let tagged = client
+            .call(&Detailed(TagNode { node, add: add.clone(), remove: remove.clone() }))
+            .await?;
         console.print_info(format_args!(
             "{}: {}",
-            tagged.name,
-            or_unknown(Some(&tagged.tags.join(",")))
+            tagged.result.name,
+            or_unknown(Some(&tagged.result.tags.join(",")))
         ));
+        print_vm_warnings(&tagged.vm_warnings, console);
         all.push(tagged);
     }
     if console.wants_json() { console.print_json(&all) } else { Ok(()) }

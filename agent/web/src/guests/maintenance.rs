@@ -114,6 +114,7 @@ fn render_plan_page(
                     div { p { (view.render_message(engine)) } }
                 }
             }
+            @if let Ok(details) = details { (view.render_vm_warnings(&details.vm_warnings)) }
             form.panel #plan method="post" action=(view.current_url) {
                 div.body {
                     p { (explanation) }

@@ -84,8 +84,9 @@ texts! {
         rename_title(&str): |node| format!("Rename {node}"), |node| format!("重新命名 {node}");
         rename_means:
             "All nodes show the new name. Permissions and settings are unaffected, because they \
-             refer to the node by its ID. The hostname does not change.",
-            "所有節點都會顯示新名稱。權限與設定以識別碼辨識節點，因此不受影響；主機本身的名稱不變。";
+             refer to the node by its ID. Backup jobs that name the node get the new name. The \
+             hostname does not change.",
+            "所有節點都會顯示新名稱。權限與設定以識別碼辨識節點，因此不受影響；指名此節點的備份工作會改用新名稱；主機本身的名稱不變。";
         rename_it: "Rename", "重新命名";
         rename_whole_means:
             "All nodes show the new name. Existing Join Information shows the old name and remains \
@@ -135,6 +136,7 @@ texts! {
         signs_out:
             "You were signed in as a user of that cluster. To continue on this node, sign in again.",
             "您原本以該叢集的使用者登入。若要繼續使用本節點，請重新登入。";
+        vms_affected: "The change was made, and affects VMs", "變更已完成，且會影響虛擬機";
         go_on: "Continue", "繼續";
         leave_it(&str): |node| format!("Take {node} out of the cluster"), |node| format!("讓 {node} 離開");
     }

@@ -253,11 +253,14 @@ pub struct DrainDetails {
     /// In a dry run, the keys of the guests that a drain would migrate, or that a resume can bring back.
     #[serde(default)]
     pub migrated: Vec<String>,
+    /// The backup jobs that a drain affects, with their VMs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub vm_warnings: Vec<String>,
 }
 
 impl From<DrainReport> for DrainDetails {
     fn from(report: DrainReport) -> Self {
-        Self { report, task: None, migrated: Vec::new() }
+        Self { report, task: None, migrated: Vec::new(), vm_warnings: Vec::new() }
     }
 }
 

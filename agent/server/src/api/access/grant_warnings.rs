@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use peerage_api::access::{AddGrant, CheckedGrant, Grant, ListGrants};
-use peerage_api::guests::{Guest, ListGuests};
+use peerage_api::guests::Guest;
+use peerage_api::target::Target;
 use peerage_api::{Detailed, RequestResult};
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, KnownObjects, unmatched_path_warning};
-use peerage_model::guests::Engine;
+use peerage_model::access::{
+    Caller, Grantee, KnownObjects, Privilege, Resource, unmatched_path_warning,
+};
+use peerage_model::guests::{Engine, Health};
 
 use crate::api::{Agent, ApiResult, Handle, List, Serve, VisibilityFilter};
 
@@ -16,6 +19,8 @@ struct VisibleObjects {
     visibility: VisibilityFilter,
     documents: BTreeSet<String>,
     guests: Vec<Guest>,
+    /// The IDs of the nodes whose libvirt has listed its VMs.
+    listed_nodes: BTreeSet<String>,
 }
 
 impl Serve<Detailed<ListGrants>> for Agent {
@@ -45,8 +50,12 @@ impl Agent {
     /// Reads the documents and guests, each only if the paths of `grants` call for it.
     async fn objects_for(&self, caller: &Caller, grants: &[Grant]) -> VisibleObjects {
         let visibility = self.visibility_filter(caller);
-        let mut objects =
-            VisibleObjects { visibility, documents: BTreeSet::new(), guests: Vec::new() };
+        let mut objects = VisibleObjects {
+            visibility,
+            documents: BTreeSet::new(),
+            guests: Vec::new(),
+            listed_nodes: BTreeSet::new(),
+        };
         let names_documents = grants
             .iter()
             .any(|grant| grant.path.starts_with("/settings/") || grant.path.starts_with("/certs/"));
@@ -59,13 +68,15 @@ impl Agent {
                 paths.into_iter().filter(|path| objects.visibility.can_read(path)).collect();
         }
         if grants.iter().any(|grant| grant.path.contains("/guests/")) {
-            let guests = self.serve_authorized(caller, ListGuests::default()).await;
-            let visible = guests
-                .map(|list| list.all())
-                .unwrap_or_default()
-                .into_iter()
-                .filter(|guest| objects.visibility.is_visible(guest));
-            objects.guests = visible.collect();
+            for branch in self.fetch_guest_tree(caller, &Target::default()).await {
+                let mut engines = branch.engines.iter();
+                if engines
+                    .any(|status| status.engine == Engine::Libvirt && status.health == Health::Ok)
+                {
+                    objects.listed_nodes.insert(branch.id);
+                }
+                objects.guests.extend(branch.guests);
+            }
         }
         objects
     }
@@ -73,7 +84,53 @@ impl Agent {
 
 impl VisibleObjects {
     fn check(&self, grant: Grant) -> CheckedGrant {
-        CheckedGrant { warning: unmatched_path_warning(&grant.path, grant.propagate, self), grant }
+        let warning = self
+            .former_member_warning(&grant)
+            .or_else(|| unmatched_path_warning(&grant.path, grant.propagate, self));
+        CheckedGrant { warning, grant }
+    }
+
+    /// Returns a warning if a grant has no effect because a node is gone. Its path does not show
+    /// that, since another node can have the same name.
+    fn former_member_warning(&self, grant: &Grant) -> Option<String> {
+        let policy = &self.visibility.policy;
+        let roster = &policy.roster;
+        let stored = policy.access.grant_named(&grant.id)?;
+        let no_effect = |subject: &str| {
+            format!("{subject} names a former member, so the permission has no effect")
+        };
+        if let Grantee::Local(_, Some(node)) = stored.to
+            && !roster.is_current(&node)
+        {
+            return Some(no_effect(&grant.to));
+        }
+
+        let node = stored.place.node()?;
+        let hosts = match stored.place.guest() {
+            Some((engine, key)) => policy.access.pve_hosts().hosts_of(&node, engine, key),
+            None => vec![node],
+        };
+        let (current, former): (Vec<_>, Vec<_>) =
+            hosts.into_iter().partition(|host| roster.is_current(host));
+        if current.is_empty() {
+            return Some(no_effect(&grant.path));
+        }
+
+        // The VM may have migrated to a node that was then removed.
+        let uuid = stored.place.vm_uuid()?;
+        if former.is_empty() || !current.iter().all(|host| self.lacks_vm(&host.to_string(), uuid)) {
+            return None;
+        }
+        let path = &grant.path;
+        Some(format!("{path} names a VM that no member has, so the permission has no effect"))
+    }
+
+    /// Returns whether the caller can see that the node with this ID does not have a VM.
+    fn lacks_vm(&self, node: &str, uuid: &str) -> bool {
+        let vm = Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: uuid };
+        self.listed_nodes.contains(node)
+            && self.visibility.authorize(Privilege::GuestAudit.on(vm)).is_ok()
+            && !self.guests.iter().any(|guest| guest.node_id == node && guest.key == uuid)
     }
 }
 

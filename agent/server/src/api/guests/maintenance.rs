@@ -30,6 +30,21 @@ impl Serve<DrainNode> for Agent {
 
 impl Serve<StartDrain> for Agent {
     async fn serve(&self, caller: &Caller, request: StartDrain) -> ApiResult<DrainDetails> {
+        // The VMs are read first, because the drain can move them away.
+        let mut vm_warnings = Vec::new();
+        if let Ok(node) = self.resolve_node_id(&request.node) {
+            let vms = self.vms_for_jobs(caller, node).await;
+            vm_warnings = vms.maintenance_warnings();
+            if request.migrate {
+                vm_warnings.extend(vms.migration_warnings());
+            }
+        }
+        Ok(DrainDetails { vm_warnings, ..self.start_drain(caller, request).await? })
+    }
+}
+
+impl Agent {
+    async fn start_drain(&self, caller: &Caller, request: StartDrain) -> ApiResult<DrainDetails> {
         self.check_migrate_flag(caller, request.migrate, request.mark_only)?;
         let membership = require_membership(&self.node)?;
         let node = self.resolve_node_id(&request.node)?;

@@ -86,6 +86,29 @@ impl Agent {
         Ok(())
     }
 
+    /// Names the backups that a shutdown suspends. After any other command, the node returns by
+    /// itself and makes up for the runs that it has missed.
+    pub(super) async fn add_waiting_backups(
+        &self,
+        notes: &mut PlanNotes,
+        caller: &Caller,
+        request: &CreateRollout,
+        members: &[Member],
+    ) {
+        if request.command != SHUTDOWN {
+            return;
+        }
+        for member in members {
+            let Ok(node) = member.id.parse() else { continue };
+            let vms = self.vms_for_jobs(caller, node).await;
+            let node_notes = notes.0.entry(member.id.clone()).or_default();
+            node_notes.extend(vms.maintenance_warnings());
+            if request.migrate {
+                node_notes.extend(vms.migration_warnings());
+            }
+        }
+    }
+
     /// Names the guests that a reboot without a drain would stop, as far as the caller may see them.
     pub(super) async fn notes_on_guests(
         &self,

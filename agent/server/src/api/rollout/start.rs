@@ -77,6 +77,7 @@ impl Serve<CreateRollout> for Agent {
         let mut hosts = self.updates_of_members(caller, &reachable, true).await;
         check_commands(&Vec::from_iter(hosts.iter().map(|host| host.updates.clone())), &request)?;
         let mut notes = self.notes_on_guests(caller, &request).await;
+        self.add_waiting_backups(&mut notes, caller, &request, &reachable).await;
         if request.migrate {
             self.add_unmovable_guests(&mut notes, caller, &reachable).await?;
         }

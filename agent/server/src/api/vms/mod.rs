@@ -15,6 +15,7 @@ mod impact;
 mod mac_addresses;
 mod names;
 mod orphans;
+mod node_changes;
 mod placement;
 mod planner;
 mod recover;

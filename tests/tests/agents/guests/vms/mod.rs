@@ -3,6 +3,7 @@
 mod backups;
 mod jobs;
 mod mock;
+mod node_changes;
 mod permissions;
 mod placement;
 mod recovery;

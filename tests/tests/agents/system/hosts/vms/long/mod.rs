@@ -5,6 +5,7 @@ mod cloud_init;
 mod guest_agents;
 mod hosts;
 mod migration;
+mod node_operations;
 mod pages;
 mod reports;
 mod settings;

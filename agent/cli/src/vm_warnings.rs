@@ -1,0 +1,87 @@
+//! Prints which VMs and backup jobs an operation on a node affects.
+
+use peerage_api::ApiError;
+use peerage_api::node::GetStatus;
+use peerage_api::node_vms::{GetNodeVms, NodeVms, join_names};
+
+use super::text::to_single_line;
+use super::{Client, Console};
+
+/// What VMs lose with each name of the helper's allowlist.
+const DENIAL_EFFECTS: [(&str, &str); 7] = [
+    ("vms", "change, clone, migrate, back up or remove"),
+    ("storage", "mount the storages of"),
+    ("network", "set up the networks of"),
+    ("migration", "migrate"),
+    ("snapshots", "take snapshots of"),
+    ("backups", "back up"),
+    ("consoles", "open the consoles of"),
+];
+
+/// The names of the allowlist that a backup needs.
+const BACKUP_CAPABILITIES: [&str; 3] = ["vms", "storage", "backups"];
+
+/// Prints each warning once, although a prompt and the result after it both have it.
+#[derive(Default)]
+pub(super) struct VmWarnings {
+    printed: Vec<String>,
+}
+
+impl VmWarnings {
+    pub(super) fn print(&mut self, warnings: &[String], console: &mut Console) {
+        for warning in warnings {
+            if !self.printed.contains(warning) {
+                console.warn(to_single_line(warning));
+                self.printed.push(warning.clone());
+            }
+        }
+    }
+
+    /// Prints what the cluster would lose with a node.
+    pub(super) async fn preview_departure(
+        &mut self,
+        node: &str,
+        client: &Client,
+        console: &mut Console,
+    ) {
+        // The operation itself reports an unknown node, and needs no privilege on guests.
+        if let Ok(vms) = client.call(&GetNodeVms { node: node.to_owned() }).await {
+            self.print(&vms.departure_warnings(), console);
+        }
+    }
+}
+
+pub(super) fn print_vm_warnings(warnings: &[String], console: &mut Console) {
+    VmWarnings::default().print(warnings, console);
+}
+
+/// Names the VMs and jobs of this node that need what root has `denied` to the helper.
+pub(super) async fn warn_of_denial(denied: &[String], client: &Client, console: &mut Console) {
+    let is_denied = |name: &str| denied.iter().any(|denied| denied == name);
+    let effects = Vec::from_iter(DENIAL_EFFECTS.into_iter().filter(|(name, _)| is_denied(name)));
+    if effects.is_empty() {
+        return;
+    }
+    let own = match fetch_own_vms(client).await {
+        Ok(own) => own,
+        Err(error) => {
+            console.print_info(format_args!("cannot list the affected VMs: {}", error.message));
+            return;
+        }
+    };
+    let Some(vms) = join_names(&own.vms) else { return };
+
+    let mut warnings = Vec::new();
+    for (name, effect) in effects {
+        warnings.push(format!("with {name} denied, peerage cannot {effect} these VMs: {vms}"));
+    }
+    if BACKUP_CAPABILITIES.into_iter().any(is_denied) {
+        warnings.extend(own.lost_backup_warnings());
+    }
+    print_vm_warnings(&warnings, console);
+}
+
+async fn fetch_own_vms(client: &Client) -> Result<NodeVms, ApiError> {
+    let node = client.call(&GetStatus {}).await?.node.id;
+    client.call(&GetNodeVms { node }).await
+}
