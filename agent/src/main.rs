@@ -53,6 +53,7 @@ fn run_subprocess() -> Option<ExitCode> {
         peerage_helper::RESTORE_STORAGE => report(peerage_helper::restore_storage_main()),
         peerage_helper::CONSOLE => report(peerage_helper::console_main()),
         peerage_helper::vms::WORKER => report(peerage_vms::worker_main()),
+        peerage_vms::SHUTDOWN => report(peerage_vms::shutdown_main()),
         peerage_vms::HOOK => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));

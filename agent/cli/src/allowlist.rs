@@ -197,6 +197,7 @@ pub(super) async fn run_allowlist_command(
             names.names.iter().try_for_each(|name| editor.set_allowed(name, false))?;
             editor.save()?;
             print_outcome(&*editor, &names.names, console);
+            configure_vm_shutdown(&*editor, &names.names, console);
             if !editor.changed_paths().is_empty() {
                 console.print_info("what the helper has already set up stays in place");
                 warn_of_denial(&names.names, client, console).await;
@@ -299,6 +300,7 @@ async fn allow(
         editor.save()?;
     }
     print_outcome(editor, names, console);
+    configure_vm_shutdown(editor, names, console);
     for status in named_entries(editor, names) {
         let name = status.name;
         if status.limited || !status.allowed {
@@ -317,6 +319,18 @@ async fn allow(
         }
     }
     Ok(documents)
+}
+
+/// A failure is only a warning, because the allowlist has been saved.
+fn configure_vm_shutdown(editor: &dyn AllowlistFile, names: &[String], console: &mut Console) {
+    if names.iter().any(|name| name == "vms")
+        && let Err(error) = editor.configure_vm_shutdown()
+    {
+        console.warn(format_args!(
+            "cannot configure the shutdown of VMs with this host: {error}; run this command again \
+             as root"
+        ));
+    }
 }
 
 fn print_outcome(editor: &dyn AllowlistFile, names: &[String], console: &mut Console) {

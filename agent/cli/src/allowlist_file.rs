@@ -36,6 +36,16 @@ pub trait AllowlistFile {
     /// If the result is invalid, or cannot be written.
     fn save(&self) -> Result<(), ApiError>;
 
+    /// Makes VMs shut down with this host if `vms` is allowed. Otherwise undoes that, unless the
+    /// host still has VMs.
+    ///
+    /// # Errors
+    /// If the caller is not root, or systemd refuses.
+    #[doc(hidden)]
+    fn configure_vm_shutdown(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+
     /// Permits the helper to adopt a VM until the result is dropped.
     ///
     /// # Errors

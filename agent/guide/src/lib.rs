@@ -31,6 +31,7 @@ topics![
     "certificates",
     "guests",
     "vms",
+    "vm-health",
     "migration",
     "snapshots",
     "vm-backups",

@@ -33,6 +33,9 @@ impl GuestRequest {
             Self::Vm { request: VmRequest::ListUsage | VmRequest::Relocate(..), .. } => {
                 Some(Feature::VmUsage)
             }
+            Self::Vm { request: VmRequest::ObserveHost | VmRequest::CheckDisks(_), .. } => {
+                Some(Feature::VmHealth)
+            }
             Self::Vm { .. } => Some(Feature::Vms),
             Self::Features => None,
         }

@@ -40,6 +40,7 @@ mod probe;
 pub mod program;
 pub mod seen_mounts;
 mod server;
+pub mod shutdown_unit;
 #[cfg(test)]
 mod tests;
 mod toml_text;

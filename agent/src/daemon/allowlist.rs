@@ -6,7 +6,9 @@ use std::path::Path;
 
 use peerage_cli::{AllowlistEntry, AllowlistFile};
 use peerage_helper::vms::AdoptionPermit;
-use peerage_helper::{AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE};
+use peerage_helper::{
+    AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, shutdown_unit,
+};
 use peerage_proto::api::{ApiError, ErrorCode};
 
 /// Opens the helper's allowlist for editing: the file at `path`, or else the default one.
@@ -54,6 +56,15 @@ impl AllowlistFile for LocalAllowlist {
 
     fn save(&self) -> Result<(), ApiError> {
         self.0.save().map_err(to_api_error)
+    }
+
+    fn configure_vm_shutdown(&self) -> std::io::Result<()> {
+        let is_allowed = self.entries().iter().any(|entry| entry.name == "vms" && entry.allowed);
+        let configure =
+            if is_allowed { shutdown_unit::install } else { shutdown_unit::remove_if_unused };
+        let path = self.path().to_owned();
+        // It runs programs on a runtime of its own, which cannot be nested in the CLI's.
+        std::thread::spawn(move || configure(&path)).join().expect("it does not panic")
     }
 
     fn permit_adoption(&self, uuid: &str) -> Result<Box<dyn Any>, ApiError> {

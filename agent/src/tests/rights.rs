@@ -98,6 +98,8 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("POST", "vms/{node}/{uuid}/clone", "guest.clone", "/nodes/x/guests/x"),
     ("POST", "vms/{node}/{uuid}/remove", "guest.modify", "/nodes/x/guests/x"),
     ("POST", "guests/{node}/{engine}/{key}/migrate", "guest.migrate", "/nodes/x/guests/x"),
+    ("GET", "vm-health", "guest.audit", "any"),
+    ("POST", "vms/{node}/{uuid}/acknowledge", "guest.power", "/nodes/x/guests/x"),
     ("GET", "migrations", "guest.audit", "any"),
     ("POST", "vms/{node}/{uuid}/resolve-migration", "guest.migrate", "/nodes/x/guests/x"),
     ("GET", "guests/{node}/{engine}/{key}/snapshots", "guest.audit", "/nodes/x/guests/x"),
@@ -296,8 +298,8 @@ fn each_operation_requires_its_documented_privilege() {
             // safe for an operation that then checks each list item or each part of the request
             // separately.
             let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
-            // These are not plain lists, but their handlers check each task or migration.
-            let in_items = in_items || path.starts_with("tasks") || path == "migrations";
+            // These are not plain lists, but their handlers check each entry.
+            let in_items = in_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
             // Only its manifest says whose VM a backup has.
             let in_items = in_items || path.starts_with("vm-backups");
             // Its handler accepts a privilege on the node, or on any of its VMs.

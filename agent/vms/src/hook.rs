@@ -26,6 +26,7 @@ use crate::migration_journal;
 use crate::open_files::check_open_files;
 use crate::ownership::reading::Records;
 use crate::snapshots::is_rolling_back;
+use crate::start_marks;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
 use crate::storage::drivers::HostDrivers;
 use crate::storage::{files, volumes};
@@ -44,6 +45,7 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     let id: VmId = id.parse().map_err(|why| VmErrorKind::Invalid.error(why))?;
     let state = StateDir(state_path.into());
     let domain = Domain::parse(&io::read_to_string(io::stdin()).at("stdin")?)?;
+    start_marks::record_attempt(&LocalSystem, &id);
 
     let is_preparing = operation == "prepare";
     // A worker holds the VM's lock while it changes the VM, so the start then fails here.
@@ -108,6 +110,7 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     for port in &domain.ports {
         set_vlan(port)?;
     }
+    start_marks::record_success(&LocalSystem, id);
     let is_firmware_newly_chosen =
         spec.platform.loader.is_none() && domain.platform.loader.is_some();
     if is_firmware_newly_chosen {

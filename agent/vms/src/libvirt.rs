@@ -49,6 +49,11 @@ impl Libvirt {
         })
     }
 
+    /// Asks a domain's guest to shut down, and does not wait for that.
+    pub(crate) fn request_shutdown(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.request_shutdown(id).await)
+    }
+
     /// Runs `call` on the connection, with the default timeout.
     fn call<T>(
         &self,

@@ -19,7 +19,7 @@ use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
-use crate::operations::{adopt, change, create, images, recover, remove, snapshot, upload, usage};
+use crate::operations::{adopt, change, create, images, observe, recover, remove, snapshot, upload, usage};
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
@@ -101,6 +101,10 @@ pub(crate) fn dispatch(
 ) -> Result<VmOutcome> {
     match request {
         VmRequest::DescribeHost => Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
+        VmRequest::ObserveHost => observe::observe_host(worker).map(VmOutcome::Observed),
+        VmRequest::CheckDisks(location) => {
+            observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)
+        }
         VmRequest::ListImages(storage) => images::list(worker, &storage).map(VmOutcome::Images),
         VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
         VmRequest::AddImage { image, size, sha256 } => {

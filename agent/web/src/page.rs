@@ -19,6 +19,9 @@ use super::view::{LANGUAGE, THEME, Theme, View};
 /// The page of the migrations, to which a banner links.
 pub(crate) const MIGRATIONS_PATH: &str = "/guests/migrations";
 
+/// The page with the problems of VMs, to which a banner links.
+pub(crate) const VM_HEALTH_PATH: &str = "/guests/health";
+
 /// Maximum number of nodes listed in the maintenance banner.
 const BANNER_NODES_MAX: usize = 8;
 
@@ -145,6 +148,7 @@ impl View {
             }
             (self.render_maintenance_banner())
             (self.render_migration_banner())
+            (self.render_vm_health_banner())
             template #lost {
                 div.banner role="alert" {
                     p {
@@ -174,6 +178,24 @@ impl View {
                 div.banner #migration-in-doubt role="status" {
                     p { b { ((labels.banner)(&names.join(", "))) } }
                     @if self.current_path() != MIGRATIONS_PATH { span.acts { a.btn href=(MIGRATIONS_PATH) { (labels.see_why) } } }
+                }
+            }
+        }
+    }
+
+    /// Renders the banner of the nodes on which a VM has a problem.
+    fn render_vm_health_banner(&self) -> Markup {
+        let labels = &self.messages().vm_health;
+        let mut names = self.members_with_notice(NoticeTopic::VmHealth);
+        if names.len() > BANNER_NODES_MAX {
+            names.truncate(BANNER_NODES_MAX);
+            names.push("…".to_owned());
+        }
+        html! {
+            @if !names.is_empty() && self.current_path() != VM_HEALTH_PATH {
+                div.banner #vm-health role="status" {
+                    p { b { ((labels.banner)(&names.join(", "))) } }
+                    span.acts { a.btn href=(VM_HEALTH_PATH) { (labels.title) } }
                 }
             }
         }

@@ -72,6 +72,7 @@ pub mod tasks;
 pub mod updates;
 pub mod vm_backups;
 pub mod vm_recovery;
+pub mod vm_health;
 pub mod vms;
 pub mod wait;
 

@@ -65,6 +65,8 @@ macro_rules! operations {
             $crate::vm_recovery::ListRecoverableVms,
             $crate::vm_recovery::RecoverVm,
             $crate::migration::MigrateGuest,
+            $crate::vm_health::GetVmHealth,
+            $crate::vm_health::AcknowledgeVm,
             $crate::migration::ListMigrations,
             $crate::migration::ResolveMigration,
             $crate::snapshots::ListSnapshots,

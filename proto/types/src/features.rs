@@ -35,6 +35,8 @@ pub enum Feature {
     VmUsage,
     /// Shares the topics of its notices.
     NoticeTopics,
+    /// Checks the health of its VMs, and lists them in the replicated index.
+    VmHealth,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -50,7 +52,7 @@ const ADDED_IN_0_3: &[Feature] =
     &[Feature::Consoles, Feature::GuestOperations, Feature::Migration, Feature::Vms];
 
 /// The features since 0.3.
-const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore, Feature::VmUsage];
+const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore, Feature::VmUsage, Feature::VmHealth];
 
 impl Feature {
     /// Returns the name, which is part of the wire format and of the API.
@@ -69,6 +71,7 @@ impl Feature {
             Self::RemoteRestore => "restore",
             Self::VmUsage => "usage",
             Self::NoticeTopics => "topics",
+            Self::VmHealth => "health",
         }
     }
 }

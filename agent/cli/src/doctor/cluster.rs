@@ -16,6 +16,7 @@ use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
 use peerage_api::vm_backups::BACKUP_NOTICE;
 use peerage_api::{Detailed, Since};
+use peerage_api::vm_health::VM_HEALTH_HINT;
 
 use super::backup_jobs::check_backup_jobs;
 use super::not_checked;
@@ -152,6 +153,10 @@ fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
                 format!("{BACKUP_NOTICE} on {name}"),
                 "`peerage guest backup status` shows which VM, and why",
             ));
+        }
+        if let Some(notice) = details.notice(NoticeTopic::VmHealth) {
+            let message = format!("{name}: {}", notice.message);
+            findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
         }
         if details.notice(NoticeTopic::Migration).is_some() {
             findings.push(Finding::failed(

@@ -11,6 +11,7 @@ use peerage_api::settings::GetDocument;
 use peerage_api::{ApiError, Detailed, ErrorCode, Span};
 use serde_json::json;
 
+use super::health::{acknowledge, print_health};
 use super::migrate::{MigrateArgs, MigrationCommand, migrate_guest, run_migration_command};
 use super::power_task::run_power_task;
 use super::rows::{format_cpu, format_memory, format_state, format_time_in_state, guests_table};
@@ -36,6 +37,18 @@ pub enum GuestCommand {
     /// Show the details of a guest
     Show {
         /// The guest, as NODE/NAME or NODE/ENGINE:NAME
+        #[arg(add = guest_completer())]
+        guest: String,
+    },
+    /// List the libvirt VMs that have a problem, and what to do
+    ///
+    /// See `peerage guide vm-health`.
+    Health,
+    /// Accept that a VM stays off, or runs at the same time as its restored copy
+    ///
+    /// This ends the warning, and a failed start at boot is no longer retried.
+    Ack {
+        /// The VM, as NODE/NAME or NAME
         #[arg(add = guest_completer())]
         guest: String,
     },
@@ -143,6 +156,8 @@ pub(crate) async fn run_guest_command(
     let (action, args) = match command {
         GuestCommand::List(args) => return super::list::list_guests(args, client, console).await,
         GuestCommand::Show { guest } => return show_guest(&guest, client, console).await,
+        GuestCommand::Health => return print_health(client, console).await,
+        GuestCommand::Ack { guest } => return acknowledge(&guest, client, console).await,
         GuestCommand::Tag { guests, tags } => {
             return tag_guests(&guests, tags, client, console).await;
         }

@@ -3,6 +3,7 @@
 
 mod accepted_job;
 pub(super) mod guest;
+mod health;
 pub(super) mod list;
 mod migrate;
 pub(super) mod node;

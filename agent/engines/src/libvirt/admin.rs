@@ -2,7 +2,7 @@
 
 use peerage_guest::vm::VmId;
 
-use super::{CLOSE, CREATE, Domain, GET_XML, INACTIVE, list_domains, open_connection};
+use super::{CLOSE, CREATE, Domain, GET_XML, INACTIVE, SHUTDOWN, list_domains, open_connection};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::xdr::{LibvirtRpc, XdrReader, XdrWriter};
@@ -117,6 +117,11 @@ impl LibvirtAdmin {
     /// Starts a domain.
     pub async fn start(&mut self, id: &VmId) -> Result<()> {
         self.call(CREATE, domain(id).put_u32(0)).await.map(drop)
+    }
+
+    /// Asks a domain's guest to shut down, through its guest agent or else through ACPI.
+    pub async fn request_shutdown(&mut self, id: &VmId) -> Result<()> {
+        self.call(SHUTDOWN, domain(id).put_u32(0)).await.map(drop)
     }
 
     /// Changes a device of a running domain.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use peerage_guest::vm::health::VmProblem;
 use peerage_model::guests::{
     Detail, Guest, GuestKey, HISTORY_MAX, Health, Inventory, Load, Moment, SAMPLES_MAX,
 };
@@ -109,6 +110,13 @@ impl GuestHistory {
         self.node.events().publish(event, self.node.now().wall_ms);
     }
 
+    pub(super) fn record_problem(&self, guest: &Guest, problem: &VmProblem) {
+        let mut event = self.add_entry("guest", guest, &problem.message);
+        event.data["state"] = json!(guest.state);
+        event.data["problem"] = json!(problem.kind);
+        self.publish_within_limit(event);
+    }
+
     /// Returns the guest's name as `NODE/ENGINE:NAME`.
     pub(super) fn qualified_name(&self, guest: &Guest) -> String {
         format!("{}/{}:{}", self.node.name(), guest.engine, guest.name)
@@ -116,12 +124,16 @@ impl GuestHistory {
 
     fn record_change(&self, guest: &Guest, state: &str, text: &str) {
         let mut event = self.add_entry("guest", guest, &format!("it {text}"));
-        let now = self.node.now();
         event.message = format!("{} {text}", self.qualified_name(guest));
         event.data["state"] = json!(state);
         if state != "gone" && guest.is_halted_by_error() {
             event.data["halted"] = json!(true);
         }
+        self.publish_within_limit(event);
+    }
+
+    fn publish_within_limit(&self, event: FeedEvent) {
+        let now = self.node.now();
         let mut state_guard = self.lock_state();
         state_guard.events.refill(EVENT_RATE_LIMIT, now.mono);
         if state_guard.events.take() {

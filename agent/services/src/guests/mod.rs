@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use peerage_base::task::spawn;
 use peerage_engines::EnginePaths;
+use peerage_guest::vm::health::VmProblem;
 use peerage_helper::HelperClient;
 use peerage_jobs::Jobs;
 use peerage_mesh::Session;
@@ -232,6 +233,13 @@ impl Guests {
 
     pub(crate) fn add_history(&self, guest: &GuestKey, message: String) {
         self.history.push(guest.clone(), Moment { at_ms: self.node.now().wall_ms, message });
+    }
+
+    /// Publishes a new problem of a VM as an event.
+    pub(crate) fn record_problem(&self, guest: &GuestKey, problem: &VmProblem) {
+        if let Some(guest) = self.inventory().guest(guest) {
+            self.history.record_problem(guest, problem);
+        }
     }
 
     /// Shows which VMs are being migrated, and raises or ends the notice about those in doubt.

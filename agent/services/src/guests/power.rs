@@ -1,7 +1,7 @@
 //! Starts and stops this node's guests. Operations are deduplicated by id, so each runs at most
 //! once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -41,6 +41,13 @@ const OPERATIONS_FILE: &str = "operations";
 /// long to wait for a possibly outdated list to update before an action is skipped as unnecessary.
 const LISTING_UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_LAG: Duration = Duration::from_millis(1200);
+
+/// How long a guest that an error had halted is watched after a resume. QEMU repeats the failed
+/// request, and halts again if the cause remains.
+const RESUME_CHECK_DELAY: Duration = Duration::from_secs(3);
+
+/// How long Proxmox VE may take to update the status of a VM.
+const PVE_STATUS_LAG: Duration = Duration::from_secs(15);
 
 const CANCEL_EFFECT: &str = "the task stops waiting; an action that the engine has already \
      received cannot be withdrawn, and may still take effect";
@@ -90,6 +97,8 @@ pub struct Power {
     jobs: Jobs,
     operations: Mutex<BTreeMap<(GuestKey, String), PowerOperation>>,
     permits: Arc<Semaphore>,
+    /// The libvirt VMs that users want to be off, until the health monitor has read that.
+    stop_requests: watch::Sender<BTreeSet<GuestKey>>,
     /// Held while the operations file is read and written.
     file_lock: tokio::sync::Mutex<()>,
     done: AtomicU64,
@@ -122,6 +131,7 @@ impl Power {
             jobs,
             operations,
             permits,
+            stop_requests: watch::Sender::default(),
             file_lock,
             done,
             failed,
@@ -143,6 +153,27 @@ impl Power {
     pub(super) async fn perform_step(self: &Arc<Self>, request: PowerRequest) -> PowerResult {
         let describe = |task| JobSpec::uncancellable(task, Privilege::GuestPower, CANCEL_REMEDY);
         self.start_job(request, describe).await?.wait().await
+    }
+
+    /// Notes that a user wants a guest to be off, even if it already is.
+    pub(crate) fn note_stop_request(&self, guest: GuestKey) {
+        if guest.engine == Engine::Libvirt {
+            self.stop_requests.send_if_modified(|guests| guests.insert(guest));
+        }
+    }
+
+    pub(crate) fn watch_stop_requests(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
+        self.stop_requests.subscribe()
+    }
+
+    /// Returns and clears the stop requests, without waking their watcher.
+    pub(crate) fn take_stop_requests(&self) -> BTreeSet<GuestKey> {
+        let mut taken = BTreeSet::new();
+        self.stop_requests.send_if_modified(|guests| {
+            taken.append(guests);
+            false
+        });
+        taken
     }
 
     /// Returns the number of finished operations.
@@ -330,6 +361,9 @@ impl Power {
         self.persist_operation(request).await?;
         let action = request.action;
         let engine = guest.engine;
+        if matches!(action, Action::Stop | Action::Kill) {
+            self.note_stop_request(request.guest.clone());
+        }
         let need = |local_guests: &LocalGuests| {
             let now = local_guests
                 .inventory
@@ -408,6 +442,9 @@ impl Power {
             )
             .await;
         let now = local_guests.inventory.guest(&request.guest);
+        if action == Action::Resume && before.is_halted_by_error() {
+            self.check_resumed(&request.guest).await?;
+        }
         if taken == PowerOutcome::Begun && !is_seen(&local_guests) {
             let state = now.map_or(State::Unknown, |now| now.state);
             if before.is_ha_managed() && action != Action::Restart {
@@ -452,6 +489,21 @@ impl Power {
                 .hint("`peerage guest show` shows the state"));
         }
         Ok((true, action.outcome(taken, before, now)))
+    }
+
+    /// Fails if a resumed guest is still halted by an error, or halts again at once.
+    async fn check_resumed(&self, key: &GuestKey) -> Result<(), ApiError> {
+        let is_halted = |local_guests: &LocalGuests| {
+            local_guests.inventory.guest(key).is_some_and(Guest::is_halted_by_error)
+        };
+        if key.engine == Engine::Pve {
+            self.wait_until(Instant::now() + PVE_STATUS_LAG, |listed| !is_halted(listed)).await;
+        }
+        if !is_halted(&self.wait_until(Instant::now() + RESUME_CHECK_DELAY, is_halted).await) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorCode::Failed, "the guest is still halted by an error")
+            .hint("free space on its storage or repair it, and resume the guest again"))
     }
 
     /// Sends a power command to the guest's engine. If the agent is denied access, sends it through

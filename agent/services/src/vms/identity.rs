@@ -183,7 +183,7 @@ impl Vms {
 }
 
 /// Computes edits and writes them to the replicated state, in one transaction.
-async fn commit_edits(
+pub(super) async fn commit_edits(
     membership: &Membership,
     compute_edits: impl FnOnce(&Replica, &Views) -> Edits + Send + 'static,
 ) -> Result<(), WriteFailure> {

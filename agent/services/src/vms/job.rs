@@ -78,6 +78,9 @@ impl Vms {
         };
         // Only now is the UUID of a new VM known.
         job.set_subject(task_subject(&vm.id));
+        if let Err(error) = self.record_for_health(&request, vm.id.clone()).await {
+            job.report(&format!("the record of restored copies cannot be updated: {error}"));
+        }
 
         let key = guest_key(&vm.id);
         let is_removal =

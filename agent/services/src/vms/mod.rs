@@ -4,6 +4,7 @@
 //! has their unfinished work recovered. The API handlers authorize the requests.
 
 mod backups;
+mod health;
 mod identity;
 mod job;
 mod migration;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use peerage_node::node::Node;
 
+pub use self::health::HealthStatus;
 pub use self::migration::{MigrationOrder, Search};
 pub use self::migration_options::MigrationOptions;
 pub use self::settings::{VmNetwork, VmSettings};
@@ -35,6 +37,7 @@ struct Shared {
     programs: Programs,
     guests: Guests,
     resources: Resources,
+    health: health::HealthState,
     query_limits: worker::QueryLimits,
     recovery: recovery::RecoveryState,
     migrations: migration::Tracker,
@@ -48,6 +51,7 @@ impl Vms {
             programs,
             guests,
             resources,
+            health: health::HealthState::default(),
             query_limits: worker::QueryLimits::default(),
             recovery: recovery::RecoveryState::default(),
             migrations: migration::Tracker::default(),

@@ -150,6 +150,13 @@ impl VmSettings {
         self.storages.values().map(|entry| &entry.storage)
     }
 
+    /// Returns the paths of the storages and networks that are active on this node.
+    pub(super) fn active_paths(&self) -> Vec<String> {
+        let storages = self.active_storages().map(|storage| format!("{STORAGES}{}", storage.id));
+        let networks = self.networks.iter().filter(|entry| entry.state == NetworkState::Active);
+        storages.chain(networks.map(|entry| format!("{}{}", network::SECTION, entry.id))).collect()
+    }
+
     /// Returns a storage, whatever its state on this node.
     ///
     /// # Errors

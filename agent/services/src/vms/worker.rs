@@ -38,6 +38,7 @@ impl QueryLimits {
     fn semaphore_for(&self, request: &VmRequest) -> Arc<Semaphore> {
         let key = match request {
             VmRequest::ListImages(storage) => storage.clone(),
+            VmRequest::CheckDisks(location) => format!("disks:{location}"),
             VmRequest::AddImage { image, .. } | VmRequest::RemoveImage(image) => {
                 image.storage().to_owned()
             }

@@ -5,6 +5,7 @@ mod adopted_spec;
 pub(crate) mod change;
 pub(crate) mod create;
 pub(crate) mod images;
+pub(crate) mod observe;
 pub(crate) mod recover;
 pub(crate) mod relocate;
 pub(crate) mod remove;

@@ -5,6 +5,7 @@ mod fakes;
 mod fault_sweep;
 mod fixtures;
 mod formats;
+mod observations;
 mod operations;
 mod recovery;
 mod relocation;

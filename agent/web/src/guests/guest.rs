@@ -12,6 +12,7 @@ use peerage_model::access::Privilege;
 use serde::Deserialize;
 
 use super::components::{kind_label, render_state_badge};
+use super::health::render_guest_problems;
 use super::load::render_load;
 use super::migrate::can_migrate;
 use super::power_buttons::render_power_buttons;
@@ -71,8 +72,11 @@ async fn render_guest_page(
 ) -> Response {
     let labels = &view.messages().guests;
     let guest = &detail.guest;
-    let (graphs, log) =
-        tokio::join!(render_guest_graphs(view, guest), render_recent_lines(view, guest));
+    let (graphs, log, problems) = tokio::join!(
+        render_guest_graphs(view, guest),
+        render_recent_lines(view, guest),
+        render_guest_problems(view, guest)
+    );
     let denied = view.render_denied_notice(Privilege::GuestPower.on(guest.resource()));
     let offers_migration = can_migrate(guest)
         && view.current_members().count() != 1
@@ -109,6 +113,7 @@ async fn render_guest_page(
                     }
                 }
             }
+            (problems)
             section.panel.host aria-label=(labels.facts) {
                 (render_load(view, detail)) (render_details(view, detail))
             }

@@ -2,6 +2,7 @@
 
 mod components;
 mod guest;
+mod health;
 mod list;
 mod load;
 mod maintenance;
@@ -26,6 +27,7 @@ pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .merge(vms::routes())
         .route("/guests", get(list::show_guest_list))
+        .route(crate::page::VM_HEALTH_PATH, get(health::show_health).post(health::acknowledge))
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))
         .route(
             "/guests/{node}/{engine}/{key}",

@@ -55,6 +55,7 @@ mod translator;
 mod updates;
 mod vm_backups;
 mod vm_recovery;
+mod vm_health;
 mod vms;
 
 use peerage_model::settings::Help;
@@ -185,6 +186,7 @@ pub(super) struct MessageCatalog {
     pub(super) migration: migration::Migration,
     pub(super) vm_backups: vm_backups::VmBackups,
     pub(super) vm_recovery: vm_recovery::VmRecovery,
+    pub(super) vm_health: vm_health::VmHealth,
 }
 
 static ENGLISH: MessageCatalog = MessageCatalog {
@@ -219,6 +221,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     migration: migration::ENGLISH,
     vm_backups: vm_backups::ENGLISH,
     vm_recovery: vm_recovery::ENGLISH,
+    vm_health: vm_health::ENGLISH,
 };
 
 static CHINESE: MessageCatalog = MessageCatalog {
@@ -253,6 +256,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     migration: migration::CHINESE,
     vm_backups: vm_backups::CHINESE,
     vm_recovery: vm_recovery::CHINESE,
+    vm_health: vm_health::CHINESE,
 };
 
 #[cfg(test)]

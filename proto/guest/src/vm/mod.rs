@@ -8,6 +8,7 @@ mod backup;
 mod details;
 mod error;
 pub mod fields;
+pub mod health;
 mod migration;
 mod names;
 pub mod options;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::{BackupReport, BackupRequest};
 use super::details::{Image, VmDetails, VmHost};
 use super::error::VmError;
+use super::health::{DiskFault, HostObservation};
 use super::migration::{
     DataChannel, Departure, HandoverInput, MigrationChecks, MigrationId, MigrationState,
 };
@@ -48,6 +49,11 @@ pub struct VmContext {
 pub enum VmRequest {
     /// Returns [`VmOutcome::Host`]. It touches no storage.
     DescribeHost,
+    /// Returns [`VmOutcome::Observed`]. It touches no storage.
+    ObserveHost,
+    /// Returns [`VmOutcome::DiskFaults`] for a location that `ObserveHost` has named. The string
+    /// only selects among the disks in the records.
+    CheckDisks(String),
     /// Returns [`VmOutcome::Vm`], as do the requests from `Create` to `Adopt`. `Show` touches no
     /// storage.
     Show(VmId),
@@ -127,6 +133,8 @@ impl VmRequest {
         matches!(
             self,
             Self::DescribeHost
+                | Self::ObserveHost
+                | Self::CheckDisks(_)
                 | Self::Show(_)
                 | Self::ListImages(_)
                 | Self::ListUsage
@@ -144,6 +152,10 @@ impl VmRequest {
 pub enum VmOutcome {
     /// What the host offers.
     Host(VmHost),
+    /// The VMs of the host.
+    Observed(HostObservation),
+    /// The disks that are missing or unavailable.
+    DiskFaults(Vec<DiskFault>),
     /// The VM as it is now, or as it was before its removal.
     Vm(Box<VmDetails>),
     /// The images, by name.

@@ -23,6 +23,7 @@ mod pve_details;
 #[cfg(test)]
 mod tests;
 mod vm_hosts;
+pub mod vm_index;
 
 pub use collector::{GuestCollector, Network, Report};
 pub use drain::{ASLEEP, IN_DOUBT_STATUS, MIGRATING_STATUS, Plan, UNFINISHED_MIGRATION, plan};

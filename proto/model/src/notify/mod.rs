@@ -46,7 +46,7 @@ pub const ALL_EVENT_KINDS: &[&str] = &[
     "down",
     // A host was refused because another host is using the same node key.
     "duplicate",
-    // A guest appeared, changed its state or no longer exists.
+    // A guest appeared, changed its state, has a problem or no longer exists.
     "guest",
     // A power action on a guest was requested or accepted, is done, or failed.
     "guest-power",

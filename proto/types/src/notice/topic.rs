@@ -49,6 +49,8 @@ pub enum NoticeTopic {
     Engines,
     /// Interrupted work on a VM or an image cannot be finished or undone.
     VmRecovery,
+    /// A VM is not in its wanted state, lacks a disk, or conflicts with another VM.
+    VmHealth,
     /// This node fails to deliver the settings to the local programs that read them.
     Mirror,
     /// A hook, a template, a storage or another consumer of settings fails on this node.
@@ -97,6 +99,7 @@ impl NoticeTopic {
         Self::Migration,
         Self::Engines,
         Self::VmRecovery,
+        Self::VmHealth,
         Self::Mirror,
         Self::Consumers,
         Self::Notify,
@@ -153,6 +156,7 @@ impl NoticeTopic {
             Self::Migration => "migration",
             Self::Engines => "engines",
             Self::VmRecovery => "vm-recovery",
+            Self::VmHealth => "vm-health",
             Self::Mirror => "mirror",
             Self::Consumers => "consumers",
             Self::Notify => "notify",
@@ -198,6 +202,7 @@ impl NoticeTopic {
             Self::VmOwner => "the owner records agree with the VMs of this node again",
             Self::Migration => "no migration of a VM is in doubt on this node any more",
             Self::VmRecovery => "the interrupted work on VMs and images is finished or undone",
+            Self::VmHealth => "no VM of this node has a known problem any more",
             Self::VmBackups => "no backup of a VM is failing or overdue on this node any more",
             Self::BackupJobs => "all backup jobs can run on this node again",
             Self::BackupCoverage => "no VM of this node is missing from its backup job any more",

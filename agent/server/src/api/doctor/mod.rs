@@ -2,6 +2,7 @@
 
 mod host;
 mod paths;
+mod vms;
 
 use std::time::Duration;
 
@@ -43,20 +44,22 @@ impl Serve<CheckNode> for Agent {
             return Ok(self.check_paths(caller, Some(self.resolve_node_id(peer)?)).await);
         }
         let status = self.serve(caller, GetStatus {}).await?;
-        let (paths, helper, settings, alerts, config, targets, realms) = tokio::join!(
+        let (paths, helper, settings, alerts, config, targets, realms, vms) = tokio::join!(
             self.check_paths(caller, None),
             self.check_helper(),
             self.check_settings(caller),
             self.check_alerts(caller),
             self.check_config(),
             self.check_notify_targets(caller),
-            self.check_realms(caller)
+            self.check_realms(caller),
+            self.check_vms(caller)
         );
         let addresses = self.check_listen_addresses();
         let web_and_clock = self.check_web_and_clock(&status);
         let mut findings =
             [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
+        findings.extend(vms);
         // The findings for single documents say more than their common notice.
         let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);
         let notices = self.node.notices().subscribe().borrow().clone();
@@ -64,7 +67,7 @@ impl Serve<CheckNode> for Agent {
         for (topic, notice) in notices.by_topic() {
             let (check, level) = match topic {
                 NoticeTopic::Consumers if has_document_findings => continue,
-                NoticeTopic::Vitals | NoticeTopic::Resources => continue,
+                NoticeTopic::Vitals | NoticeTopic::Resources | NoticeTopic::VmHealth => continue,
                 NoticeTopic::Migration => ("migration", Level::Failed),
                 NoticeTopic::Bulk => ("mtu", Level::Failed),
                 NoticeTopic::Consumers | NoticeTopic::Mirror => ("settings", Level::Failed),

@@ -12,6 +12,7 @@ mod change;
 mod clone;
 mod create;
 mod impact;
+mod health;
 mod mac_addresses;
 mod names;
 mod orphans;

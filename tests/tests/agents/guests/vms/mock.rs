@@ -113,6 +113,10 @@ async fn run_worker(mut socket: UnixStream, input: Value, state: Shared) -> io::
         let report = json!({"groups": [], "former_nodes": [], "findings": []});
         return send(&mut socket, json!({"done": {"Ok": {"owners": report}}})).await;
     }
+    // The agent asks at any time, so this request is not among those that the tests count.
+    if request == "observe_host" {
+        return send(&mut socket, json!({"done": {"Ok": {"observed": {"vms": {}}}}})).await;
+    }
     let is_job = context["is_dry_run"] == false && request.is_object() && request["show"].is_null();
     let mode = state.lock().unwrap().mode;
     state.lock().unwrap().workers.push(input.clone());
@@ -229,6 +233,7 @@ impl HostState {
             (GET_XML, Some((_, vm))) => {
                 encode_text(&format!("<mac address='{MAC}'/>\n").repeat(items(&vm["nets"]).count()))
             }
+            (GET_STATE, Some((_, vm))) if vm["crashed"] == true => encode_words(&[5, 3]),
             (GET_STATE, Some((_, vm))) => {
                 encode_words(&[if vm["running"] == true { 1 } else { 5 }, 0])
             }

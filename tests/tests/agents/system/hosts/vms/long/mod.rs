@@ -3,6 +3,7 @@
 mod backups;
 mod cloud_init;
 mod guest_agents;
+mod health;
 mod hosts;
 mod migration;
 mod node_operations;

@@ -1,0 +1,89 @@
+//! Installs, checks and removes the systemd unit that shuts the VMs down with their host.
+//!
+//! libvirt-guests(8) is no substitute. Its defaults differ between distributions, its configuration
+//! applies to all domains, and it asks each guest only once.
+
+use std::path::Path;
+use std::{fs, io};
+
+use peerage_base::atomic_file::Replacement;
+
+use super::allowlist::FILE;
+use super::boot_volumes::is_supported;
+use super::mount::UNIT_DIR;
+use super::program::run_with;
+use super::unconfined::installed_binary;
+use super::vms::{RECORD_EXTENSION, state_dir};
+
+const UNIT: &str = "peerage-vms.service";
+
+/// While this target of libvirt is active, systemd does not stop any QEMU.
+const GUEST_TARGET: &str = "virt-guest-shutdown.target";
+
+/// Writes, enables and starts the unit. Does nothing without systemd, or for an allowlist that is
+/// not the host's.
+///
+/// # Errors
+/// The caller is not root, or systemd refuses.
+pub fn install(allowlist_path: &Path) -> io::Result<()> {
+    let file = Path::new(UNIT_DIR).join(UNIT);
+    let is_masked = file.is_symlink();
+    if !is_supported(allowlist_path) || is_masked {
+        return Ok(());
+    }
+
+    let binary = installed_binary()?;
+    let text = include_str!("peerage-vms.service").replace("@BINARY@", &binary.to_string_lossy());
+    let previous = fs::read_to_string(&file).ok();
+    if previous.as_ref() != Some(&text) {
+        Replacement::new(&file).mode(0o644).write(text.as_bytes())?;
+        if previous.is_some() {
+            systemctl(&["daemon-reload"])?;
+        }
+    }
+    systemctl(&["enable", "--no-reload", UNIT])?;
+    // During a boot, as in cloud-init, waiting for the start could deadlock.
+    systemctl(&["start", "--no-block", UNIT])
+}
+
+/// Removes the unit, unless the host still has a VM that needs it.
+///
+/// # Errors
+/// The caller is not root, or systemd refuses.
+pub fn remove_if_unused(allowlist_path: &Path) -> io::Result<()> {
+    let file = Path::new(UNIT_DIR).join(UNIT);
+    if !is_supported(allowlist_path) || !file.is_file() || has_vms(allowlist_path)? {
+        return Ok(());
+    }
+    systemctl(&["disable", "--no-reload", "--now", UNIT])?;
+    fs::remove_file(file)?;
+    systemctl(&["daemon-reload"])
+}
+
+/// Returns why the VMs in a state directory would not shut down cleanly with the host.
+pub fn find_problem(state: &Path) -> Option<String> {
+    let allowlist_path = Path::new(FILE);
+    if state != state_dir(allowlist_path) || !is_supported(allowlist_path) {
+        return Some(format!("{UNIT} needs systemd, and the allowlist {FILE}"));
+    }
+    if systemctl(&["is-enabled", UNIT]).is_err() {
+        return Some(format!("{UNIT} is not installed or not enabled"));
+    }
+    let mut units = [UNIT, GUEST_TARGET].into_iter();
+    let unit = units.find(|unit| systemctl(&["is-active", unit]).is_err())?;
+    Some(format!("the unit {unit} is not active"))
+}
+
+fn has_vms(allowlist_path: &Path) -> io::Result<bool> {
+    let directory = state_dir(allowlist_path);
+    if !directory.exists() {
+        return Ok(false);
+    }
+    let mut paths = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+    Ok(paths.any(|path| path.extension() == Some(RECORD_EXTENSION.as_ref())))
+}
+
+fn systemctl(arguments: &[&str]) -> io::Result<()> {
+    let argv = [&["systemctl", "--quiet", "--no-ask-password"], arguments].concat();
+    run_with(&argv, "", &[]).map(drop).map_err(io::Error::other)
+}

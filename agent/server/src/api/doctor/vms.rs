@@ -1,0 +1,49 @@
+//! The checks of this node's libvirt VMs.
+
+use peerage_api::doctor::{Finding, Level};
+use peerage_api::vm_health::{VM_HEALTH_HINT, VmProblem, VmProblemKind};
+use peerage_api::vms::vm_resource;
+use peerage_model::access::{Caller, Privilege};
+
+use crate::api::Agent;
+
+const CHECK: &str = "vm-health";
+
+impl Agent {
+    pub(super) async fn check_vms(&self, caller: &Caller) -> Vec<Finding> {
+        let Some(status) = self.vms.check_health().await else { return Vec::new() };
+        let visibility = self.visibility_filter(caller);
+        let node_id = self.id();
+
+        let mut findings = vec![Finding::ok(CHECK, "no VM has a known problem")];
+        for VmProblem { uuid, name, kind, message, remedy } in status.problems {
+            let requirement = Privilege::GuestAudit.on(vm_resource(&node_id, &uuid));
+            let mut finding = match visibility.authorize(requirement) {
+                Ok(()) => Finding::failed(CHECK, format!("{name}: {message}"), remedy),
+                Err(_) => Finding::failed(CHECK, kind.summary(), VM_HEALTH_HINT),
+            };
+            if kind == VmProblemKind::Unknown {
+                finding.level = Level::Warning;
+            }
+            if !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+
+        if let Some(why) = status.error {
+            findings.push(Finding::warning(
+                CHECK,
+                format!("the health of the VMs is unknown: {why}"),
+                "check libvirt, the helper and the storages, and run this again",
+            ));
+        }
+        if let Some(why) = status.shutdown_problem {
+            findings.push(Finding::warning(
+                "vm-shutdown",
+                format!("the VMs may not shut down cleanly with this host: {why}"),
+                "run `peerage helper allow vms` there as root; see `peerage guide vm-health`",
+            ));
+        }
+        findings
+    }
+}

@@ -1,0 +1,117 @@
+//! Finds the duplicates and the running copies of this node's VMs.
+//!
+//! Only the nodes that the replicated index names are asked, so usually none is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use peerage_crdt::Replica;
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{Outage, Outages, VmProblemKind, is_duplicate, is_running_copy};
+use peerage_model::guests::{Engine, Guest, vm_index};
+use peerage_node::membership::Membership;
+use peerage_node::replica::Views;
+use peerage_types::features::Feature;
+use peerage_types::id::NodeId;
+use tracing::warn;
+
+use crate::vms::Vms;
+use crate::vms::identity::commit_edits;
+
+/// Maximum number of nodes whose guests are watched.
+const WATCHED_NODES_MAX: usize = 64;
+
+/// A VM that conflicts, or may conflict, with a VM of this node.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    vm: VmId,
+    /// The UUID of a restored copy, or that of `vm` for a duplicate.
+    other: VmId,
+    node: NodeId,
+}
+
+pub(super) struct Conflict {
+    pub(super) vm: VmId,
+    pub(super) kind: VmProblemKind,
+    pub(super) message: String,
+}
+
+/// Makes the index list exactly these VMs for this node. It writes only if they have changed.
+pub(super) async fn update_index(vms: &Vms, uuids: BTreeSet<String>) {
+    let Some(membership) = vms.0.node.membership() else { return };
+    let me = membership.me;
+    let edits = move |replica: &Replica, views: &Views| {
+        vm_index::listing_edits(replica, me, &uuids, |node| views.roster.is_current(node))
+    };
+    // The next inspection tries again.
+    if let Err(error) = commit_edits(&membership, edits).await {
+        warn!(%error, "cannot update the index of VMs");
+    }
+}
+
+/// Returns the conflicts with online nodes. A copy matters if its original runs or is due to start.
+pub(super) async fn find_conflicts(
+    vms: &Vms,
+    guests: &BTreeMap<VmId, Guest>,
+    outages: &Outages,
+) -> Vec<Conflict> {
+    let Some(membership) = vms.0.node.membership() else { return Vec::new() };
+    let mut candidates = read_candidates(&membership, guests.keys().cloned().collect()).await;
+    candidates.retain(|Candidate { vm, other, node }| {
+        if vm == other {
+            return *node != membership.me;
+        }
+        !guests[vm].state.is_off() || outages.of(vm) == Some(Outage::NotStarted)
+    });
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+
+    let mut nodes = membership.members.alive();
+    nodes.retain(|node| candidates.iter().any(|candidate| candidate.node == *node));
+    let nodes: Vec<NodeId> = nodes.into_iter().take(WATCHED_NODES_MAX).collect();
+    let mut listings = vms.0.guests.fetch_guests(&nodes).await;
+    listings.retain(|_, listing| listing.age.is_none());
+
+    let mut conflicts = Vec::new();
+    for Candidate { vm, other, node } in candidates {
+        let Some(listing) = listings.get(&node) else { continue };
+        let node = membership.roster().name_of(&node);
+        if vm == other && is_duplicate(&guests[&vm], &listing.inventory) {
+            let message = format!("{node} has a VM with the same UUID");
+            conflicts.push(Conflict { vm, kind: VmProblemKind::Duplicate, message });
+        } else if vm != other && is_running_copy(&other, &listing.inventory) {
+            // Whoever may see the original may not be allowed to see the copy's name.
+            let message = format!("its restored copy {other} also runs, on {node}");
+            conflicts.push(Conflict { vm, kind: VmProblemKind::RestoredCopy, message });
+        }
+    }
+    conflicts
+}
+
+async fn read_candidates(membership: &Membership, ids: Vec<VmId>) -> BTreeSet<Candidate> {
+    let mut candidates = BTreeSet::new();
+
+    // A node of 0.3 is not in the index, but is known if the VM has migrated from or to it.
+    let access = membership.replica.views().borrow().access.clone();
+    for vm in &ids {
+        for node in access.pve_hosts().hosts_of(&membership.me, Engine::Libvirt, vm.as_str()) {
+            if node != membership.me && membership.lacks_feature(&node, Feature::VmHealth) {
+                candidates.insert(Candidate { vm: vm.clone(), other: vm.clone(), node });
+            }
+        }
+    }
+
+    let read = membership.replica.read(move |replica: &Replica| {
+        for vm in ids {
+            let copies: Vec<VmId> = vm_index::copies_of(replica, vm.as_str());
+            for other in copies.iter().chain([&vm]) {
+                for node in vm_index::nodes_of(replica, other.as_str()) {
+                    candidates.insert(Candidate { vm: vm.clone(), other: other.clone(), node });
+                }
+            }
+        }
+        candidates
+    });
+    // A read fails only when the membership has ended.
+    read.await.unwrap_or_default()
+}

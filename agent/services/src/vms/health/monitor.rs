@@ -1,0 +1,217 @@
+//! The task that derives the problems of this node's VMs. On a node without VMs it only sleeps.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{Outage, Outages, VmProblem, VmProblemKind};
+use peerage_model::guests::{Engine, Guest, Health, Source};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::conflicts::{Conflict, find_conflicts, update_index};
+use super::inspector::{Inputs, Inspector};
+use super::reporter::Reporter;
+use super::starter::Starter;
+use super::status::HealthStatus;
+use crate::vms::Vms;
+
+const OUTAGES_FILE: &str = "outages";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The time between two passes without a change. Such a pass reads only this node's memory.
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The same while a start is outstanding, or a problem is in its grace period.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The time in which changes are coalesced.
+const DEBOUNCE: Duration = Duration::from_millis(300);
+
+struct Monitor {
+    vms: Vms,
+    boot_id: String,
+    /// The contents of [`OUTAGES_FILE`].
+    outages: Option<Outages>,
+    inspector: Inspector,
+    starter: Starter,
+    reporter: Reporter,
+}
+
+impl Vms {
+    /// Monitors the health of this node's VMs. Never returns.
+    pub async fn run_health_monitor(self) {
+        let guests = &self.0.guests;
+        let mut changes = guests.changes();
+        let mut requests = self.0.health.requests.subscribe();
+        let mut stop_requests = guests.power.watch_stop_requests();
+        guests.wait_for_inventory().await;
+        let mut monitor = Monitor {
+            vms: self.clone(),
+            // Without it no boot is noticed, and so no start is repeated.
+            boot_id: fs::read_to_string(BOOT_ID).unwrap_or_default(),
+            outages: guests.cache().read_items(OUTAGES_FILE).await.pop(),
+            inspector: Inspector::new(),
+            starter: Starter::default(),
+            reporter: Reporter::default(),
+        };
+
+        loop {
+            changes.mark_unchanged();
+            let served_requests = Some(*requests.borrow_and_update());
+            let mut status = self.0.health.status.borrow().clone();
+            if status.served_requests != served_requests {
+                monitor.inspector.next_at = Instant::now();
+            }
+            let next_at = monitor.run_pass(&mut status).await;
+            self.0.health.status.send_replace(HealthStatus { served_requests, ..status });
+
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = requests.changed() => {}
+                Ok(()) = stop_requests.changed() => {}
+                () = sleep_until(next_at.unwrap_or_else(Instant::now)), if next_at.is_some() => {}
+            }
+            sleep(DEBOUNCE).await;
+        }
+    }
+}
+
+impl Monitor {
+    /// Updates `status`. Returns the time of the next pass, unless only a change calls for one.
+    async fn run_pass(&mut self, status: &mut HealthStatus) -> Option<Instant> {
+        let inventory = self.vms.0.guests.inventory();
+        let Some(libvirt) = inventory.status(Source { engine: Engine::Libvirt, user: None }) else {
+            status.problems = self.reporter.report(&self.vms, Vec::new());
+            return None;
+        };
+        let is_current =
+            matches!(libvirt.health, Health::Ok | Health::Slow) && libvirt.known_ms.is_none();
+        // A first listing that is slow has neither guests nor an age.
+        let guests = self.list_vms();
+        if !is_current || (libvirt.health == Health::Slow && guests.is_empty()) {
+            let error = &libvirt.why;
+            status.error = Some(format!("libvirt: {error}"));
+            return None;
+        }
+
+        let mut outages = Outages::resume(self.outages.clone(), &self.boot_id, &guests);
+        self.inspect_if_due(&guests, &mut outages).await;
+        let conflicts = find_conflicts(&self.vms, &guests, &outages).await;
+        for conflict in &conflicts {
+            outages.supersede(&conflict.vm);
+        }
+        // The steps above can take seconds, so these requests are read just before a start.
+        for guest in self.vms.0.guests.power.take_stop_requests() {
+            if let Ok(id) = guest.key.parse() {
+                outages.acknowledge(&id);
+            }
+        }
+        self.starter.advance(&self.vms, &guests, &outages, &self.inspector).await;
+
+        let mut problems = Vec::new();
+        for (id, guest) in &guests {
+            problems.extend(self.problems_of(id, guest, outages.of(id), &conflicts));
+        }
+        status.problems = self.reporter.report(&self.vms, problems);
+        status.error.clone_from(&self.inspector.error);
+        status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
+
+        let is_busy = outages.not_started().next().is_some() || self.reporter.is_waiting();
+        self.save(outages).await;
+        if guests.is_empty() && self.inspector.host.vms.is_empty() {
+            return None;
+        }
+        let interval = if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        Some(self.inspector.next_at.min(Instant::now() + interval))
+    }
+
+    fn list_vms(&self) -> BTreeMap<VmId, Guest> {
+        let inventory = self.vms.0.guests.inventory();
+        let domains = inventory.guests.iter().filter(|guest| guest.engine == Engine::Libvirt);
+        domains.filter_map(|guest| Some((guest.id.parse().ok()?, guest.clone()))).collect()
+    }
+
+    async fn inspect_if_due(&mut self, guests: &BTreeMap<VmId, Guest>, outages: &mut Outages) {
+        // The settings are unreadable only while the agent stops.
+        let active_paths = self.vms.settings().await.unwrap_or_default().active_paths();
+        let inspector = &mut self.inspector;
+        inspector.set_inputs(Inputs { vms: guests.keys().cloned().collect(), active_paths });
+        if Instant::now() < inspector.next_at {
+            return;
+        }
+
+        inspector.inspect(&self.vms).await;
+        if inspector.error.is_none() {
+            outages.observe_host(&inspector.host);
+            outages.observe_guests(guests);
+            let managed = guests.keys().filter(|id| inspector.host.vms.contains_key(*id));
+            let uuids = managed.map(VmId::to_string).collect();
+            update_index(&self.vms, uuids).await;
+        }
+        if inspector.has_problems() || outages.not_started().next().is_some() {
+            inspector.schedule_recheck();
+        }
+    }
+
+    fn problems_of(
+        &self,
+        id: &VmId,
+        guest: &Guest,
+        outage: Option<Outage>,
+        conflicts: &[Conflict],
+    ) -> Vec<VmProblem> {
+        let mut problems = Vec::new();
+        // A migration reports its own problems.
+        if guest.is_migrating() {
+            return problems;
+        }
+        let mut add = |kind: VmProblemKind, message: String| {
+            let name = guest.name.clone();
+            let remedy = kind.remedy(&format!("{}/{name}", self.vms.0.node.name()));
+            problems.push(VmProblem { uuid: id.clone(), name, kind, message, remedy });
+        };
+
+        if guest.is_halted_by_error() {
+            add(VmProblemKind::Halted, format!("an error has halted it: {}", guest.word));
+        }
+        match outage {
+            Some(Outage::Crashed) => {
+                add(VmProblemKind::Crashed, "its QEMU has crashed or was killed".to_owned());
+            }
+            Some(Outage::NotStarted) => add(VmProblemKind::NotStarted, self.explain_start(id)),
+            Some(Outage::Superseded) => {
+                let message = "it did not start at boot, and is left off because a duplicate or a \
+                    restored copy was seen";
+                add(VmProblemKind::NotStarted, message.to_owned());
+            }
+            Some(Outage::Acknowledged) | None => {}
+        }
+        for message in self.inspector.disk_faults(id) {
+            add(VmProblemKind::MissingDisk, message);
+        }
+        if let Some(why) = self.inspector.disk_error(id) {
+            add(VmProblemKind::Unknown, format!("its disks could not be checked: {why}"));
+        }
+        for conflict in conflicts.iter().filter(|conflict| conflict.vm == *id) {
+            if conflict.kind == VmProblemKind::Duplicate || !guest.state.is_off() {
+                add(conflict.kind, conflict.message.clone());
+            }
+        }
+        problems
+    }
+
+    fn explain_start(&self, id: &VmId) -> String {
+        match self.inspector.obstacle(id).or_else(|| self.starter.error(id)) {
+            Some(why) => format!("it did not start at boot: {why}"),
+            None => "it did not start at boot".to_owned(),
+        }
+    }
+
+    async fn save(&mut self, outages: Outages) {
+        if self.outages.as_ref() != Some(&outages) {
+            self.vms.0.guests.cache().write_items(OUTAGES_FILE, vec![outages.clone()]).await;
+            self.outages = Some(outages);
+        }
+    }
+}

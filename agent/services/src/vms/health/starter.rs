@@ -1,0 +1,85 @@
+//! Repeats the starts that failed at boot, one VM at a time, as libvirt does.
+
+use std::collections::BTreeMap;
+
+use peerage_api::guests::Powered;
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{Outage, Outages, StartProgress, StartRetry};
+use peerage_jobs::JobWaiter;
+use peerage_model::guests::{Action, Guest};
+
+use super::inspector::Inspector;
+use crate::guests::PowerRequest;
+use crate::vms::Vms;
+
+#[derive(Default)]
+pub(super) struct Starter {
+    retries: BTreeMap<VmId, StartRetry>,
+    running: Option<(VmId, JobWaiter<Powered>)>,
+}
+
+impl Starter {
+    /// Returns why the last attempt to start a VM failed.
+    pub(super) fn error(&self, id: &VmId) -> Option<String> {
+        self.retries.get(id)?.error.clone()
+    }
+
+    /// Collects the result of the last start, and begins the next one that is due.
+    pub(super) async fn advance(
+        &mut self,
+        vms: &Vms,
+        guests: &BTreeMap<VmId, Guest>,
+        outages: &Outages,
+        inspector: &Inspector,
+    ) {
+        if let Some((id, job)) = self.running.take_if(|(_, job)| job.has_ended()) {
+            let error = job.wait().await.err();
+            self.retries.entry(id).or_default().error = error.map(|error| error.message);
+        }
+        // A VM that lacks something gets new attempts when that appears.
+        self.retries.retain(|id, _| {
+            outages.of(id) == Some(Outage::NotStarted) && inspector.obstacle(id).is_none()
+        });
+        if self.running.is_some() || inspector.error.is_some() || is_in_maintenance(vms) {
+            return;
+        }
+
+        let now = vms.0.node.now().mono;
+        for (id, guest) in guests {
+            // Without the hook's mark, the VM may have run and been stopped on purpose.
+            let has_failed = outages.of(id) == Some(Outage::NotStarted)
+                && inspector
+                    .host
+                    .vms
+                    .get(id)
+                    .is_some_and(|vm| vm.start == StartProgress::Attempted);
+            let is_idle = guest.state.is_off() && !guest.is_migrating();
+            if !has_failed || !is_idle || inspector.obstacle(id).is_some() {
+                continue;
+            }
+            let retry = self.retries.entry(id.clone()).or_default();
+            if !retry.is_due(now) {
+                continue;
+            }
+
+            retry.begin(now);
+            let request = PowerRequest {
+                guest: guest.full_key(),
+                action: Action::Start,
+                timeout: None,
+                operation: PowerRequest::new_id(),
+                by: "onboot".to_owned(),
+            };
+            match vms.0.guests.power.start(request).await {
+                Ok(job) => self.running = Some((id.clone(), job)),
+                Err(error) => retry.error = Some(error.message),
+            }
+            return;
+        }
+    }
+}
+
+pub(super) fn is_in_maintenance(vms: &Vms) -> bool {
+    let Some(membership) = vms.0.node.membership() else { return false };
+    membership.replica.views().borrow().marks.maintenance(&membership.me).is_some()
+}

@@ -1,0 +1,24 @@
+//! What the monitor shares with the API.
+
+use peerage_guest::vm::health::VmProblem;
+use tokio::sync::watch;
+
+/// The last observation of this node's VMs.
+#[derive(Debug, Clone, Default)]
+pub struct HealthStatus {
+    /// The problems, most severe first.
+    pub problems: Vec<VmProblem>,
+    /// Why the VMs cannot be checked now. The problems are then the last known ones.
+    pub error: Option<String>,
+    /// Why the VMs would not shut down cleanly with the host.
+    pub shutdown_problem: Option<String>,
+    /// The number of requests for a check that preceded this observation. `None` before the first.
+    pub(super) served_requests: Option<u64>,
+}
+
+#[derive(Default)]
+pub(in crate::vms) struct HealthState {
+    pub(super) status: watch::Sender<HealthStatus>,
+    /// Counts the requests for a check.
+    pub(super) requests: watch::Sender<u64>,
+}

@@ -1,0 +1,119 @@
+//! Shuts down the VMs that peerage manages, all at once, when their host shuts down.
+//!
+//! `peerage-vms.service` runs this as root, and it needs neither the agent nor the helper.
+
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{env, fs, io, thread};
+
+use peerage_engines::RunState;
+use peerage_guest::vm::VmId;
+use peerage_helper::FILE;
+use peerage_helper::vms::{RECORD_EXTENSION, state_dir};
+use peerage_vm::Result;
+use tracing::{info, warn};
+
+use crate::error::run;
+use crate::hypervisor::Hypervisor as _;
+use crate::libvirt::Libvirt;
+use crate::log;
+use crate::state::StateDir;
+
+/// The first argument that selects the shutdown.
+pub const SHUTDOWN: &str = "@vm-shutdown";
+
+const TIMEOUT_VARIABLE: &str = "PEERAGE_SHUTDOWN_TIMEOUT";
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long libvirt may take to stop the remaining VMs after the timeout.
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a paused VM is waited for. An aborted migration resumes its source in this time.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The request is repeated, because a guest misses it while it boots.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Where libvirt keeps a status file for each running domain.
+const STATUS_DIR: &str = "/run/libvirt/qemu";
+
+/// Shuts the VMs down if the host is shutting down.
+///
+/// # Errors
+/// systemd does not answer, or the state directory cannot be read.
+pub fn shutdown_main() -> Result<()> {
+    log::begin(io::stderr);
+    // The unit also stops when it is restarted or removed.
+    let system_state = run(&["systemctl", "show", "--property=SystemState", "--value"])?;
+    if system_state.trim() != "stopping" || !has_running_domains() {
+        return Ok(());
+    }
+
+    let timeout = read_timeout();
+    let (running, all_ended) = mpsc::channel::<()>();
+    // Each VM has its own thread and connection, since a call blocks while its QEMU hangs.
+    for id in StateDir(state_dir(Path::new(FILE))).list(RECORD_EXTENSION)? {
+        let running = running.clone();
+        thread::spawn(move || {
+            if let Err(error) = shut_down(&id, timeout) {
+                warn!(vm = %id, %error, "cannot stop the VM");
+            }
+            drop(running);
+        });
+    }
+    drop(running);
+    if all_ended.recv_timeout(timeout + DESTROY_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+        warn!("libvirt has not stopped all VMs");
+    }
+    Ok(())
+}
+
+/// Does not ask libvirt: its idle daemon has exited, and cannot be activated during a shutdown.
+fn has_running_domains() -> bool {
+    let mut entries = fs::read_dir(STATUS_DIR).into_iter().flatten().flatten();
+    entries.any(|entry| entry.path().extension() == Some("xml".as_ref()))
+}
+
+fn read_timeout() -> Duration {
+    let Ok(text) = env::var(TIMEOUT_VARIABLE) else { return DEFAULT_TIMEOUT };
+    match text.parse::<u32>() {
+        Ok(seconds) => Duration::from_secs(seconds.into()),
+        Err(error) => {
+            warn!(%error, "ignoring {TIMEOUT_VARIABLE}, which is not a number of seconds");
+            DEFAULT_TIMEOUT
+        }
+    }
+}
+
+fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
+    let libvirt = Libvirt::new()?;
+    let started = Instant::now();
+    let mut next_request = started;
+    while started.elapsed() < timeout {
+        match libvirt.run_state(id) {
+            Ok(RunState::Off) => return Ok(()),
+            Ok(RunState::Running) if Instant::now() >= next_request => {
+                info!(vm = %id, "asking the VM to shut down");
+                if let Err(error) = libvirt.request_shutdown(id) {
+                    warn!(vm = %id, %error, "the request has failed");
+                }
+                next_request = Instant::now() + REQUEST_INTERVAL;
+            }
+            // A paused VM is never resumed, because another host may own its disks by now.
+            Ok(RunState::PausedByUser | RunState::PausedByMigration)
+                if started.elapsed() >= PAUSE_TIMEOUT =>
+            {
+                break;
+            }
+            // An error that lasts is reported by the final call.
+            Ok(_) | Err(_) => {}
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+
+    // QEMU can still flush its disks now. Later, its storage and its network may be gone.
+    warn!(vm = %id, "the VM has not shut down, and is forced off");
+    libvirt.destroy(id)
+}

@@ -1,0 +1,101 @@
+//! The observations from which the agent derives the health of the VMs.
+//!
+//! They take no lock, which could fail a start, and do not call libvirt, which would keep its idle
+//! daemon running. Each storage is checked by its own worker, so one that hangs hides no other.
+
+use std::path::Path;
+
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{DiskFault, HostObservation, ManagedVm};
+use peerage_helper::shutdown_unit;
+use peerage_helper::vms::RECORD_EXTENSION;
+use peerage_vm::spec::{Disk, VmSpec, Volume};
+use peerage_vm::{Result, fail};
+
+use crate::bridges::HostBridge;
+use crate::worker::Worker;
+use crate::{migration_journal, start_marks};
+
+/// Lists the VMs, without touching a storage.
+pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
+    let mut host = HostObservation::default();
+    let bridges = worker.system.bridges()?;
+    for id in worker.state.list(RECORD_EXTENSION)? {
+        let start = start_marks::read(worker.system.as_ref(), &id);
+        let mut vm = ManagedVm { start, ..ManagedVm::default() };
+        match worker.state.read(&id) {
+            Ok(record) => {
+                let Some(spec) = record.and_then(|record| record.spec) else { continue };
+                vm.locations = spec.attached_disks().map(location_of).collect();
+                vm.obstacle = find_missing_network(worker, &spec, &bridges);
+            }
+            Err(error) => vm.record_error = Some(error.message),
+        }
+        host.vms.insert(id, vm);
+    }
+    if !host.vms.is_empty() {
+        host.shutdown_problem = shutdown_unit::find_problem(&worker.state.0);
+    }
+    Ok(host)
+}
+
+/// Returns the attached disks in one directory or volume group that are missing or unavailable.
+pub(crate) fn check_disks(worker: &Worker, location: &str) -> Result<Vec<DiskFault>> {
+    let mut faults = Vec::new();
+    for id in worker.state.list(RECORD_EXTENSION)? {
+        let Some(spec) = read_spec(worker, &id) else { continue };
+        for disk in spec.attached_disks().filter(|disk| location_of(disk) == location) {
+            let Err(why) = check_disk(worker, disk) else { continue };
+            // An operation may have replaced or moved the disk meanwhile.
+            let is_current = read_spec(worker, &id).is_some_and(|spec| spec.disks.contains(disk));
+            if is_current && migration_journal::find_lock(&worker.state, &id)?.is_none() {
+                let disk = disk.name();
+                let message = format!("the disk {disk} is missing or unavailable: {why}");
+                faults.push(DiskFault { vm: id.clone(), message });
+            }
+        }
+    }
+    Ok(faults)
+}
+
+/// Returns a VM's spec. [`observe_host`] reports a record that cannot be read.
+fn read_spec(worker: &Worker, id: &VmId) -> Option<VmSpec> {
+    worker.state.read(id).ok()??.spec
+}
+
+fn location_of(disk: &Disk) -> String {
+    match &disk.chain.volume {
+        Volume::File(file) => file.dir.root.clone(),
+        Volume::Logical(volume) => volume.group.clone(),
+    }
+}
+
+fn check_disk(worker: &Worker, disk: &Disk) -> Result<()> {
+    let bases = disk.chain.bases.iter().map(|base| Volume::File(base.file.clone()));
+    for volume in [disk.chain.volume.clone()].into_iter().chain(bases) {
+        let path = volume.path();
+        // This saves one run of `lvs` for each active volume.
+        let has_device = matches!(volume, Volume::Logical(_)) && Path::new(&path).exists();
+        if !has_device && !worker.driver(&volume).exists()? {
+            fail!(NotFound, "{path} does not exist");
+        }
+    }
+    Ok(())
+}
+
+fn find_missing_network(worker: &Worker, spec: &VmSpec, bridges: &[HostBridge]) -> Option<String> {
+    for nic in &spec.nics {
+        let network = &nic.network;
+        let is_ready = if nic.is_libvirt_network {
+            // libvirt keeps a status file for each of its active networks.
+            Path::new(worker.system.runtime_dir()).join(format!("network/{network}.xml")).exists()
+        } else {
+            let bridge = bridges.iter().find(|bridge| bridge.name == *network);
+            bridge.is_some_and(|bridge| nic.tag.is_none() || bridge.is_vlan_aware)
+        };
+        if !is_ready {
+            return Some(format!("the network {network} is not ready on this node"));
+        }
+    }
+    None
+}

@@ -1,0 +1,29 @@
+//! Decides when a failed start at boot is tried again.
+
+use std::time::Duration;
+
+/// The attempts while nothing is seen to be missing. Each failure is a task and a notification.
+const ATTEMPTS_MAX: u32 = 3;
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The attempts to start one VM since its disks and networks appeared. Times are monotonic.
+#[derive(Debug, Default)]
+pub struct StartRetry {
+    attempts: u32,
+    next_at: Duration,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+}
+
+impl StartRetry {
+    /// Returns whether another attempt is due.
+    pub fn is_due(&self, now: Duration) -> bool {
+        self.attempts < ATTEMPTS_MAX && now >= self.next_at
+    }
+
+    /// Counts an attempt that begins now.
+    pub fn begin(&mut self, now: Duration) {
+        self.attempts += 1;
+        self.next_at = now + ATTEMPT_INTERVAL * self.attempts;
+    }
+}
