@@ -95,6 +95,9 @@ pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
     }
 }
 
+/// What is added to the times in the file names once the clock has gone back.
+const NAME_SHIFT_MS: u64 = 1000;
+
 impl Scheduler<'_> {
     async fn run(mut self) {
         sleep(CATCH_UP_DELAY).await;
@@ -163,8 +166,9 @@ impl Scheduler<'_> {
         let result = match storage {
             Ok(storage) if state == StorageState::Active => {
                 // A clock that is behind repeats an earlier due time, whose file must not be replaced.
-                let has_clock_gone_back = last.is_some_and(|last| last.due_ms > due_ms);
-                let name_ms = if has_clock_gone_back { due_ms + 1000 } else { due_ms };
+                let has_clock_gone_back =
+                    last.is_some_and(|last| last.due_ms > due_ms || self.has_shifted_name(&last));
+                let name_ms = if has_clock_gone_back { due_ms + NAME_SHIFT_MS } else { due_ms };
                 self.back_up(schedule, storage, due_ms, name_ms).await
             }
             Ok(_) => Err(format!("{path} is not active on this node")),
@@ -217,6 +221,11 @@ impl Scheduler<'_> {
             ranked.extend(nodes.first());
         }
         ranked.iter().position(|node| **node == self.membership.me).map(|rank| rank as u64)
+    }
+
+    fn has_shifted_name(&self, last: &LastBackup) -> bool {
+        let shifted = rfc3339(last.due_ms.saturating_add(NAME_SHIFT_MS));
+        last.file.ends_with(&file_name(&self.membership.datacenter.short(), &shifted))
     }
 
     /// Makes a backup, stores it under the time `name_ms` and records it.

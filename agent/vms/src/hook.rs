@@ -25,7 +25,7 @@ use crate::log;
 use crate::migration_journal;
 use crate::open_files::check_open_files;
 use crate::ownership::reading::Records;
-use crate::snapshots::is_rolling_back;
+use crate::snapshot_records::is_rolling_back;
 use crate::start_marks;
 use crate::state::{LockMode, Record, STAGED_FIRMWARE, StateDir};
 use crate::storage::drivers::HostDrivers;

@@ -10,7 +10,7 @@ use std::{env, fs, io, thread};
 use peerage_engines::RunState;
 use peerage_guest::vm::VmId;
 use peerage_helper::FILE;
-use peerage_helper::vms::{RECORD_EXTENSION, state_dir};
+use peerage_helper::vms::{FROZEN_EXTENSION, RECORD_EXTENSION, state_dir};
 use peerage_vm::Result;
 use tracing::{info, warn};
 
@@ -88,6 +88,10 @@ fn read_timeout() -> Duration {
 }
 
 fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
+    // Killing a QEMU whose VM was taken over could let its pending writes reach the storage.
+    if StateDir(state_dir(Path::new(FILE))).has(id, FROZEN_EXTENSION)? {
+        return Ok(());
+    }
     let libvirt = Libvirt::new()?;
     let started = Instant::now();
     let mut next_request = started;

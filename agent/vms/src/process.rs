@@ -19,7 +19,9 @@ use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
-use crate::operations::{adopt, change, create, images, observe, recover, remove, snapshot, upload, usage};
+use crate::operations::{
+    adopt, change, create, images, observe, recover, remove, snapshot, upload, usage,
+};
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;

@@ -60,7 +60,7 @@ use crate::error::{AtPath as _, interrupted, optional};
 use crate::hypervisor::parse_live_domain;
 use crate::ownership;
 use crate::ownership::local::LocalOwnership;
-use crate::snapshots::staged::record_staged;
+use crate::staged_snapshots::record_staged;
 use crate::state::{Record, SEED};
 use crate::state_files;
 use crate::storage::{dependents, volumes};

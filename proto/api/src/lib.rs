@@ -71,8 +71,8 @@ pub mod target;
 pub mod tasks;
 pub mod updates;
 pub mod vm_backups;
-pub mod vm_recovery;
 pub mod vm_health;
+pub mod vm_recovery;
 pub mod vms;
 pub mod wait;
 

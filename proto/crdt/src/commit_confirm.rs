@@ -1,15 +1,12 @@
 //! Expiry of a replica's trials: changes that revert automatically unless they are confirmed in
 //! time.
-//!
-//! A trial that begins in the future expires too. Either its writer's clock was ahead, and it would
-//! last for as long, or the local clock is behind, and it may have expired long ago.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use peerage_types::time::{Now, is_in_future};
+use peerage_types::time::Now;
 
-use super::{Dot, Outputs, Replica, SignedChange};
+use super::{Dot, Outputs, Path, Replica, SignedChange};
 
 /// Interval for rechecking the wall clock, which may be stepped while a trial is pending.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,10 +14,9 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The deadlines of the pending trials.
 #[derive(Debug, Default)]
 pub(super) struct TrialDeadlines {
-    /// Each trial, keyed by its deadline (milliseconds since the Unix epoch) and dot.
-    deadlines: BTreeMap<(u64, Dot), SignedChange>,
-    /// The same trials, keyed by their start.
-    starts: BTreeMap<(u64, Dot), SignedChange>,
+    /// The document of each trial, keyed by its deadline (milliseconds since the Unix epoch) and
+    /// dot.
+    deadlines: BTreeMap<(u64, Dot), Path>,
     /// The monotonic time of the next clock check.
     next_check: Option<Duration>,
 }
@@ -29,8 +25,7 @@ impl TrialDeadlines {
     /// Tracks the deadline of `change` if it is a trial.
     pub(super) fn track(&mut self, change: &SignedChange, now: Now) {
         if let Some(trial) = &change.trial {
-            self.deadlines.insert((trial.until_ms, change.dot), change.clone());
-            self.starts.insert((trial.start_ms(change), change.dot), change.clone());
+            self.deadlines.insert((trial.until_ms, change.dot), change.path.clone());
             self.schedule_check(now);
         }
     }
@@ -39,19 +34,12 @@ impl TrialDeadlines {
     pub(super) fn untrack(&mut self, change: &SignedChange) {
         if let Some(trial) = &change.trial {
             self.deadlines.remove(&(trial.until_ms, change.dot));
-            self.starts.remove(&(trial.start_ms(change), change.dot));
         }
     }
 
-    /// Returns whether any trial is over.
+    /// Returns whether any trial has reached its deadline.
     pub(super) fn is_due(&self, now: Now) -> bool {
-        self.next_due(now).is_some()
-    }
-
-    fn next_due(&self, now: Now) -> Option<&SignedChange> {
-        let first_to_end = self.deadlines.values().next();
-        let last_to_start = self.starts.values().next_back();
-        first_to_end.into_iter().chain(last_to_start).find(|change| is_over(change, now))
+        self.deadlines.first_key_value().is_some_and(|((until_ms, _), _)| *until_ms <= now.wall_ms)
     }
 
     fn schedule_check(&mut self, now: Now) {
@@ -61,15 +49,6 @@ impl TrialDeadlines {
             now.mono + left.min(CLOCK_CHECK_INTERVAL)
         });
     }
-}
-
-/// Returns whether `change` is a trial that must not be in effect.
-fn is_over(change: &SignedChange, now: Now) -> bool {
-    let Some(trial) = &change.trial else { return false };
-    // A backup is loaded without a time, so that it reads as it was written.
-    let is_time_known = now.wall_ms > 0;
-    let is_misdated = is_time_known && is_in_future(trial.start_ms(change), now.wall_ms);
-    is_misdated || trial.until_ms <= now.wall_ms
 }
 
 impl Replica {
@@ -83,12 +62,12 @@ impl Replica {
     /// values, and reports them in the outputs.
     pub fn end_trials(&mut self, now: Now) -> Outputs {
         let mut outputs = Outputs::default();
-        while let Some(due) = self.trials.next_due(now).cloned() {
-            self.trials.untrack(&due);
-            if let Some(document) = self.documents.get_mut(&due.path) {
-                outputs.ended.extend(document.end_trials_if(|change| is_over(change, now)));
+        while self.trials.is_due(now) {
+            let Some((_, path)) = self.trials.deadlines.pop_first() else { break };
+            if let Some(document) = self.documents.get_mut(&path) {
+                outputs.ended.extend(document.end_trials(now.wall_ms));
             }
-            self.update_indexes(&due.path);
+            self.update_indexes(&path);
         }
         self.trials.schedule_check(now);
         outputs
@@ -340,21 +319,5 @@ mod tests {
         assert_eq!(current_value(&a), None);
         let markers = a.document(&test_path()).unwrap().tombstone_view();
         assert!(!markers.can_drop(&removal, &|_| true));
-    }
-
-    #[test]
-    fn trial_of_a_clock_that_was_ahead_reverts_and_the_next_one_works() {
-        const AHEAD_MS: u64 = 365 * 86_400_000;
-        let mut node = new_replica(0);
-        write_edit(&mut node, set_field_edit(0, 1), 1000);
-        write_edit(&mut node, trial_edit(2, AHEAD_MS + 60_000), AHEAD_MS);
-        assert_eq!(node.end_trials(time_at_ms(2000)).ended.len(), 1);
-        assert_eq!((current_value(&node), node.trials_due()), (Some(json!(1)), None));
-
-        write_edit(&mut node, trial_edit(3, 63_000), 3000);
-        for (now_ms, value) in [(62_999, 3), (63_000, 1)] {
-            let _ = node.end_trials(time_at_ms(now_ms));
-            assert_eq!(current_value(&node), Some(json!(value)));
-        }
     }
 }

@@ -52,7 +52,13 @@ const ADDED_IN_0_3: &[Feature] =
     &[Feature::Consoles, Feature::GuestOperations, Feature::Migration, Feature::Vms];
 
 /// The features since 0.3.
-const ADVERTISED: &[Feature] = &[Feature::NoticeTopics, Feature::VmOwners, Feature::RemoteRestore, Feature::VmUsage, Feature::VmHealth];
+const ADVERTISED: &[Feature] = &[
+    Feature::NoticeTopics,
+    Feature::VmOwners,
+    Feature::RemoteRestore,
+    Feature::VmUsage,
+    Feature::VmHealth,
+];
 
 impl Feature {
     /// Returns the name, which is part of the wire format and of the API.

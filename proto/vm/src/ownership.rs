@@ -11,6 +11,8 @@ use peerage_guest::vm::snapshot::Snapshot;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::spec::VmSpec;
+
 /// What identifies a host. Each part can change, or be duplicated by cloning a system disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -103,6 +105,18 @@ impl OwnerRecord {
         has_legacy_name || self.owner.is_same_host(host)
     }
 
+    /// Returns whether a node of 0.3 has written this spec copy as a later owner than that of
+    /// `record`. A node that returns after a takeover still has the former names of the volumes.
+    fn is_later_copy_of_0_3(&self, record: &Self) -> bool {
+        self.generation == 0
+            && !record.supersedes_copy
+            && self.name_series() == record.name_series()
+    }
+
+    fn name_series(&self) -> Option<usize> {
+        Some(VmSpec::deserialize(&self.spec).ok()?.name_series())
+    }
+
     /// Returns the owner's name in a form that is safe in a message.
     pub fn owner_name(&self) -> String {
         format!("{:.64}", self.owner.node).escape_debug().to_string()
@@ -114,8 +128,7 @@ impl LatestRecord {
     pub fn choose(record: Option<OwnerRecord>, copy: Option<OwnerRecord>) -> Option<Self> {
         let Some(record) = record else { return copy.map(Self::Copy) };
         match copy {
-            // The record's owner had replaced the copy, so a node of 0.3 has written it since.
-            Some(copy) if copy.generation == 0 && !record.supersedes_copy => Some(Self::Copy(copy)),
+            Some(copy) if copy.is_later_copy_of_0_3(&record) => Some(Self::Copy(copy)),
             _ => Some(Self::Record(record)),
         }
     }
@@ -131,7 +144,10 @@ impl LatestRecord {
         let record = self.contents();
         // The handover is not recorded yet, or the storage was returned to a snapshot.
         let is_outdated = (1..own_generation).contains(&record.generation);
-        if record.names(host) || is_outdated {
+        // A clone of this host can share all but its node ID.
+        let is_handed_on = (1..record.generation).contains(&own_generation)
+            && record.owner.node_id != host.node_id;
+        if (record.names(host) && !is_handed_on) || is_outdated {
             return Ownership::Owned;
         }
 
@@ -175,6 +191,7 @@ mod tests {
             ("system disk from before the upgrade", [1, 1, 2], 0, Owned),
             ("cloned system disk", [2, 2, 1], 5, Disputed),
             ("former owner with the same machine ID", [1, 2, 2], 4, Lost),
+            ("former owner of which the owner is a clone", [1, 2, 1], 4, Lost),
             ("former owner under 0.3", [2, 2, 2], 0, Lost),
             ("storage returned to a snapshot", [2, 2, 2], 6, Owned),
         ] {

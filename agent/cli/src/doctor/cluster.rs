@@ -15,8 +15,8 @@ use peerage_api::migration::IN_DOUBT_NOTICE;
 use peerage_api::node::Status;
 use peerage_api::tasks::{ListTasks, TaskPage, TaskStatus};
 use peerage_api::vm_backups::BACKUP_NOTICE;
-use peerage_api::{Detailed, Since};
 use peerage_api::vm_health::VM_HEALTH_HINT;
+use peerage_api::{Detailed, Since};
 
 use super::backup_jobs::check_backup_jobs;
 use super::not_checked;

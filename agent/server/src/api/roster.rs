@@ -12,7 +12,7 @@ use peerage_cluster::roster::{
     self, Member, MembershipState, NodeName, Roster, datacenter_name, datacenter_path, member_path,
 };
 use peerage_crdt::Replica;
-use peerage_model::access::Caller;
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::succession::retarget_edits;
 use peerage_node::node::Node;
 use peerage_node::replica::Views;
@@ -35,6 +35,9 @@ impl Serve<RenameMember> for Agent {
             .parse()
             .map_err(|e: roster::NameError| ApiError::new(ErrorCode::BadRequest, e.to_string()))?;
         let actor = caller.actor();
+        // Otherwise a rename to a name that a job has, and back, would redirect that job.
+        let editing_jobs = Privilege::GuestBackup.on(Resource::Root);
+        let may_edit_jobs = self.visibility_filter(caller).authorize(editing_jobs).is_ok();
         // Check and write in one transaction, so that this node cannot assign the name twice.
         let decide = move |replica: &Replica, views: &Views| {
             let roster = &views.roster;
@@ -50,7 +53,9 @@ impl Serve<RenameMember> for Agent {
             let mut edits = Vec::new();
             if member.given_name != name.as_str() {
                 edits.push((member_path(&member.id), Roster::rename_edit(&name)));
-                edits.extend(retarget_edits(replica, &member.name, name.as_str()));
+                if may_edit_jobs {
+                    edits.extend(retarget_edits(replica, &member.name, name.as_str()));
+                }
             }
             Ok(((member.id, member.name.clone()), edits))
         };

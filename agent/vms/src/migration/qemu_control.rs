@@ -81,6 +81,7 @@ impl Side<'_> {
         let id = self.vm();
         match self.run_state()? {
             RunState::PausedByMigration if self.journal.was_running => {
+                self.check_not_taken_over()?;
                 hypervisor.migration().resume(id)?;
                 // The target's QEMU may already have announced the VM's MAC addresses, so point the
                 // switches back here. If that fails, they relearn them from the guest's traffic.
@@ -149,6 +150,10 @@ impl Side<'_> {
     /// Lets the target's paused QEMU run. If that fails, `activate_vm` tries again.
     pub(super) fn try_resume_vm(&self) {
         if !self.journal.was_running {
+            return;
+        }
+        if let Err(error) = self.check_not_taken_over() {
+            warn!(vm = %self.vm(), %error, "cannot resume the VM");
             return;
         }
         match self.worker.hypervisor.migration().resume(self.vm()) {

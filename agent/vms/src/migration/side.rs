@@ -107,6 +107,19 @@ impl<'a> Side<'a> {
         Ok(record.spec)
     }
 
+    /// Checks that no third host has taken the VM over while the migration was interrupted. With a
+    /// link, both hosts are alive, and the check would only add to the downtime.
+    pub(super) fn check_not_taken_over(&self) -> Result<()> {
+        if self.link.is_none()
+            && let Some(spec) = self.read_spec()?
+        {
+            for disk in spec.attached_disks() {
+                ownership::check_not_lost(self.worker, &spec.id, disk)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sends a message to the other worker, if there is one.
     pub(super) fn send_to_peer(&self, message: &Message) {
         if let Some(link) = self.link {

@@ -17,6 +17,7 @@ use super::adopted_spec::derive_spec;
 use crate::error::interrupted;
 use crate::host::Host;
 use crate::hypervisor::parse_live_domain;
+use crate::ownership::local::OVERRIDE;
 use crate::ownership::{self, Authority};
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record};
 use crate::storage::dependents;
@@ -74,8 +75,9 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.write_file(id, ORIGINAL_XML, state.xml.as_bytes())?;
     }
 
-    // Another host may own the disks, as after `virsh migrate`.
-    ownership::acquire(worker, &spec, Authority::Operator)?;
+    // Another host may own the disks, as after `virsh migrate`. It must keep them if libvirt refuses
+    // the definition. Until the owner record is written, the override stands in for it.
+    worker.state.write_file(id, OVERRIDE, &[])?;
     commit_and_define(worker, &spec, qemu_user, old_record.as_ref(), &state.xml)?;
     if let Err(why) = clean_up(worker, &spec, old) {
         fail!(
@@ -121,6 +123,7 @@ fn has_definition(worker: &Worker, id: &VmId, xml: &str) -> bool {
 
 /// Undoes an adoption. A domain that was unmanaged has no `old_record`.
 fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Result<()> {
+    worker.state.remove_file(id, OVERRIDE)?;
     match old_record {
         Some(record) => worker.state.write(id, record),
         None => worker.state.remove(id),
@@ -129,6 +132,8 @@ fn restore_record(worker: &Worker, id: &VmId, old_record: Option<&Record>) -> Re
 
 /// Removes what the storages have recorded about the VM's past, and ends the transaction.
 fn clean_up(worker: &Worker, spec: &VmSpec, old: Option<&VmSpec>) -> Result<()> {
+    ownership::acquire(worker, spec, Authority::Operator)?;
+    worker.state.remove_file(&spec.id, OVERRIDE)?;
     if let Some(old) = old {
         // The images that only the old spec has used no longer need protection from deletion.
         dependents::release(old, Some(spec))?;

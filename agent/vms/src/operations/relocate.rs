@@ -19,7 +19,7 @@ use peerage_vm::{Result, fail};
 
 use crate::host::Host;
 use crate::ownership::check_may_delete;
-use crate::snapshots::list::{SavedVm, libvirt_snapshots};
+use crate::snapshot_records::{SavedVm, libvirt_snapshots};
 use crate::state::LockMode;
 use crate::storage::{copies, dependents, locations, volumes};
 use crate::transaction::{Transaction, define};

@@ -8,7 +8,7 @@ use peerage_vm::spec::VmSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::error::AtPath as _;
-use crate::snapshots::list::SavedVm;
+use crate::snapshot_records::SavedVm;
 use crate::state::WithFormat;
 use crate::state_files::StateFiles;
 use crate::worker::Worker;

@@ -27,6 +27,16 @@ pub(crate) struct Location {
 }
 
 impl Location {
+    /// Orders the locations by the age of their records. A spec copy of 0.3 has no generation, but
+    /// is newer than the last one in its location.
+    fn rank(&self) -> (u64, bool) {
+        let generation = self.latest.as_ref().map(|latest| latest.contents().generation);
+        match (generation, self.parts.last()) {
+            (Some(0), Some(last)) => (last.generation, true),
+            _ => (generation.unwrap_or(0), false),
+        }
+    }
+
     /// Reads the location of a volume. Returns `None` if no other host can reach it.
     pub(crate) fn read(
         drivers: &dyn StorageDrivers,
@@ -92,8 +102,8 @@ impl Records {
     }
 
     pub(crate) fn latest(&self) -> Option<&LatestRecord> {
-        let all = self.locations.iter().filter_map(|location| location.latest.as_ref());
-        all.max_by_key(|latest| latest.contents().generation)
+        let with_record = self.locations.iter().filter(|location| location.latest.is_some());
+        with_record.max_by_key(|location| location.rank())?.latest.as_ref()
     }
 
     /// Returns the highest generation that any host has begun.

@@ -10,53 +10,24 @@
 use std::collections::BTreeSet;
 
 use peerage_guest::vm::VmId;
-use peerage_vm::format::{FIRST_FORMAT, Stored};
 use peerage_vm::snapshot::rolled_back_spec;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
-use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use super::list::{LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::disk_metadata::DiskEditor;
 use crate::error::interrupted;
 use crate::ownership::check_may_use;
-use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT, StateDir};
+use crate::snapshot_records::{Action, Intent, LibvirtSnapshot, SavedVm, libvirt_snapshots};
+use crate::state::{Record, SAVED_PREFIX, SNAPSHOT_INTENT};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;
-
-/// What must become of a snapshot. A snapshot that is being taken has the intent `Delete` until it
-/// is complete.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
-    Delete,
-    Rollback,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Intent {
-    action: Action,
-    name: String,
-}
-
-impl Stored for Intent {
-    fn lowest_format(&self) -> u32 {
-        FIRST_FORMAT
-    }
-}
 
 /// Stores an intent for [`finish`]. The caller holds the VM's lock.
 pub(crate) fn begin(worker: &Worker, id: &VmId, action: Action, name: &str) -> Result<()> {
     let intent = Intent { action, name: name.to_owned() };
     worker.state.write_json(id, SNAPSHOT_INTENT, &intent).map_err(interrupted)
-}
-
-/// Returns whether the VM's disks may be from different points in time.
-pub(crate) fn is_rolling_back(state: &StateDir, id: &VmId) -> Result<bool> {
-    let intent = state.read_json::<Intent>(id, SNAPSHOT_INTENT)?;
-    Ok(intent.is_some_and(|intent| intent.action == Action::Rollback))
 }
 
 /// Carries out the VM's intent, if it has one. The caller holds the VM's lock.

@@ -53,7 +53,6 @@
 
 pub(crate) mod intent;
 pub(crate) mod list;
-pub(crate) mod staged;
 
-pub(crate) use intent::{finish, is_rolling_back};
+pub(crate) use intent::finish;
 pub(crate) use list::list;

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use peerage_base::atomic_file::Replacement;
+use peerage_base::atomic_file::{Replacement, rename_durably_at};
 use peerage_helper::nofollow::{
     list_names, open_descendant_dir, open_dir_path, reopen_readable, unlink_if_exists,
 };
@@ -20,7 +20,7 @@ use peerage_helper::seen_mounts;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::{FileRef, StorageDir};
 use peerage_vm::{Result, fail};
-use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, OFlags, fcntl_setfl, openat, unlinkat};
 use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -121,8 +121,7 @@ pub(crate) fn list(dir: &StorageDir, subdir: &str) -> Result<Vec<String>> {
 pub(crate) fn rename(file: &FileRef, new_name: &str) -> Result<()> {
     let (subdir, name) = file.split();
     let dir = open_dir(&file.dir, subdir, IfMissing::Fail)?;
-    renameat(&dir, name, &dir, new_name).at(file.path())?;
-    sync_parent(file)
+    rename_durably_at(dir.as_fd(), name.as_ref(), new_name.as_ref()).at(file.path())
 }
 
 /// Removes a file durably, if it exists.

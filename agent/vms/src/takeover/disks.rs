@@ -7,7 +7,6 @@ use peerage_vm::ownership::OwnerRecord;
 use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
-use super::scan;
 use crate::operations::adopt::has_permit;
 use crate::ownership::reading::{Location, Records};
 use crate::storage::{dependents, locations};
@@ -101,6 +100,16 @@ impl FoundDisks {
     }
 }
 
+/// Returns the record that counts in the location of a volume.
+pub(super) fn read_at(worker: &Worker, id: &VmId, volume: &Volume) -> Result<Option<OwnerRecord>> {
+    if let Some(location) = Location::read(worker.drivers.as_ref(), id, volume)? {
+        return Ok(location.latest.map(|latest| latest.contents().clone()));
+    }
+    let Some(copy) = worker.driver(volume).read_spec_copy(id)? else { return Ok(None) };
+    // A location without records has no secrets either.
+    Ok(serde_json::from_value(copy).ok().map(|copy| OwnerRecord { secrets: None, ..copy }))
+}
+
 /// Returns whether `recorded` has one of the names that peerage gives the volume `usual`.
 pub(super) fn has_usual_name(usual: &Volume, recorded: &Volume) -> bool {
     let Some(local) = on_storage_of(usual, recorded) else { return false };
@@ -181,7 +190,7 @@ fn is_leftover(worker: &Worker, id: &VmId, latest: &OwnerRecord, volume: &Volume
     if storages.iter().any(|known| known.is_shared && Some(&*known.id) == volume.storage()) {
         return Ok(false);
     }
-    let Some(record) = scan::read_at(worker, id, volume)? else { return Ok(true) };
+    let Some(record) = read_at(worker, id, volume)? else { return Ok(true) };
     // An interrupted takeover has replaced the owner in only some locations.
     let is_unfinished = latest.is_takeover && latest.supersedes_copy && record.spec == latest.spec;
     Ok(record.owner != latest.owner && !is_unfinished)

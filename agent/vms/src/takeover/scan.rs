@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::{Firmware, StoredVm, VmId};
 use peerage_vm::ownership::OwnerRecord;
-use peerage_vm::spec::{VmSpec, Volume};
+use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
-use super::disks::has_usual_name;
+use super::disks::{has_usual_name, read_at};
 use super::parse_spec;
-use crate::ownership::reading::Location;
 use crate::storage::locations;
 use crate::worker::Worker;
 
@@ -37,16 +36,6 @@ pub(super) fn read_unchanged(worker: &Worker, listed: &StoredVm) -> Result<Owner
         }
         _ => fail!(Refused, "another node has just taken the VM: see `peerage guest list`"),
     }
-}
-
-/// Returns the record that counts in the location of a volume.
-pub(super) fn read_at(worker: &Worker, id: &VmId, volume: &Volume) -> Result<Option<OwnerRecord>> {
-    if let Some(location) = Location::read(worker.drivers.as_ref(), id, volume)? {
-        return Ok(location.latest.map(|latest| latest.contents().clone()));
-    }
-    let Some(copy) = worker.driver(volume).read_spec_copy(id)? else { return Ok(None) };
-    // A location without records has no secrets either.
-    Ok(serde_json::from_value(copy).ok().map(|copy| OwnerRecord { secrets: None, ..copy }))
 }
 
 /// Returns the latest record of each VM on a storage, or of `only` one.

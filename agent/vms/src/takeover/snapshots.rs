@@ -11,8 +11,9 @@ use peerage_vm::spec::VmSpec;
 use super::read_part;
 use crate::ownership::parts::snapshot_name;
 use crate::ownership::reading::Records;
-use crate::snapshots::list::{SNAPSHOTS_MAX, SavedVm};
-use crate::snapshots::staged::StagedSnapshots;
+use crate::snapshot_records::SavedVm;
+use crate::snapshots::list::SNAPSHOTS_MAX;
+use crate::staged_snapshots::StagedSnapshots;
 use crate::worker::Worker;
 
 pub(super) struct PlannedSnapshots {

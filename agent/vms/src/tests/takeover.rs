@@ -308,3 +308,27 @@ fn check_of_current_records_writes_nothing_and_leaves_libvirt_alone() {
         assert!(["read_spec_copy", "exists"].contains(&call.name), "{call:?}");
     }
 }
+
+#[test]
+fn late_spec_copy_of_a_returning_host_on_0_3_is_ignored() {
+    let (owner, target, id) = pair("linux", &["dir"]);
+    return_to_0_3(&owner, &target, "pve-1");
+    let path = &stored_files(&target, &format!("{id}.json"))[0];
+    let old_copy = fs::read(path).unwrap();
+    take_over(&target).unwrap();
+    fs::write(path, old_copy).unwrap();
+    assert!(may_start(&target));
+}
+
+#[test]
+fn own_record_on_a_rolled_back_disk_does_not_outrank_an_owner_on_0_3() {
+    let mut host = member("pve-1", None);
+    fs::create_dir(host.machine.path("local")).unwrap();
+    let fields = json!({"type": "dir", "path": host.machine.path("local"), "content": ["images"]});
+    host.worker.context.storages.push(peerage_guest::vm::VmStorage::from_fields("local", &fields));
+    let id = host.create("web", "linux", &["dir", "local"]);
+
+    let copy = json!({"format": 1, "node": "pve-2", "host": 7, "spec": host.spec("web")});
+    fs::write(&stored_files(&host, &format!("{id}.json"))[0], copy.to_string()).unwrap();
+    assert!(!may_start(&host));
+}

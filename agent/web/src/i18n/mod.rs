@@ -54,8 +54,8 @@ mod template;
 mod translator;
 mod updates;
 mod vm_backups;
-mod vm_recovery;
 mod vm_health;
+mod vm_recovery;
 mod vms;
 
 use peerage_model::settings::Help;

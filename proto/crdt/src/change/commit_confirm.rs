@@ -30,17 +30,6 @@ pub struct PendingConfirm {
 }
 
 impl PendingConfirm {
-    /// Returns when the trial of `change` began, or a lower bound. A change is dated after all
-    /// others of its document, which can even be after its own deadline.
-    pub(crate) fn start_ms(&self, change: &Change) -> u64 {
-        let written_ms = change.at.wall_ms();
-        if written_ms <= self.until_ms {
-            written_ms
-        } else {
-            self.until_ms.saturating_sub(TRIAL_MAX.as_millis() as u64)
-        }
-    }
-
     /// Returns why this trial is invalid for `change`, or `None` if it is valid.
     pub(super) fn validation_error(&self, change: &Change) -> Option<&'static str> {
         let is_deep = |value: &Value| codec::json_depth(value) > codec::JSON_DEPTH_MAX;

@@ -41,17 +41,10 @@ impl Document {
     /// Expires the trials that are due at `now_ms` (milliseconds since the Unix epoch), restoring
     /// their fields' previous values. Returns those that were still in effect.
     pub(crate) fn end_trials(&mut self, now_ms: u64) -> Vec<SignedChange> {
-        self.end_trials_if(|change| change.expired_trial(now_ms).is_some())
-    }
-
-    /// Like [`Self::end_trials`], for the trials that `ends` selects.
-    pub(crate) fn end_trials_if(
-        &mut self,
-        ends: impl Fn(&SignedChange) -> bool,
-    ) -> Vec<SignedChange> {
         if !self.has_trials {
             return Vec::new();
         }
+        let ends = |change: &SignedChange| change.expired_trial(now_ms).is_some();
         let reverted =
             self.trials().into_iter().map(|tried| tried.change).filter(|change| ends(change));
         let reverted: Vec<SignedChange> = reverted.cloned().collect();

@@ -90,9 +90,12 @@ impl BackupJob {
     }
 
     /// Returns a digest that changes whenever a user saves the job, and so accepts the VMs that it
-    /// selects. It covers the filters, because 0.3 changes them without a new revision.
+    /// selects. A job of 0.3 has no revision, so its filters count, which a rename changes too.
     pub fn selection_digest(&self) -> String {
-        let selection = serde_json::json!([self.revision, self.target, self.exclude]);
+        let selection = match self.revision {
+            0 => serde_json::json!([self.target, self.exclude]),
+            revision => serde_json::json!(revision),
+        };
         HEXLOWER.encode(&Sha256::digest(selection.to_string())[..8])
     }
 

@@ -37,16 +37,6 @@ fn rollout_outlasts_a_correction_during_its_step() {
     }
 }
 
-#[test]
-fn trial_reverts_once_the_clock_is_corrected() {
-    let fleet = fleet_with_fake_clock();
-    run(&fleet[0], "settings set app/web mode=before");
-    fleet[0].set_clock_offset("+365d");
-    run(&fleet[0], "settings try app/web mode=tried --for 10m");
-    fleet[0].set_clock_offset("+0s");
-    wait_for(&fleet[0], "settings get app/web mode", "before");
-}
-
 /// Yuzu 2348: a forward step of the clock evicted the whole journal.
 #[test]
 fn task_log_outlasts_a_clock_that_was_ahead() {

@@ -26,6 +26,11 @@ pub(super) fn prepare(site: Site) -> Site {
     site.for_each_parallel(|host| {
         fs::write(host.path("/srv/boot.raw"), boot_disk()).unwrap();
         fs::write(host.path("/srv/cd.iso"), &iso).unwrap();
+        // The guests ignore the power button, and would delay each reboot of their host.
+        let drop_ins = host.path("/etc/systemd/system/peerage-vms.service.d");
+        fs::create_dir_all(&drop_ins).unwrap();
+        let timeout = "[Service]\nEnvironment=PEERAGE_SHUTDOWN_TIMEOUT=1\n";
+        fs::write(drop_ins.join("timeout.conf"), timeout).unwrap();
         run(
             host,
             "qemu-img convert -f raw -O qcow2 /srv/boot.raw /srv/boot.qcow2

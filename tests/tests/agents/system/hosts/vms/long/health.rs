@@ -171,7 +171,6 @@ fn vms_shut_down_in_parallel_with_the_host_and_at_no_other_time() {
         &format!(
             "peerage guest create deaf-1 {SMALL} --start; peerage guest create deaf-2 {SMALL} --start
             peerage guest create web --image nas1/guest.raw --disk nas1:8M --memory 64M --start
-            mkdir {unit}.d
             printf '[Service]\\nEnvironment=PEERAGE_SHUTDOWN_TIMEOUT=15' >{unit}.d/timeout.conf
             systemctl disable --now peerage-vms; systemctl mask libvirt-guests"
         ),
