@@ -178,8 +178,13 @@ impl ResourcePath {
         }
     }
 
-    /// Whether this path names the Proxmox VE guest `target` on another node that has hosted it.
+    /// Whether this path names the guest `target` on another node that has hosted it.
     pub(super) fn follows(&self, target: ResolvedResource<'_>, hosts: &PveHosts) -> bool {
+        // `peerage user can` asks about a guest by its path.
+        if let ResolvedResource::Place(path) = target {
+            let guest = path.followed_guests(hosts).into_iter().next();
+            return guest.is_some_and(|guest| self.follows(guest, hosts));
+        }
         let ResolvedResource::Guest(Some(host), engine, key) = target else { return false };
         self.node().is_some_and(|node| {
             self.covers(ResolvedResource::Guest(Some(node), engine, key), false)
