@@ -82,8 +82,12 @@ fn check_vm(
     let is_stale_copy =
         confirmed.contains(id) && matches!(records.latest(), Some(LatestRecord::Copy(_)));
     match ownership {
-        Ownership::Owned if records.error.is_some() => return records.complete().map(|_| None),
-        Ownership::Owned => {}
+        Ownership::Owned => match records.error {
+            // An unavailable storage has notices of its own.
+            Some(error) if error.kind == VmErrorKind::Refused => return Ok(None),
+            Some(error) => return Err(error),
+            None => {}
+        },
         _ if (is_overridden || is_stale_copy) && has_all_volumes(worker, spec)? => {
             acquire(worker, spec, Authority::Operator)?
         }
