@@ -129,6 +129,7 @@ impl Examples {
             "command" => json!("upgrade"),
             "storage" if operation.contains("backup") => json!("vault"),
             "options" if operation.starts_with("backup-jobs") => json!({"storage": "vault"}),
+            "owner" => json!("pve-2"),
             "job" => json!("nightly"),
             "snapshot" => json!("before"),
             "backup" if operation.starts_with("vm-backups") => json!("2027-01-31T020000Z-1a2b3c4d"),

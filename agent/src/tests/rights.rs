@@ -300,6 +300,8 @@ fn each_operation_requires_its_documented_privilege() {
             let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
             // These are not plain lists, but their handlers check each entry.
             let in_items = in_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
+            // Its handler leaves out the VMs that the caller may not see.
+            let in_items = in_items || path == "members/{node}/vms";
             // Only its manifest says whose VM a backup has.
             let in_items = in_items || path.starts_with("vm-backups");
             // Its handler accepts a privilege on the node, or on any of its VMs.

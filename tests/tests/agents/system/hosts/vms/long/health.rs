@@ -51,7 +51,7 @@ fn failed_start_at_boot_is_reported_and_retried_unless_the_vm_was_stopped() {
     let host = &site[0];
     run(host, "virsh destroy stopped; systemctl restart libvirtd; systemctl start peerage");
 
-    wait_for(host, "peerage status", "a VM did not start at boot");
+    wait_for(host, "peerage status", "peerage guest health");
     wait_for(host, "peerage doctor", "late-net: it did not start at boot: the network lan0");
     prints(host, "peerage events", "late-disk: it did not start at boot");
     run(host, "peerage guest stop pve-1/unwanted");
@@ -189,7 +189,7 @@ fn vms_shut_down_in_parallel_with_the_host_and_at_no_other_time() {
     let parts: Vec<&str> = log.split("is forced off").collect();
     let [before, between, after] = parts[..] else { panic!("{log}") };
     assert!(before.contains("asking the VM") && !between.contains("asking the VM"), "{log}");
-    for line in ["Stopping libvirtd", "Stopped target network.target", "Stopped target remote-fs"] {
+    for line in ["Stopping libvirtd", "Stopped target network-online", "Stopped target remote-fs"] {
         assert!(after.contains(line), "{line}: {log}");
     }
 

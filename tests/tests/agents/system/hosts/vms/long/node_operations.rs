@@ -302,8 +302,9 @@ fn wait_until_intact(site: &mut Site) {
             can() {{ peerage user can $1 guest.power /nodes/{node}/guests/libvirt/${vm} 2>&1 | grep -oE '^(yes|no)'; }}
             echo jobs=$(peerage guest backup status | awk '$1 == "{node}/{vm}" {{ print $3 }}') \
                 ada=$(can ada) bob=$(can bob) \
-                token=$(curl -sk -o /dev/null -w '%{{http_code}}' -H "Authorization: Bearer $(cat token)" \
-                    https://127.0.0.1:{port}/api/v1/guests/{node}/libvirt/${vm})"#
+                token=$(printf '%s\r\n' "GET /api/v1/guests/{node}/libvirt/${vm} HTTP/1.0" \
+                    "Host: 127.0.0.1:{port}" "Authorization: Bearer $(cat token)" '' |
+                    openssl s_client -quiet 127.0.0.1:{port} 2>/dev/null | awk 'NR == 1 {{ print $2 }}')"#
         );
         wait_for(&site[0], &script, "jobs=by-node,by-rack,by-tag ada=yes bob=no token=200");
     }

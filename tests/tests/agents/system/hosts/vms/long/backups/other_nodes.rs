@@ -70,7 +70,7 @@ fn backups_are_listed_and_restored_from_any_node() {
         browser.wait_for_text_within(LATER, "#output", "is intact");
 
         browser.open_page("/backup/vms");
-        browser.click_text("Restore");
+        browser.click(&format!("a[href*='{}']", all[1]["backup"].as_str().unwrap()));
         browser.choose_option("Restore as", "The original VM, in place");
         browser.fill_field("Name", "a");
         browser.click("#restore button");

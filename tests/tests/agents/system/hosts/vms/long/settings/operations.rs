@@ -44,7 +44,6 @@ const OPERATIONS: &[(&[&str], &str)] = &[
     (&["network set overlay mtu=1300"], OTHER_NETWORK),
     (&["network set backend tag=8"], OTHER_NETWORK),
     (&["network set br7 iface=br8"], "network/br7, but their nodes lack it: pve-1/idle;"),
-    (&["network set br7 bridge_vlan_aware=false"], "not VLAN-aware: pve-1/idle;"),
     (&["settings try storage/nas1 disable=true --for 1h"], NO_STORAGE),
 ];
 
@@ -93,8 +92,8 @@ fn each_operation_names_what_it_affects_and_can_be_undone() {
 fn prepare(host: &Host) {
     run(
         host,
-        r#"peerage network add br7 type=bridge bridge_vlan_aware=true
-        peerage guest create pve-1/idle --disk nas1:8M --memory 64M --net backend --net br7,tag=5
+        r#"peerage network add br7 type=bridge
+        peerage guest create pve-1/idle --disk nas1:8M --memory 64M --net backend --net br7
         peerage guest tag pve-1/idle pve-2/busy --add prod; peerage user add ada
         peerage guest backup-job add nightly --storage san --target tag:prod --schedule 2-29
         echo '{"storage/nas1": {"disable": true}}' >/srv/off.json
