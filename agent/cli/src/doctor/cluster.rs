@@ -154,6 +154,12 @@ fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
                 "`peerage guest backup status` shows which VM, and why",
             ));
         }
+        if let Some(notice) = details.notice(NoticeTopic::VmOwner) {
+            let message = format!("{name}: {}", notice.message);
+            let remedy =
+                "`peerage task list --action guest.check-owner` shows the VM, and what to do";
+            findings.push(Finding::failed("vm-owner", message, remedy));
+        }
         if let Some(notice) = details.notice(NoticeTopic::VmHealth) {
             let message = format!("{name}: {}", notice.message);
             findings.push(Finding::failed("vm-health", message, VM_HEALTH_HINT));
