@@ -77,7 +77,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
 
     // Another host may own the disks, as after `virsh migrate`. It must keep them if libvirt refuses
     // the definition. Until the owner record is written, the override stands in for it.
-    worker.state.write_file(id, OVERRIDE, &[])?;
+    worker.state.write_file(id, OVERRIDE, &[]).map_err(interrupted)?;
     commit_and_define(worker, &spec, qemu_user, old_record.as_ref(), &state.xml)?;
     if let Err(why) = clean_up(worker, &spec, old) {
         fail!(

@@ -145,7 +145,7 @@ fn journal_whose_sync_fails_asks_for_a_recovery() {
     let editor = DiskEditor::new(worker, &id).unwrap();
     fs::create_dir_all(host.machine.path("dir/import")).unwrap();
     worker.state.write_file(&id, PERMIT_EXTENSION, b"").unwrap();
-    // With this file in place, the record is the adoption's first write.
+    // With this file in place, the adoption's first write is one that a recovery must see.
     worker.state.write_file(&id, ORIGINAL_XML, b"").unwrap();
 
     let upload = json!({"add_image": {"image": "dir/base.qcow2"}});

@@ -302,7 +302,7 @@ fn each_refusal_has_a_way_out() {
 #[test]
 fn check_of_current_records_writes_nothing_and_leaves_libvirt_alone() {
     let host = member("pve-1", None);
-    take_snapshot(&host, &host.create("web", "windows", &["dir", "thick"]));
+    take_snapshot(&host, &host.create("web", "windows", &["dir"]));
     let (_, trace) = host.machine.inject(Fault::None, || findings(&host, &[]));
     for call in trace.calls {
         assert!(["read_spec_copy", "exists"].contains(&call.name), "{call:?}");

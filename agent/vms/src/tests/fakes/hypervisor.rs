@@ -24,6 +24,7 @@ const CAPABILITIES: &str = "<capabilities>
 
 const DOMAIN_CAPABILITIES: &str = "<domainCapabilities>
     <os><enum><value>efi</value></enum></os>
+    <cpu><mode><model usable='yes'>qemu64</model></mode></cpu>
     <devices><tpm><enum><value>emulator</value></enum></tpm></devices>
 </domainCapabilities>";
 

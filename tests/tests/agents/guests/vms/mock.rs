@@ -152,7 +152,7 @@ impl HostState {
             return Ok(json!({"stored_vms": self.records}));
         }
         if let Some(name) = request["ownership"]["take_over"]["vm"]["name"].as_str() {
-            return Ok(json!({"vm": new_vm(name, &json!({}))}));
+            return Ok(json!({"vm": new_vm(name, &json!({"start": false, "onboot": false}))}));
         }
         if request["send"].is_object() || request["receive"].is_string() {
             return Ok(json!({"checked": {"checks": []}}));
