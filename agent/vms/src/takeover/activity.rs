@@ -92,7 +92,7 @@ fn find_locked<'d>(worker: &Worker, disks: &'d [Disk]) -> Result<Option<&'d Disk
     Ok(None)
 }
 
-/// Opens the disk anew, which makes a share fetch its attributes from the server.
+/// Opens the disk again, which makes a share fetch its attributes from the server.
 fn modification_time(worker: &Worker, disk: &Disk) -> Result<SystemTime> {
     let layers = volumes::open(worker, &disk.chain)?;
     layers[0].file.metadata().at(disk.path())?.modified().at(disk.path())

@@ -42,11 +42,15 @@ fn disk_that_may_be_in_use_elsewhere_is_not_deleted() {
 
     define_other(host, "copy", &run(host, "echo /var/lib/peerage-vms/*.img"));
     refuses(host, REMOVE, &run(host, "virsh domuuid copy"));
+    // A node of 0.3 adopts the VM.
     run(
         host,
-        r#"virsh undefine copy; sed -i 's/"pve-1"/"pve-2"/; s/"host": .*/"host": 1,/' /mnt/nas1/images/*/*.json"#,
+        r#"virsh undefine copy; id=$(virsh domuuid a)
+        sed -i 's/"pve-1"/"pve-2"/; s/"host": .*/"host": 1,/; /"\(generation\|node_id\|installation\)"/d' \
+            /mnt/nas1/images/$id/$id.json"#,
     );
-    refuses(host, &format!("peerage guest set pve-1/a --cores 1; {REMOVE}"), "has adopted");
+    refuses(host, "peerage guest set pve-1/a --cores 1", "names pve-2 as its owner");
+    refuses(host, REMOVE, "has adopted");
 
     run(host, "mount -t tmpfs empty /mnt/nas1");
     refuses(host, REMOVE, "--keep-disks");

@@ -131,7 +131,7 @@ fn late_cleanup_spares_a_newer_disk_and_an_operator_can_end_it() {
     );
     run(
         first,
-        "test $(ls /mnt/san/images/*/ | wc -l) = 2; peerage guest migration resolve pve-1/$(ls /mnt/san/images) --discard --yes",
+        "test $(ls /mnt/san/images/*/ | grep -vc gen-) = 2; peerage guest migration resolve pve-1/$(ls /mnt/san/images) --discard --yes",
     );
     wait_until_settled(&site);
     run(first, "qemu-img check -U /mnt/san/images/*/disk0.qcow2");
