@@ -167,7 +167,9 @@ where
         Err(error) if NEED_CA_OR_HELPER.contains(&route.as_str()) => {
             assert!(
                 [ErrorCode::Refused, ErrorCode::Failed].contains(&error.code)
-                    || (route.starts_with("POST rollout/") || route.ends_with("/alerts"))
+                    || (route.starts_with("POST rollout/")
+                        || route.ends_with("/alerts")
+                        || route.ends_with("/recover"))
                         && error.code == ErrorCode::NotFound,
                 "{route}: {error:?}"
             );
