@@ -44,7 +44,8 @@ const SETUP: &[Step] = &[
 const INVITE: Step = Run(1, "peerage invite --uses any >invitation");
 const JOIN: &str = "peerage join --file invitation";
 const REPLACE: &str = "peerage join --replace --file invitation";
-const RESET_STOPPED: &str = "systemctl stop peerage
+/// Kills the agent, because one that was stopped cleanly cannot be replaced for five minutes.
+const RESET_STOPPED: &str = "systemctl kill --signal=KILL peerage; systemctl stop peerage
     peerage reset --identity --data-dir /var/lib/peerage; systemctl start peerage";
 const TAG_NODE: Step = Run(1, "peerage node tag pve-2 --add rack1");
 const LISTED: Step = Wait(1, "echo $(peerage guest backup status | grep -c ^pve-2/) VMs", "2 VMs");

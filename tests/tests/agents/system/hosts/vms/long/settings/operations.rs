@@ -60,6 +60,8 @@ fn each_operation_names_what_it_affects_and_can_be_undone() {
     let mut failures = Vec::new();
     for (commands, expected) in OPERATIONS {
         let start = run(host, "date -u +%FT%T.%3NZ");
+        // This gives the revert something to wait for, also after a command that writes nothing.
+        run(host, "peerage settings set app/marker row=1");
         let mut output = String::new();
         for command in *commands {
             output = run(host, &format!("peerage {command}"));
