@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{Outage, Outages, VmProblem, VmProblemKind};
@@ -49,7 +49,7 @@ impl Vms {
         let mut monitor = Monitor {
             vms: self.clone(),
             // Without it no boot is noticed, and so no start is repeated.
-            boot_id: fs::read_to_string(BOOT_ID).unwrap_or_default(),
+            boot_id: read_boot_id(),
             outages: guests.cache().read_items(OUTAGES_FILE).await.pop(),
             inspector: Inspector::new(),
             starter: Starter::default(),
@@ -75,6 +75,15 @@ impl Vms {
             sleep(DEBOUNCE).await;
         }
     }
+}
+
+/// Returns a text that changes with each boot. In a container, the agent's own `/proc` has the boot
+/// ID of the outer host, so the time at which `/run` was mounted is added.
+fn read_boot_id() -> String {
+    let kernel_id = fs::read_to_string(BOOT_ID).unwrap_or_default();
+    let mounted = fs::metadata("/run").and_then(|run| run.created()).unwrap_or(UNIX_EPOCH);
+    let mounted_ms = mounted.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    format!("{} {mounted_ms}", kernel_id.trim())
 }
 
 impl Monitor {
