@@ -44,14 +44,14 @@ fn failed_start_at_boot_is_reported_and_retried_unless_the_vm_was_stopped() {
         create='peerage guest create --image nas1/boot.qcow2 --memory 64M --onboot'
         $create late-disk --disk data:8M --net none; $create unwanted --disk data:8M --net none
         $create late-net --disk nas1:8M --net lan0; $create stopped --disk nas1:8M --net none
-        systemctl disable peerage"#,
+        ip link delete lan0; systemctl disable peerage"#,
     );
     site[0].reboot();
     site[0].wait_booted();
     let host = &site[0];
     run(host, "virsh destroy stopped; systemctl restart libvirtd; systemctl start peerage");
 
-    wait_for(host, "peerage status", "peerage guest health");
+    wait_for(host, "peerage status", "a VM did not start at boot");
     wait_for(host, "peerage doctor", "late-net: it did not start at boot: the network lan0");
     prints(host, "peerage events", "late-disk: it did not start at boot");
     run(host, "peerage guest stop pve-1/unwanted");
