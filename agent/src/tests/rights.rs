@@ -297,18 +297,18 @@ fn each_operation_requires_its_documented_privilege() {
             // The `any` check passes if the caller has the privilege on some path. That is only
             // safe for an operation that then checks each list item or each part of the request
             // separately.
-            let in_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
+            let checks_items = [Kind::Listed, Kind::Streamed].contains(&response_kind::<$operation>());
             // These are not plain lists, but their handlers check each entry.
-            let in_items = in_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
+            let checks_items = checks_items || path.starts_with("tasks") || path == "migrations" || path == "vm-health";
             // Its handler leaves out the VMs that the caller may not see.
-            let in_items = in_items || path == "members/{node}/vms";
+            let checks_items = checks_items || path == "members/{node}/vms";
             // Only its manifest says whose VM a backup has.
-            let in_items = in_items || path.starts_with("vm-backups");
+            let checks_items = checks_items || path.starts_with("vm-backups");
             // Its handler accepts a privilege on the node, or on any of its VMs.
-            let in_items = in_items || <$operation>::PATH.ends_with("vm-host");
+            let checks_items = checks_items || <$operation>::PATH.ends_with("vm-host");
             // Its handler accepts any of three privileges on the storage.
-            let in_items = in_items || (method, path) == ("GET", "images/{storage}");
-            assert!(in_items || !operation.parts().is_empty() || on != "any", "{path}");
+            let checks_items = checks_items || (method, path) == ("GET", "images/{storage}");
+            assert!(checks_items || !operation.parts().is_empty() || on != "any", "{path}");
         )* };
     }
     operations!(each);

@@ -56,7 +56,7 @@ pub struct Impact {
     /// The VMs as `NODE/NAME`, or the IDs of the jobs. `?` stands for names that are unknown, or that
     /// the caller may not see.
     pub affected: Vec<String>,
-    /// The effect in words.
+    /// A description of the effect.
     pub message: String,
     /// What to do.
     pub hint: String,

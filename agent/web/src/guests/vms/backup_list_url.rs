@@ -1,4 +1,4 @@
-//! The addresses of the pages that list and restore backups.
+//! The URLs of the backup list and the restore form.
 
 use peerage_api::text::url_encoded;
 use peerage_api::vm_backups::BackupRef;
