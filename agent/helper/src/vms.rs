@@ -111,6 +111,13 @@ pub(crate) fn is_frozen(allowlist_path: &Path, id: &str) -> bool {
         && state_dir(allowlist_path).join(format!("{id}.{FROZEN_EXTENSION}")).exists()
 }
 
+/// Returns whether any VM of this host is frozen.
+pub(crate) fn has_frozen_vm(allowlist_path: &Path) -> bool {
+    // A host that has never had a VM lacks the directory.
+    let Ok(entries) = fs::read_dir(state_dir(allowlist_path)) else { return false };
+    entries.flatten().any(|entry| entry.file_name().to_string_lossy().ends_with(FROZEN_EXTENSION))
+}
+
 /// Returns whether a migration locks the VM with this UUID.
 ///
 /// A record that cannot be read locks no VM here, but it keeps the hook from starting any VM.

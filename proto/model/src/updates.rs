@@ -43,6 +43,8 @@ pub struct UpdateReport {
     pub has_default_upgrade: bool,
     /// Whether systemd is still starting the host's services.
     pub is_booting: bool,
+    /// Whether a VM is frozen after a takeover, so that the host must not shut down.
+    pub has_frozen_vm: bool,
 }
 
 /// A package that an upgrade would install.

@@ -359,6 +359,23 @@ fn shutdown_counts_at_once_and_is_done_when_the_node_is_offline() {
 }
 
 #[test]
+fn host_with_a_frozen_vm_is_neither_rebooted_nor_shut_down() {
+    let cluster = Cluster::of(Fleet::create(1));
+    let agent = &cluster.fleet[0];
+    cluster.helpers[0]
+        .set_allowlist("[updates]\nwork = ['true']\nreboot = ['false']\nshutdown = ['false']");
+    let state_dir = agent.temp_file_path("vms");
+    fs::create_dir_all(&state_dir).unwrap();
+    fs::write(state_dir.join("00000000-0000-4000-8000-000000000000.owner.frozen"), "").unwrap();
+
+    for line in ["rollout work --reboot", "node reboot pve-1 --force", "node shutdown pve-1"] {
+        agent.run_cli(&Vec::from_iter(line.split(' '))).assert_exit(1);
+        cluster.wait_for_message(0, "nothing was done, because a VM is frozen");
+    }
+    cluster.rollout(0, "work").assert_exit(0);
+}
+
+#[test]
 fn shutdown_whose_command_fails_is_a_failure() {
     let cluster = Cluster::of(Fleet::create(1));
     cluster.helpers[0]

@@ -18,6 +18,7 @@ use crate::mount::set_up_storage;
 use crate::pool_records::reconcile_pool;
 use crate::unconfined::HostTask;
 use crate::updates::{DefaultCommand, PackageJob, refresh_record_path};
+use crate::vms::has_frozen_vm;
 use crate::{AllowlistEditor, Capability};
 use crate::{backups, boot_volumes, job, network, seen_mounts, updates};
 
@@ -197,6 +198,7 @@ impl HelperServer {
             commands: allowlist.rollout_commands(),
             has_default_upgrade: upgrade
                 .is_some_and(|upgrade| upgrade.1 == DefaultCommand::Upgrade),
+            has_frozen_vm: has_frozen_vm(&self.allowlist_path),
             ..updates::check_host().await?
         };
         if !skip_packages {

@@ -78,6 +78,11 @@ impl<H: RolloutHost> StepRunner<'_, H> {
         {
             return Err(format!("the command {missing} is not allowed on this node"));
         }
+        if plan.reboot || plan.command == REBOOT || plan.command == SHUTDOWN {
+            power::check_no_frozen_vm(&report)
+                .map_err(|why| format!("nothing was done, because {why}"))?;
+        }
+
         let checks = async {
             // The job checks this too, but only after the guests have been stopped.
             if plan.drain

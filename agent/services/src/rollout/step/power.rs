@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use peerage_model::rollout::{REBOOT_MS, Step};
-use peerage_model::updates::{JobStatus, REBOOT, SHUTDOWN};
+use peerage_model::updates::{JobStatus, REBOOT, SHUTDOWN, UpdateReport};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -15,6 +15,16 @@ const REBOOT_GRACE: Duration = Duration::from_secs(30);
 
 /// How long a reboot waits for an unreachable member. It is short, since the guests may be stopped.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Fails while a VM is frozen. A shutdown kills its QEMU, after which NFS accepts its pending writes.
+pub(super) fn check_no_frozen_vm(report: &UpdateReport) -> Result<(), String> {
+    if report.has_frozen_vm {
+        let why = "a VM is frozen after a takeover, and a shutdown could damage its disks: move \
+                   the other guests away, and then reset the host or cut its power";
+        return Err(why.to_owned());
+    }
+    Ok(())
+}
 
 impl<H: RolloutHost> StepRunner<'_, H> {
     fn power_command(&self) -> &'static str {
@@ -52,6 +62,9 @@ impl<H: RolloutHost> StepRunner<'_, H> {
                 clearance
             });
         };
+        // A VM may have been frozen during the drain or the command.
+        check_no_frozen_vm(&self.jobs.host_report().await?)?;
+
         // The mark keeps the other members from raising an alarm.
         if let Some(mark) = self.maintenance().mark_edit(self.node.now().wall_ms) {
             self.recorder.write(mark).await?;
