@@ -92,3 +92,13 @@ async fn lag_report_shows_start_time_and_missing_changes() {
     assert!(result.is_ok(), "{:?}", first.run_cli("settings lag").await);
     assert!(first.run_cli_ok("settings lag").await.out.contains(" changes "));
 }
+
+#[tokio::test]
+async fn revert_of_nothing_waits_for_no_node() {
+    let (first, _second) = Agent::start_pair().await;
+    for scope in ["--by pve-2 --since 1h", "--all --at 0s"] {
+        let line = format!("settings revert {scope} --wait all --json");
+        let outcome = first.run_cli_ok(&line).await.json();
+        assert_eq!(outcome["commits"], 0, "{outcome}");
+    }
+}

@@ -252,11 +252,8 @@ async fn revert_node_changes(
             back.next_commit_edits(replica, visibility)
         }
     };
-    if let Some((commits, reached)) =
-        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?
-    {
-        (outcome.commits, outcome.wait) = (commits, reached);
-    }
+    (outcome.commits, outcome.wait) =
+        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
     Ok(outcome)
 }
 

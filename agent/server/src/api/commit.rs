@@ -105,24 +105,28 @@ pub(super) async fn commit_with_details(
 }
 
 /// Commits repeatedly until the closure from `next` changes nothing. Returns the number of commits
-/// and the replication status of the last one, or `None` if there was nothing to write.
+/// and the replication status of the last one. With nothing to write, there is nothing to wait for.
 pub(super) async fn commit_until_unchanged<D>(
     node: &Node,
     visibility: &VisibilityFilter,
     wait: Wait,
     timeout: Option<Span>,
     next: impl Fn() -> D,
-) -> ApiResult<Option<(usize, WaitOutcome)>>
+) -> ApiResult<(usize, WaitOutcome)>
 where
     D: FnOnce(&Replica, &Views, &VisibilityFilter) -> ApiResult<Edits> + Send + 'static,
 {
-    let mut done = None;
-    for commits in 1..=COMMITS_MAX {
+    let first = commit_and_wait(node, visibility, wait, timeout, next()).await?;
+    if !first.has_changes {
+        return Ok((0, first.wait));
+    }
+    let mut done = (1, first.wait);
+    for commits in 2..=COMMITS_MAX {
         let committed = commit_and_wait(node, visibility, wait, timeout, next()).await?;
         if !committed.has_changes {
             break;
         }
-        done = Some((commits, committed.wait));
+        done = (commits, committed.wait);
     }
     Ok(done)
 }

@@ -90,11 +90,8 @@ async fn roll_back_settings(
             }
         }
     };
-    if let Some((commits, reached)) =
-        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?
-    {
-        (outcome.commits, outcome.wait) = (commits, reached);
-    }
+    (outcome.commits, outcome.wait) =
+        commit_until_unchanged(&agent.node, &visibility, wait, timeout, decide).await?;
     Ok(outcome)
 }
 
