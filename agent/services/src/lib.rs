@@ -17,6 +17,7 @@ mod field_tests;
 pub mod guests;
 pub mod images;
 pub mod overdue_nodes;
+pub mod overdue_trials;
 pub mod realms;
 mod replication;
 pub mod resources;

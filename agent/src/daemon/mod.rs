@@ -27,7 +27,7 @@ use peerage_proto::roster::{NodeName, is_same_name};
 use peerage_services::resources::{ALERTS_FILE, HISTORY_FILE};
 use peerage_services::rollout::{LocalHost, Rollouts};
 use peerage_services::task_copies::TaskCopies;
-use peerage_services::{overdue_nodes, scheduled_backups};
+use peerage_services::{overdue_nodes, overdue_trials, scheduled_backups};
 use peerage_types::notice::{NoticeText, NoticeTopic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -231,6 +231,7 @@ async fn run_until_shutdown(config: Config, reload: Reload) -> anyhow::Result<Sh
     };
     let rollouts = Rollouts::spawn(node.clone(), guests.clone(), host);
     spawn(overdue_nodes::run(node.clone()));
+    spawn(overdue_trials::run(node.clone()));
     spawn(scheduled_backups::run(node.clone(), programs.clone(), helper.clone()));
     resources.load_alerts(config.data_dir.join(ALERTS_FILE)).await;
     resources.start(helper, history, gossip).await;

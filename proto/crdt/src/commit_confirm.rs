@@ -1,12 +1,12 @@
 //! Expiry of a replica's trials: changes that revert automatically unless they are confirmed in
 //! time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use peerage_types::time::Now;
 
-use super::{Dot, Outputs, Path, Replica, SignedChange};
+use super::{Document, Dot, Outputs, Path, Replica, SignedChange};
 
 /// Interval for rechecking the wall clock, which may be stepped while a trial is pending.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,6 +58,14 @@ impl Replica {
         self.trials.next_check
     }
 
+    /// Returns the trials that determine a field's value.
+    #[doc(hidden)]
+    pub fn pending_trials(&self) -> Vec<SignedChange> {
+        let paths: BTreeSet<&Path> = self.trials.deadlines.values().collect();
+        let documents = paths.into_iter().filter_map(|path| self.document(path));
+        documents.flat_map(Document::trials).map(|trial| trial.change.clone()).collect()
+    }
+
     /// Expires the trials that are due by this node's clock, which restores their fields' previous
     /// values, and reports them in the outputs.
     pub fn end_trials(&mut self, now: Now) -> Outputs {
@@ -76,8 +84,6 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use serde_json::{Value, json};
 
     use super::super::laws::{
