@@ -15,6 +15,10 @@ use super::{CliResult, Client, Console};
 const START_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// It names no VM, because a stopped agent cannot list them.
+const EFFECT_ON_VMS: &str = "any VMs stay on this host and keep running, but no backup job covers \
+                             them until it joins a cluster; `virsh list --all` lists them";
+
 /// Give this host a new identity, after its disk was cloned or it was removed from its cluster.
 #[derive(Debug, Args)]
 pub struct ResetArgs {
@@ -81,7 +85,11 @@ pub fn reset_stopped(
 }
 
 fn confirm_reset(args: &ResetArgs, about: &Table, console: &mut Console) -> CliResult {
-    if args.yes || !console.can_prompt() || console.confirm(about, "Reset the identity?")? {
+    if args.yes || !console.can_prompt() {
+        return Ok(());
+    }
+    console.warn(EFFECT_ON_VMS);
+    if console.confirm(about, "Reset the identity?")? {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::Refused, "cancelled: nothing was changed").into())
@@ -98,16 +106,13 @@ fn print_reset_result(reset: &IdentityReset, console: &mut Console) -> CliResult
     ));
     if let Some(backup) = &reset.backup {
         console.print_info(format_args!("its old data is archived in {backup}"));
-        console.print_info(
-            "any VMs stay on this host, and no backup job covers them until it joins a cluster; \
-             `peerage guest list` lists them",
-        );
     }
     if let Some(old_key) = &reset.old_key {
         console.print_info(format_args!(
             "its old key is kept in {old_key}; delete it if another host has the same key"
         ));
     }
+    console.print_info(EFFECT_ON_VMS);
     Ok(())
 }
 

@@ -184,6 +184,17 @@ fn identity_reset_works_on_stopped_data_dir() {
     assert_eq!(fs::read_dir(fleet[1].data().join("backup")).unwrap().count(), 1);
 }
 
+#[test]
+fn offline_reset_without_cluster_data_explains_the_effect_on_vms() {
+    let mut agent = Agent::start("pve-1");
+    agent.stop();
+    let folder = agent.data().to_str().unwrap().to_owned();
+    agent
+        .run_cli(&["reset", "--identity", "--yes", "--data-dir", &folder])
+        .assert_exit(0)
+        .assert_stderr_contains(&["VMs stay on this host"]);
+}
+
 /// A node that left or was removed still has the join token in its configuration. It must not use
 /// that token to rejoin automatically after an identity reset.
 #[test]
