@@ -154,3 +154,33 @@ fn failing_backup_raises_an_alert_and_only_an_administrator_may_schedule() {
     schedule(agent, "remove").assert_exit(0);
     until("the alert ends", LATER, notices, |it| !it.contains("scheduled backup"));
 }
+
+#[test]
+fn schedule_follows_only_an_administrators_move_of_its_storage() {
+    let fleet = Fleet::create(1);
+    let agent = &fleet[0];
+    let run = |line: &str| agent.run_cli(&Vec::from_iter(line.split(' '))).assert_exit(0);
+    let is_suspended = || schedule(agent, "show --json").stdout.contains("was changed");
+    run("storage add vault type=dir path=/mnt/vault content=backup");
+    schedule(agent, "set --storage vault --passphrase-stdin").assert_exit(0);
+    run("storage set vault path=/mnt/bigger");
+    // A notice from between the two writes may remain for a moment.
+    until("the schedule follows", LATER, is_suspended, |suspended| !*suspended);
+
+    run("role add editor settings.modify settings.audit");
+    run("user add eve");
+    run("grant add --to user:eve --role editor --path /");
+    let token = run("token create eve --user eve --scope editor@/").stdout;
+    let body = json!({"directory": "/mnt/eve"}).to_string();
+    let (status, response) =
+        request_with_token(agent, token.trim(), "POST /api/v1/move/storage/vault", &body);
+    assert_eq!(status, 200, "{response}");
+    let accepted: Value = serde_json::from_str(&response).unwrap();
+    let task = run(&format!("task follow {}", accepted["task"].as_str().unwrap()));
+    assert!(task.stdout.contains("until an administrator"), "{}", task.stdout);
+    assert!(is_suspended());
+
+    // A further move does not accept what another user has changed.
+    run("storage set vault path=/mnt/third")
+        .assert_stderr_contains(&["suspends the scheduled backups"]);
+}

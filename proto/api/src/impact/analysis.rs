@@ -122,6 +122,25 @@ impl Analysis {
         self.found.entry((path, effect)).or_default().insert(id.to_owned());
     }
 
+    /// Adds the schedule of the configuration's backups, like [`Self::add_job`].
+    pub fn add_schedule(&mut self, storage: &str, has_problem: bool) {
+        let path = format!("{STORAGES}{storage}");
+        let changed = self.changed_fields(&path);
+        let is_suspended = match self.after.get(&path) {
+            Some(fields) if self.planned.contains(&path) => {
+                let content = fields.get("content").and_then(Value::as_array);
+                is_disabled(fields)
+                    || !content.is_some_and(|kinds| kinds.iter().any(|kind| kind == "backup"))
+                    || changed.iter().any(|name| !UNPINNED_FIELDS.contains(name))
+            }
+            Some(_) => has_problem,
+            None => true,
+        };
+        if is_suspended && !changed.is_empty() {
+            self.found.insert((path, Effect::ScheduleSuspended), BTreeSet::new());
+        }
+    }
+
     /// Returns the effects, by document.
     pub fn finish(self) -> Vec<Impact> {
         let found = self.found.into_iter();

@@ -41,6 +41,8 @@ pub enum Effect {
     JobStopped,
     /// The job waits until someone accepts the change of its storage.
     JobUnconfirmed,
+    /// The scheduled backups of the cluster's configuration stop. `affected` is empty.
+    ScheduleSuspended,
     /// The VM's node cannot say what the VM uses.
     #[serde(other)]
     Unknown,
@@ -116,6 +118,9 @@ impl Effect {
             Self::JobUnconfirmed => {
                 format!("the change of {path} suspends these backup jobs: {names}")
             }
+            Self::ScheduleSuspended => format!(
+                "the change of {path} suspends the scheduled backups of the cluster's configuration"
+            ),
             Self::Unknown => format!("it is unknown whether these VMs use {path}: {names}"),
         }
     }
@@ -155,6 +160,9 @@ impl Effect {
                 "restore the storage, or run `peerage guest backup-job set JOB --storage NAME`"
             }
             Self::JobUnconfirmed => "`peerage guest backup-job set JOB` accepts the change",
+            Self::ScheduleSuspended => {
+                "`peerage backup-schedule set` accepts the change, or takes another storage"
+            }
             Self::Unknown => "their nodes do not answer, or do not allow VMs: check them there",
         }
     }

@@ -11,6 +11,7 @@ fn effects(path: &str, change: &Value) -> Vec<Effect> {
         "storage/nas": {"type": "nfs", "server": "a", "path": "/mnt/nas", "content": ["images"]},
         "storage/foreign": {"type": "lvm", "vgname": "vg", "content": ["images"]},
         "storage/vault": {"type": "dir", "path": "/mnt/vault", "content": ["backup"]},
+        "storage/config": {"type": "dir", "path": "/mnt/config", "content": ["backup"]},
         "network/bond0": {"type": "bond", "slaves": ["eth1"]},
         "network/uplink": {"type": "bridge", "iface": "vmbr0", "bridge_ports": ["bond0"]},
         "network/zone": {"type": "vlan", "bridge": "vmbr0"},
@@ -38,6 +39,7 @@ fn effects(path: &str, change: &Value) -> Vec<Effect> {
     let mut analysis = Analysis::new(&current, ListImpact::of_write(path, fields).unwrap());
     analysis.add_vms(&Host { name: "pve-1".to_owned(), ..Host::default() }, &[vm]);
     analysis.add_job("nightly", "vault", false);
+    analysis.add_schedule("config", false);
     analysis.finish().iter().map(|impact| impact.effect).collect()
 }
 
@@ -58,6 +60,11 @@ fn each_change_has_its_effect_and_no_other() {
         ("storage/vault", json!({"content": ["iso"]}), Some(Effect::JobStopped)),
         ("storage/vault", json!({"shared": true}), Some(Effect::JobUnconfirmed)),
         ("storage/vault", json!({"bwlimit": 1}), None),
+        ("storage/config", json!(null), Some(Effect::ScheduleSuspended)),
+        ("storage/config", json!({"disable": true}), Some(Effect::ScheduleSuspended)),
+        ("storage/config", json!({"content": ["iso"]}), Some(Effect::ScheduleSuspended)),
+        ("storage/config", json!({"path": "/mnt/new"}), Some(Effect::ScheduleSuspended)),
+        ("storage/config", json!({"bwlimit": 1}), None),
         ("network/lan", json!(null), Some(Effect::NetworkUnavailable)),
         ("network/lan", json!({"tag": 7}), Some(Effect::NetworkChanged)),
         ("network/lan", json!({"vlanaware": false}), Some(Effect::VlansUnavailable)),

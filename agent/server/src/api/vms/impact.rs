@@ -3,7 +3,8 @@
 use peerage_api::impact::{Analysis, DocumentStates, Impact, ListImpact, SECTIONS, concerns_vms};
 use peerage_api::vms::vm_resource;
 use peerage_crdt::Replica;
-use peerage_model::access::{Caller, Resource};
+use peerage_model::access::{Caller, Privilege, Resource};
+use peerage_model::backup_schedule::BackupSchedule;
 use peerage_model::settings::effective_fields;
 use peerage_model::vm_backups::BackupJob;
 
@@ -55,6 +56,11 @@ fn begin_analysis(
     for (id, job) in BackupJob::all(replica) {
         let has_problem = job.storage_problem(&id, replica, roster).is_some();
         analysis.add_job(if sees_jobs { &id } else { UNNAMED }, &job.storage, has_problem);
+    }
+    if let Some(schedule) = BackupSchedule::of(replica)
+        && visibility.authorize(Privilege::DataCenterAudit.on(Resource::Root)).is_ok()
+    {
+        analysis.add_schedule(&schedule.storage, schedule.pinned_storage(replica, roster).is_err());
     }
     analysis
 }

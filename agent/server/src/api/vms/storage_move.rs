@@ -8,6 +8,7 @@
 use std::path::Path as FilePath;
 use std::time::Duration;
 
+use peerage_api::backup_schedule::ConfigureBackups;
 use peerage_api::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage_move::{MoveStorage, RelocateVm, StorageMove};
@@ -17,6 +18,7 @@ use peerage_crdt::{Edit, Path, Replica};
 use peerage_guest::vm::{RelocationStep, VmUsage};
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::{Caller, Privilege};
+use peerage_model::backup_schedule::BackupSchedule;
 use peerage_model::settings::effective_fields;
 use peerage_model::tasks::{TaskRecord, TaskStatus};
 use peerage_model::vm_backups::BackupJob;
@@ -54,6 +56,8 @@ struct PathChange {
     nodes: Option<Vec<String>>,
     /// The backup jobs that have accepted the storage as it was.
     backup_jobs: Vec<String>,
+    /// Whether the schedule of the configuration's backups has accepted it too.
+    has_schedule: bool,
 }
 
 impl Serve<MoveStorage> for Agent {
@@ -118,10 +122,14 @@ impl PathChange {
         jobs.retain(|id, job| {
             job.storage == storage && job.storage_problem(id, replica, roster).is_none()
         });
+        let has_schedule = BackupSchedule::of(replica).is_some_and(|schedule| {
+            schedule.storage == storage && schedule.pinned_storage(replica, roster).is_ok()
+        });
         Ok(Self {
             directory: text(&fields_after_edit(Some(document), &edit), "path"),
             nodes: fields.get("nodes").and_then(|nodes| Vec::deserialize(nodes).ok()),
             backup_jobs: jobs.into_keys().collect(),
+            has_schedule,
             wait: request.wait,
             timeout: request.timeout,
             path,
@@ -210,6 +218,7 @@ impl MoveJob {
         let outcome = self.write_setting().await?;
         if outcome.changed {
             self.update_backup_jobs().await;
+            self.update_schedule().await;
         }
 
         let mut failure = None;
@@ -281,6 +290,20 @@ impl MoveJob {
             decide,
         );
         single_write_outcome(committed.await?)
+    }
+
+    /// Accepts the new path for the configuration's backups, if the caller may schedule them.
+    async fn update_schedule(&self) {
+        if !self.change.has_schedule {
+            return;
+        }
+        let accepted = self.agent.serve_authorized(&self.caller, ConfigureBackups::default()).await;
+        if let Err(ApiError { message: why, .. }) = accepted {
+            self.job.report(&format!(
+                "the backups of the cluster's configuration are suspended until an administrator \
+                 runs `peerage backup-schedule set`: {why}"
+            ));
+        }
     }
 
     /// Accepts the new path for the backup jobs, if the caller may change them.
