@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_crdt::Replica;
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{Outage, Outages, VmProblemKind, is_duplicate, is_running_copy};
-use peerage_model::guests::{Engine, Guest, vm_index};
+use peerage_model::guests::{Engine, Guest, Health, Inventory, Source, vm_index};
 use peerage_node::membership::Membership;
 use peerage_node::replica::Views;
 use peerage_types::features::Feature;
@@ -35,6 +35,13 @@ pub(super) struct Conflict {
     pub(super) message: String,
 }
 
+#[derive(Default)]
+pub(super) struct ConflictReport {
+    pub(super) conflicts: Vec<Conflict>,
+    /// The VMs that may conflict with a VM of a member whose guests are unknown.
+    pub(super) unchecked: BTreeSet<VmId>,
+}
+
 /// Makes the index list exactly these VMs for this node. It writes only if they have changed.
 pub(super) async fn update_index(vms: &Vms, uuids: BTreeSet<String>) {
     let Some(membership) = vms.0.node.membership() else { return };
@@ -53,8 +60,8 @@ pub(super) async fn find_conflicts(
     vms: &Vms,
     guests: &BTreeMap<VmId, Guest>,
     outages: &Outages,
-) -> Vec<Conflict> {
-    let Some(membership) = vms.0.node.membership() else { return Vec::new() };
+) -> ConflictReport {
+    let Some(membership) = vms.0.node.membership() else { return ConflictReport::default() };
     let mut candidates = read_candidates(&membership, guests.keys().cloned().collect()).await;
     candidates.retain(|Candidate { vm, other, node }| {
         if vm == other {
@@ -63,7 +70,7 @@ pub(super) async fn find_conflicts(
         !guests[vm].state.is_off() || outages.of(vm) == Some(Outage::NotStarted)
     });
     if candidates.is_empty() {
-        return Vec::new();
+        return ConflictReport::default();
     }
 
     let mut nodes = membership.members.alive();
@@ -73,8 +80,15 @@ pub(super) async fn find_conflicts(
     listings.retain(|_, listing| listing.age.is_none());
 
     let mut conflicts = Vec::new();
+    let mut unchecked = BTreeSet::new();
     for Candidate { vm, other, node } in candidates {
-        let Some(listing) = listings.get(&node) else { continue };
+        let listing = listings.get(&node);
+        let has_answered = listing.is_some_and(|listing| has_current_vms(&listing.inventory));
+        if !has_answered && membership.roster().is_current(&node) {
+            unchecked.insert(vm.clone());
+        }
+
+        let Some(listing) = listing else { continue };
         let node = membership.roster().name_of(&node);
         if vm == other && is_duplicate(&guests[&vm], &listing.inventory) {
             let message = format!("{node} has a VM with the same UUID");
@@ -85,7 +99,12 @@ pub(super) async fn find_conflicts(
             conflicts.push(Conflict { vm, kind: VmProblemKind::RestoredCopy, message });
         }
     }
-    conflicts
+    ConflictReport { conflicts, unchecked }
+}
+
+fn has_current_vms(inventory: &Inventory) -> bool {
+    let libvirt = inventory.status(Source { engine: Engine::Libvirt, user: None });
+    libvirt.is_some_and(|libvirt| libvirt.health == Health::Ok && libvirt.known_ms.is_none())
 }
 
 async fn read_candidates(membership: &Membership, ids: Vec<VmId>) -> BTreeSet<Candidate> {

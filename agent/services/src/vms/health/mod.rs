@@ -9,6 +9,7 @@ mod inspector;
 mod monitor;
 mod reporter;
 mod requests;
+mod start_gate;
 mod starter;
 mod status;
 

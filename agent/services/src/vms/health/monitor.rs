@@ -9,7 +9,7 @@ use peerage_guest::vm::health::{Outage, Outages, VmProblem, VmProblemKind};
 use peerage_model::guests::{Engine, Guest, Health, Source};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::conflicts::{Conflict, find_conflicts, update_index};
+use super::conflicts::{Conflict, ConflictReport, find_conflicts, update_index};
 use super::inspector::{Inputs, Inspector};
 use super::reporter::Reporter;
 use super::starter::Starter;
@@ -106,7 +106,9 @@ impl Monitor {
 
         let mut outages = Outages::resume(self.outages.clone(), &self.boot_id, &guests);
         self.inspect_if_due(&guests, &mut outages).await;
-        let conflicts = find_conflicts(&self.vms, &guests, &outages).await;
+        self.starter.poll_sync();
+        let ConflictReport { conflicts, unchecked } =
+            find_conflicts(&self.vms, &guests, &outages).await;
         for conflict in &conflicts {
             outages.supersede(&conflict.vm);
         }
@@ -116,7 +118,7 @@ impl Monitor {
                 outages.acknowledge(&id);
             }
         }
-        self.starter.advance(&self.vms, &guests, &outages, &self.inspector).await;
+        self.starter.advance(&self.vms, &guests, &outages, &self.inspector, &unchecked).await;
 
         let mut problems = Vec::new();
         for (id, guest) in &guests {

@@ -1,6 +1,6 @@
 //! Repeats the starts that failed at boot, one VM at a time, as libvirt does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_api::guests::Powered;
 use peerage_guest::vm::VmId;
@@ -9,6 +9,7 @@ use peerage_jobs::JobWaiter;
 use peerage_model::guests::{Action, Guest};
 
 use super::inspector::Inspector;
+use super::start_gate::{StartGate, catch_up};
 use crate::guests::PowerRequest;
 use crate::vms::Vms;
 
@@ -16,12 +17,21 @@ use crate::vms::Vms;
 pub(super) struct Starter {
     retries: BTreeMap<VmId, StartRetry>,
     running: Option<(VmId, JobWaiter<Powered>)>,
+    /// Exists while starts are due or running, so that successive starts share one wait.
+    gate: Option<StartGate>,
 }
 
 impl Starter {
     /// Returns why the last attempt to start a VM failed.
     pub(super) fn error(&self, id: &VmId) -> Option<String> {
         self.retries.get(id)?.error.clone()
+    }
+
+    /// Must precede each search for conflicts.
+    pub(super) fn poll_sync(&mut self) {
+        if let Some(gate) = &mut self.gate {
+            gate.poll_sync();
+        }
     }
 
     /// Collects the result of the last start, and begins the next one that is due.
@@ -31,6 +41,7 @@ impl Starter {
         guests: &BTreeMap<VmId, Guest>,
         outages: &Outages,
         inspector: &Inspector,
+        unchecked: &BTreeSet<VmId>,
     ) {
         if let Some((id, job)) = self.running.take_if(|(_, job)| job.has_ended()) {
             let error = job.wait().await.err();
@@ -40,7 +51,12 @@ impl Starter {
         self.retries.retain(|id, _| {
             outages.of(id) == Some(Outage::NotStarted) && inspector.obstacle(id).is_none()
         });
-        if self.running.is_some() || inspector.error.is_some() || is_in_maintenance(vms) {
+        if self.running.is_some() {
+            return;
+        }
+        // The gate is kept only if a start is still due.
+        let mut last_gate = self.gate.take();
+        if inspector.error.is_some() || is_in_maintenance(vms) {
             return;
         }
 
@@ -59,6 +75,15 @@ impl Starter {
             }
             let retry = self.retries.entry(id.clone()).or_default();
             if !retry.is_due(now) {
+                continue;
+            }
+
+            let gate = self.gate.get_or_insert_with(|| {
+                last_gate
+                    .take()
+                    .unwrap_or_else(|| StartGate::new(catch_up(vms.0.node.membership())))
+            });
+            if !gate.is_open(unchecked.contains(id)) {
                 continue;
             }
 
