@@ -6,7 +6,7 @@ use peerage_crdt::{Document, Edit, Path, Replica};
 use peerage_types::id::NodeId;
 
 use crate::access::{Access, Scope};
-use crate::guests::{TAG_RECORDS, VM_HOST_RECORDS};
+use crate::guests::{TAG_RECORDS, VM_HOST_RECORDS, vm_index};
 use crate::system_record;
 use crate::vm_backups::BackupJob;
 
@@ -129,6 +129,9 @@ fn vm_host_edits(
     }
     paths.retain(|path| path.node() == Some(old));
     let mut uuids: BTreeSet<&str> = paths.into_iter().filter_map(|path| path.vm_uuid()).collect();
+    // A rule on `old` can name any UUID. A record for a VM of another node would make the rule reach
+    // that VM at its first migration, which adds to the same record.
+    uuids.retain(|uuid| vm_index::nodes_of(replica, uuid).contains(&old));
 
     let hosts = access.pve_hosts().vms();
     for (path, _) in replica.documents(VM_HOST_RECORDS) {
@@ -136,7 +139,7 @@ fn vm_host_edits(
         if hosts.with(&old, uuid).is_some() {
             uuids.insert(uuid);
         } else {
-            // A rule on `old` can name any UUID. It must not come to reach a VM of other nodes.
+            // The record belongs to a VM of other nodes that has the same UUID.
             uuids.remove(uuid);
         }
     }

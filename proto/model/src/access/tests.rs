@@ -2,6 +2,7 @@
 //! conflicting edits from a partition.
 
 mod realms;
+mod succession;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
