@@ -4,6 +4,9 @@
 //! and makes the backup only if the replica does not show it by then. A node that is down or fails
 //! is thus replaced by the next. In a partition, each side makes its own.
 
+#[cfg(test)]
+mod tests;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +101,15 @@ pub async fn run(node: Arc<Node>, programs: Programs, helper: HelperClient) {
 /// What is added to the times in the file names once the clock has gone back.
 const NAME_SHIFT_MS: u64 = 1000;
 
+/// Returns the time in a backup's file name. A clock that is behind repeats earlier due times, whose
+/// files must not be replaced.
+fn name_time_ms(cluster: &str, last: Option<&LastBackup>, due_ms: u64) -> u64 {
+    let Some(last) = last else { return due_ms };
+    let shifted_name = file_name(cluster, &rfc3339(last.due_ms.saturating_add(NAME_SHIFT_MS)));
+    let has_clock_gone_back = last.due_ms > due_ms || last.file.ends_with(&shifted_name);
+    if has_clock_gone_back { due_ms + NAME_SHIFT_MS } else { due_ms }
+}
+
 impl Scheduler<'_> {
     async fn run(mut self) {
         sleep(CATCH_UP_DELAY).await;
@@ -165,10 +177,8 @@ impl Scheduler<'_> {
             self.node.tasks().begin(TaskRecord::new("cluster.backup", &path, "cluster".to_owned()));
         let result = match storage {
             Ok(storage) if state == StorageState::Active => {
-                // A clock that is behind repeats an earlier due time, whose file must not be replaced.
-                let has_clock_gone_back =
-                    last.is_some_and(|last| last.due_ms > due_ms || self.has_shifted_name(&last));
-                let name_ms = if has_clock_gone_back { due_ms + NAME_SHIFT_MS } else { due_ms };
+                let cluster = self.membership.datacenter.short();
+                let name_ms = name_time_ms(&cluster, last.as_ref(), due_ms);
                 self.back_up(schedule, storage, due_ms, name_ms).await
             }
             Ok(_) => Err(format!("{path} is not active on this node")),
@@ -221,11 +231,6 @@ impl Scheduler<'_> {
             ranked.extend(nodes.first());
         }
         ranked.iter().position(|node| **node == self.membership.me).map(|rank| rank as u64)
-    }
-
-    fn has_shifted_name(&self, last: &LastBackup) -> bool {
-        let shifted = rfc3339(last.due_ms.saturating_add(NAME_SHIFT_MS));
-        last.file.ends_with(&file_name(&self.membership.datacenter.short(), &shifted))
     }
 
     /// Makes a backup, stores it under the time `name_ms` and records it.

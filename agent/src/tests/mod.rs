@@ -20,6 +20,7 @@ mod joining;
 mod membership;
 mod navigation;
 mod networks;
+mod node_rename;
 mod objects;
 mod options;
 mod over_http;

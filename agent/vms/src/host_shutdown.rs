@@ -54,7 +54,7 @@ pub fn shutdown_main() -> Result<()> {
     let timeout = read_timeout();
     let (running, all_ended) = mpsc::channel::<()>();
     // Each VM has its own thread and connection, since a call blocks while its QEMU hangs.
-    for id in StateDir(state_dir(Path::new(FILE))).list(RECORD_EXTENSION)? {
+    for id in vms_to_stop(&StateDir(state_dir(Path::new(FILE))))? {
         let running = running.clone();
         thread::spawn(move || {
             if let Err(error) = shut_down(&id, timeout) {
@@ -68,6 +68,14 @@ pub fn shutdown_main() -> Result<()> {
         warn!("libvirt has not stopped all VMs");
     }
     Ok(())
+}
+
+pub(crate) fn vms_to_stop(state: &StateDir) -> Result<Vec<VmId>> {
+    // Killing a QEMU whose VM was taken over could let its pending writes reach the storage.
+    let frozen = state.list(FROZEN_EXTENSION)?;
+    let mut ids = state.list(RECORD_EXTENSION)?;
+    ids.retain(|id| !frozen.contains(id));
+    Ok(ids)
 }
 
 /// Does not ask libvirt: its idle daemon has exited, and cannot be activated during a shutdown.
@@ -88,10 +96,6 @@ fn read_timeout() -> Duration {
 }
 
 fn shut_down(id: &VmId, timeout: Duration) -> Result<()> {
-    // Killing a QEMU whose VM was taken over could let its pending writes reach the storage.
-    if StateDir(state_dir(Path::new(FILE))).has(id, FROZEN_EXTENSION)? {
-        return Ok(());
-    }
     let libvirt = Libvirt::new()?;
     let started = Instant::now();
     let mut next_request = started;

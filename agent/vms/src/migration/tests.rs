@@ -1,5 +1,7 @@
 //! What a migration does when the state directory cannot be synced.
 
+mod resume;
+
 use std::sync::mpsc;
 use std::time::Duration;
 

@@ -7,6 +7,7 @@ mod fixtures;
 mod formats;
 mod observations;
 mod operations;
+mod owner_guards;
 mod recovery;
 mod relocation;
 mod syncs;
@@ -15,3 +16,4 @@ mod volume_ids;
 
 pub(crate) use fakes::host::TestHost;
 pub(crate) use fakes::machine::{Fault, step};
+pub(crate) use takeover::{pair, take_over};

@@ -34,7 +34,7 @@ fn member(name: &str, storage_root: Option<&str>) -> TestHost {
 }
 
 /// Returns the owner of the VM `web`, the host that has the storage, and the VM's UUID.
-fn pair(os: &str, storages: &[&str]) -> (TestHost, TestHost, VmId) {
+pub(crate) fn pair(os: &str, storages: &[&str]) -> (TestHost, TestHost, VmId) {
     let target = member("pve-2", None);
     let owner = member("pve-1", Some(&target.machine.root));
     let id = owner.create("web", os, storages);
@@ -56,11 +56,11 @@ fn take_listed(host: &TestHost, vm: &StoredVm, options: &Value) -> Result<VmOutc
     host.request(&json!({"ownership": {"take_over": order}}))
 }
 
-fn take_over(host: &TestHost) -> Result<VmOutcome> {
+pub(crate) fn take_over(host: &TestHost) -> Result<VmOutcome> {
     take_listed(host, &listed(host), &json!({}))
 }
 
-fn may_start(host: &TestHost) -> bool {
+pub(super) fn may_start(host: &TestHost) -> bool {
     let VmSpec { id, disks, .. } = host.spec("web");
     let records = Records::read(host.worker.drivers.as_ref(), &id, &disks);
     records.check_may_start(&host.worker.state, &id).is_ok()

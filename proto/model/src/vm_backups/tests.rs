@@ -1,5 +1,7 @@
 //! Tests of schedules, of retention rules, and of when a job is due.
 
+mod selection;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;

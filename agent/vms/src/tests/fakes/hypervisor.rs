@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 
-use peerage_engines::{DomainState, RunState};
+use peerage_engines::{DomainState, MigrationParameters, RunState};
 use peerage_guest::vm::VmId;
 use peerage_vm::backup::open_disks;
 use peerage_vm::storage::DiskSource;
@@ -82,7 +82,7 @@ impl Hypervisor for FakeHypervisor {
 
     fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
         self.on_all("state", |domains| {
-            let FakeDomain { xml, live_xml, autostart, snapshots } = domains.get(id)?.clone();
+            let FakeDomain { xml, live_xml, autostart, snapshots, .. } = domains.get(id)?.clone();
             let snapshots = snapshots.len() as u32;
             Some(DomainState {
                 xml,
@@ -187,8 +187,10 @@ impl Hypervisor for FakeHypervisor {
     }
 
     fn run_state(&self, id: &VmId) -> Result<RunState> {
-        self.on_domain("run_state", id, |domain| {
-            if domain.live_xml.is_some() { RunState::Running } else { RunState::Off }
+        self.on_domain("run_state", id, |domain| match domain.live_xml {
+            Some(_) if domain.is_paused_by_migration => RunState::PausedByMigration,
+            Some(_) => RunState::Running,
+            None => RunState::Off,
         })
     }
 
@@ -201,6 +203,44 @@ impl Hypervisor for FakeHypervisor {
     }
 
     fn migration(&self) -> &dyn LiveMigration {
-        panic!("the fake cannot migrate live")
+        self
+    }
+}
+
+impl LiveMigration for FakeHypervisor {
+    fn begin_migration(&self, _: &MigrationParameters) -> Result<String> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn prepare_migration(&self, _: &MigrationParameters, _: &str) -> Result<String> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn perform_migration(&self, _: &MigrationParameters, _: &str) -> Result<String> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn finish_migration(&self, _: &MigrationParameters, _: Option<&str>) -> Result<()> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn confirm_migration(&self, _: &MigrationParameters) -> Result<()> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn set_max_downtime(&self, _: &VmId, _: u64) -> Result<()> {
+        fail!(Failed, "the fake has no memory to migrate")
+    }
+
+    fn resume(&self, id: &VmId) -> Result<()> {
+        self.on_domain("resume", id, |domain| domain.is_paused_by_migration = false)
+    }
+
+    fn announce(&self, id: &VmId) -> Result<()> {
+        self.on_domain("announce", id, |_| ())
+    }
+
+    fn qemu_version(&self) -> Result<u64> {
+        fail!(Failed, "the fake has no QEMU")
     }
 }
