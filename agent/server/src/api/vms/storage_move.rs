@@ -69,7 +69,11 @@ impl Serve<MoveStorage> for Agent {
 
         let mut names = Vec::new();
         let mut vms = Vec::new();
+        let mut unchecked_nodes = Vec::new();
         for node in self.cluster_usage(caller).await? {
+            if change.is_unchecked(&node) {
+                unchecked_nodes.push(node.host.name.clone());
+            }
             for (name, request) in change.followers(node)? {
                 let checked = self.serve(caller, request.clone()).await;
                 checked.map_err(|error| cannot_follow(&name, error))?;
@@ -77,7 +81,7 @@ impl Serve<MoveStorage> for Agent {
                 vms.push(request);
             }
         }
-        if vms.is_empty() && change.is_repetition() {
+        if vms.is_empty() && unchecked_nodes.is_empty() && change.is_repetition() {
             return Ok(StorageMove::default());
         }
 
@@ -86,7 +90,15 @@ impl Serve<MoveStorage> for Agent {
         let task = task.by(&self.caller_label(caller));
         let spec = JobSpec::cancellable(task, Privilege::SettingsModify, CANCEL_EFFECT);
         let job = self.jobs().start(spec, |job| {
-            MoveJob { agent: self.clone(), caller: caller.clone(), job, change, vms }.run()
+            MoveJob {
+                agent: self.clone(),
+                caller: caller.clone(),
+                job,
+                change,
+                vms,
+                unchecked_nodes,
+            }
+            .run()
         });
         Ok(StorageMove { task: Some(job.saved_id().await), vms: names })
     }
@@ -142,6 +154,12 @@ impl PathChange {
     /// Returns whether the storage already has the directory.
     fn is_repetition(&self) -> bool {
         self.directory == self.old_directory
+    }
+
+    /// Returns whether a node may have VMs that must follow, but cannot report them.
+    fn is_unchecked(&self, node: &NodeUsage) -> bool {
+        node.host.is_among(self.nodes.as_deref())
+            && node.vms.as_ref().is_err_and(|error| error.code != ErrorCode::Refused)
     }
 
     /// Returns the VMs of a node that must follow, each with its name and its first request.
@@ -204,11 +222,20 @@ struct MoveJob {
     job: JobContext,
     change: PathChange,
     vms: Vec<RelocateVm>,
+    /// The nodes that a repetition skips, because restating a path must not fail.
+    unchecked_nodes: Vec<String>,
 }
 
 impl MoveJob {
     async fn run(self) -> ApiResult<Completion<WriteOutcome>> {
         let PathChange { storage, directory, .. } = &self.change;
+        for name in &self.unchecked_nodes {
+            self.job.report(&warning_line(&format!(
+                "the VMs of {name} were not checked: keep any old files, and set the same path \
+                 again when that node answers"
+            )));
+        }
+
         for vm in &self.vms {
             let compared = self.run_step(vm, RelocationStep::Compare).await;
             compared.map_err(|error| cannot_follow(vm.uuid.as_str(), error))?;

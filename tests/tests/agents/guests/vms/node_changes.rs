@@ -43,3 +43,16 @@ fn jobs_follow_a_rename_and_a_removal_names_the_visible_vms() {
     assert!(body.contains("named stops backing up these VMs: web\""), "{body}");
     fleet[0].run_cli(&["grant", "list"]).assert_stderr_contains(&["names a former member"]);
 }
+
+#[test]
+fn repeated_storage_move_names_a_node_that_is_down() {
+    let (mut fleet, _hosts) = fleet_with_hosts(2);
+    create_vm(&fleet[0], "pve-2", "web", &json!({}));
+    run(&fleet, "storage add vault type=dir path=/mnt/vault content=images");
+    let guests = || run(&fleet, "guest list").stdout;
+    until("the VM is listed", LATER, guests, |list| list.contains("web"));
+
+    fleet[1].stop();
+    let repeated = fleet[0].run_cli(&["storage", "set", "vault", "path=/mnt/vault"]);
+    repeated.assert_exit(0).assert_stderr_contains(&["the VMs of pve-2 were not checked"]);
+}
