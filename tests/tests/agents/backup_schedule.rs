@@ -175,9 +175,11 @@ fn schedule_follows_only_an_administrators_move_of_its_storage() {
     let (status, response) =
         request_with_token(agent, token.trim(), "POST /api/v1/move/storage/vault", &body);
     assert_eq!(status, 200, "{response}");
-    let accepted: Value = serde_json::from_str(&response).unwrap();
+    let (_, answer) = response.split_once("\r\n\r\n").unwrap();
+    let accepted: Value = serde_json::from_str(answer).unwrap();
     let task = run(&format!("task follow {}", accepted["task"].as_str().unwrap()));
-    assert!(task.stdout.contains("until an administrator"), "{}", task.stdout);
+    let output = format!("{}{}", task.stdout, task.stderr);
+    assert!(output.contains("until an administrator"), "{output}");
     assert!(is_suspended());
 
     // A further move does not accept what another user has changed.
