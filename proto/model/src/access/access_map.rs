@@ -16,7 +16,7 @@ use super::account::{
 };
 use super::caller::Rank;
 use super::compat::{BuiltIn, RoleRef};
-use super::grant::{Grant, Grantee};
+use super::grant::{GRANT, Grant, Grantee};
 use super::names::{Name, Named, fold_name, resolve_name_conflicts, same_name};
 use super::privilege_set::PrivilegeSet;
 use super::realm::Realms;
@@ -428,6 +428,12 @@ impl Access {
         self.grants.values().map(|grant| &**grant).filter(|grant| !grant.ended)
     }
 
+    /// Returns when a grant was created, in milliseconds since the Unix epoch.
+    #[doc(hidden)]
+    pub fn grant_created_ms(replica: &Replica, id: GrantId) -> Option<u64> {
+        read_record(replica, Subject::Grant(id))?.value(GRANT)?.get("at_ms")?.as_u64()
+    }
+
     /// Returns a copy in which no grant is suspended.
     pub(super) fn without_suspensions(&self) -> Self {
         let mut access = self.clone();
@@ -518,9 +524,11 @@ impl Access {
         self.revoked_sessions.contains_key(session)
     }
 
-    /// Returns the edit for [`Subject::Ended`] that revokes a session expiring at `ends_ms`, and
-    /// prunes expired entries. Returns `None` if the list is full; all of the user's sessions must
-    /// then be revoked.
+    /// Returns the edit for [`Subject::Ended`] that revokes a session expiring at `ends_ms`.
+    /// Returns `None` if the list is full; all of the user's sessions must then be revoked.
+    ///
+    /// Expired entries are pruned only at capacity, oldest first, because all entries look expired
+    /// to a clock that is ahead.
     pub fn revoke_session_edit(
         &self,
         session: SessionId,
@@ -528,7 +536,11 @@ impl Access {
         now_ms: u64,
     ) -> Option<Edit> {
         let over = self.revoked_sessions.iter().filter(|(_, ends_ms)| **ends_ms <= now_ms);
-        let unset: BTreeSet<_> = over.map(|(id, _)| parse_field(&id.to_string())).collect();
+        let mut over = Vec::from_iter(over);
+        over.sort_by_key(|(_, ends_ms)| **ends_ms);
+        over.truncate((self.revoked_sessions.len() + 1).saturating_sub(REVOKED_SESSIONS_MAX));
+
+        let unset: BTreeSet<_> = over.iter().map(|(id, _)| parse_field(&id.to_string())).collect();
         if self.revoked_sessions.len() - unset.len() >= REVOKED_SESSIONS_MAX {
             return None;
         }
@@ -650,4 +662,24 @@ fn find_by_name_or_id<'a, T: Named + 'a, I: Display>(
         }
     }
     by_name.or(by_digits.filter(|_| alike == 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sign_out_with_a_clock_that_is_ahead_prunes_only_at_capacity() {
+        let session = |number: usize| SessionId((number as u128).to_be_bytes());
+        let pruned = |count: usize, now_ms: u64| {
+            let entries = (1..=count).map(|number| (session(number), 10_000 - number as u64));
+            let access = Access { revoked_sessions: entries.collect(), ..Access::default() };
+            let edit = access.revoke_session_edit(session(0), now_ms + 1, now_ms);
+            edit.map(|edit| Vec::from_iter(edit.unset))
+        };
+        let oldest = parse_field(&session(REVOKED_SESSIONS_MAX).to_string());
+        assert_eq!(pruned(REVOKED_SESSIONS_MAX - 1, 1_000_000), Some(Vec::new()));
+        assert_eq!(pruned(REVOKED_SESSIONS_MAX, 1_000_000), Some(vec![oldest]));
+        assert_eq!(pruned(REVOKED_SESSIONS_MAX, 0), None);
+    }
 }

@@ -63,3 +63,41 @@ fn root_from_the_future_is_reported_until_it_is_rotated() {
     run(agent, "ca rotate");
     wait_for(agent, "cert show db --json", "\"valid\"");
 }
+
+#[test]
+fn trial_of_a_clock_that_was_ahead_is_reverted() {
+    let fleet = fleet_with_fake_clock();
+    let agent = &fleet[0];
+    run(agent, "settings set app/web mode=old");
+    agent.set_clock_offset("+365d");
+    run(agent, "settings try app/web mode=new added=1 --for 5s");
+    agent.set_clock_offset("+0s");
+    wait_for(agent, "settings get app/web mode", "old");
+    assert!(!run(agent, "settings get app/web").contains("added"));
+}
+
+#[test]
+fn doctor_names_late_expiries_with_commands_that_end_them() {
+    let fleet = fleet_with_fake_clock();
+    let agent = &fleet[0];
+    run(agent, "user add ada");
+    for (offset, name, role) in [("+365d", "late", "Auditor"), ("+0s", "timely", "Operator")] {
+        agent.set_clock_offset(offset);
+        run(agent, &format!("token add ada {name}"));
+        run(agent, &format!("grant add --user ada --role {role} --path / --expires 2h"));
+        run(agent, "invite add");
+    }
+    let late_expiries = || {
+        let mut findings = agent.client().get("doctor").unwrap().as_array().unwrap().clone();
+        findings.retain(|finding| finding["check"] == "expiry");
+        findings
+    };
+
+    let findings = late_expiries();
+    assert_eq!(findings.len(), 3, "{findings:?}");
+    for finding in findings {
+        let command = finding["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
+        run(agent, &format!("{} --yes", command.strip_prefix("peerage ").unwrap()));
+    }
+    assert!(late_expiries().is_empty());
+}

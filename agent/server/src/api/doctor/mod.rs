@@ -1,5 +1,6 @@
 //! The checks of one node for `peerage doctor`.
 
+mod expiries;
 mod host;
 mod paths;
 mod vms;
@@ -60,6 +61,7 @@ impl Serve<CheckNode> for Agent {
             [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
         findings.extend(vms);
+        findings.extend(self.check_expiries(caller).await);
         // The findings for single documents say more than their common notice.
         let has_document_findings = settings.iter().any(|finding| finding.level != Level::Ok);
         let notices = self.node.notices().subscribe().borrow().clone();
