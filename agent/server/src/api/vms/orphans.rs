@@ -33,6 +33,8 @@ pub(super) struct Candidate {
     pub(super) holder: Option<String>,
     /// The nodes under which the cluster knows the VM.
     pub(super) hosts: BTreeSet<NodeId>,
+    /// Those of `hosts` whose permissions and tags follow the VM.
+    pub(super) former_hosts: BTreeSet<NodeId>,
     pub(super) may_be_foreign: bool,
 }
 
@@ -140,7 +142,12 @@ impl ClusterView<'_> {
             needs_root: may_be_foreign || stored.has_adopted_disks,
             warnings: stored.warnings.clone(),
         };
-        Candidate { stored, listed, owner, holder, hosts, may_be_foreign }
+
+        // Whoever administers a member can write a rule for any UUID on it. A former member may be
+        // an earlier identity of the owner.
+        let mut former_hosts = hosts.clone();
+        former_hosts.retain(|host| Some(*host) == owner || !self.roster.is_current(host));
+        Candidate { stored, listed, owner, holder, hosts, former_hosts, may_be_foreign }
     }
 
     fn find_owner(&self, stored: &StoredVm, hosts: &BTreeSet<NodeId>) -> Option<NodeId> {

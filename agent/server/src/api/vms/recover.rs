@@ -69,7 +69,7 @@ impl Handle<RecoverVm> for Agent {
 
         if !request.dry_run {
             // This comes first, so that the VM's deny rules apply here from the start.
-            self.vms.link_hosts(&request.uuid, &candidate.hosts).await?;
+            self.vms.link_hosts(&request.uuid, &candidate.former_hosts).await?;
         }
         Ok(planner.submit(order, plan, request.dry_run).await)
     }

@@ -17,6 +17,8 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     for path in ["/nodes/pve-1", "/nodes/pve-3", "/settings/storage"] {
         grant(&fleet, "rescuer", path);
     }
+    run(&fleet, "user add bob");
+    run(&fleet, &format!("grant add --user bob --role Auditor /nodes/pve-3/guests/libvirt/{id}"));
     let token = TokenClient::new(&fleet, "ci", "rescuer@/").1;
     let name_owner = |index: usize| {
         let context = hosts[index].state().workers.last().unwrap()["context"].clone();
@@ -48,4 +50,9 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     ada.expect(&route, body, 200, "cannot ask 1 of the other members");
     let starting = json!({"owner": "pve-2", "force": true, "options": {"start": true}});
     ada.expect(&route, starting, 403, "guest.power");
+
+    // A rule on a member that never had the VM does not follow it.
+    let check = format!("user can bob guest.audit /nodes/pve-1/guests/libvirt/{id}");
+    let answer = fleet[0].run_cli(&check.split(' ').collect::<Vec<_>>());
+    assert!(answer.stdout.starts_with("no"), "{}{}", answer.stdout, answer.stderr);
 }
