@@ -27,7 +27,14 @@ pub(crate) async fn read_states(view: &View, at: Option<Since>) -> DocumentState
 /// Renders a warning for each effect that `request` finds.
 pub(crate) async fn render_impact(view: &View, request: Option<ListImpact>) -> Markup {
     let Some(request) = request else { return Markup::default() };
-    let impacts = view.visible_items(request).await;
+    let impacts = match view.try_visible_items(request).await {
+        Ok(impacts) => impacts,
+        Err(error) => {
+            let why = error.message;
+            let message = format!("the effect on VMs is unknown: {why}");
+            return html! { div.notice.warned { p { (view.render_message(&message)) } } };
+        }
+    };
     html! {
         @for impact in &impacts {
             div.notice.warned {

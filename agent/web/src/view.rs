@@ -176,14 +176,21 @@ impl View {
         O: Operation<Answer = Listed<T>>,
         Agent: Serve<O>,
     {
-        let listed: ApiResult<List<T>> = self.call(operation).await;
-        let Ok((list, filter)) = listed.and_then(|list| Ok((list, self.visibility_filter()?)))
-        else {
-            return Vec::new();
-        };
+        self.try_visible_items(operation).await.unwrap_or_default()
+    }
+
+    /// Returns the items of a list that the user may see.
+    pub(super) async fn try_visible_items<O, T>(&self, operation: O) -> ApiResult<Vec<T>>
+    where
+        T: Item + Send + 'static,
+        O: Operation<Answer = Listed<T>>,
+        Agent: Serve<O>,
+    {
+        let list: List<T> = self.call(operation).await?;
+        let filter = self.visibility_filter()?;
         let mut items = list.all();
         items.retain(|item| filter.is_visible(item));
-        items
+        Ok(items)
     }
 
     /// Returns why the user is denied `right`, or `None` if it is allowed.
