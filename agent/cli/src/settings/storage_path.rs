@@ -1,6 +1,7 @@
 //! `peerage storage set NAME path=PATH`, which makes the storage's VMs follow.
 
-use peerage_api::settings::{GetDocument, SetFields, WriteOutcome};
+use peerage_api::apply::ApplyDocuments;
+use peerage_api::settings::{Document, GetDocument, SetFields, WriteOutcome};
 use peerage_api::storage_move::MoveStorage;
 use serde_json::Value;
 
@@ -27,6 +28,7 @@ pub(super) async fn set_fields(
         if stored.is_ok_and(|stored| stored.fields.get("path") == request.set.get("path")) {
             return write::write_fields(&request, client, console).await;
         }
+        validate_other_fields(&request, client).await?;
     }
 
     // A forwarded call could not ask the other nodes.
@@ -51,4 +53,16 @@ pub(super) async fn set_fields(
         console.print_json(&outcome)?;
     }
     check_replication_reached(&outcome.path, &outcome.wait)
+}
+
+/// Checks the values that are written after the move, so that a wrong one changes nothing.
+async fn validate_other_fields(request: &SetFields, client: &Client) -> CliResult {
+    let mut fields = request.set.clone();
+    fields.remove("path");
+    if !fields.is_empty() {
+        let documents =
+            vec![Document { path: request.path.clone(), fields, ..Document::default() }];
+        client.call(&ApplyDocuments { documents, dry_run: true, ..Default::default() }).await?;
+    }
+    Ok(())
 }

@@ -241,6 +241,7 @@ impl MoveJob {
             compared.map_err(|error| cannot_follow(vm.uuid.as_str(), error))?;
         }
 
+        self.check_no_new_follower().await?;
         self.check_cancelled()?;
         let outcome = self.write_setting().await?;
         if outcome.changed {
@@ -263,6 +264,20 @@ impl MoveJob {
             ));
         }
         Ok(Completion::ok(format!("the storage {storage} is now at {directory}"), outcome).stored())
+    }
+
+    /// Fails if a VM has begun to use the storage during the comparison, which can take hours.
+    async fn check_no_new_follower(&self) -> ApiResult<()> {
+        for node in self.agent.cluster_usage(&self.caller).await? {
+            for (_, follower) in self.change.followers(node)? {
+                if !self.vms.iter().any(|vm| vm.uuid == follower.uuid) {
+                    let error = ApiError::new(ErrorCode::Refused, "it was added during the move")
+                        .hint("copy its files too, and set the path again");
+                    return Err(cannot_follow(follower.uuid.as_str(), error));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Starts a VM's task on its node, and waits for its end.

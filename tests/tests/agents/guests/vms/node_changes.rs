@@ -56,3 +56,12 @@ fn repeated_storage_move_names_a_node_that_is_down() {
     let repeated = fleet[0].run_cli(&["storage", "set", "vault", "path=/mnt/vault"]);
     repeated.assert_exit(0).assert_stderr_contains(&["the VMs of pve-2 were not checked"]);
 }
+
+#[test]
+fn storage_keeps_its_path_if_another_field_is_wrong() {
+    let (fleet, _hosts) = fleet_with_hosts(1);
+    run(&fleet, "storage add vault type=dir path=/mnt/vault content=images");
+    let refused = fleet[0].run_cli(&["storage", "set", "vault", "path=/mnt/new", "content=films"]);
+    refused.assert_stderr_contains(&["films"]);
+    assert!(run(&fleet, "settings get storage/vault").stdout.contains("/mnt/vault"));
+}
