@@ -62,8 +62,8 @@ fn job_that_libvirt_has_lost_ends_with_a_restart_of_the_vm() {
     run(host, &format!("systemctl kill -s KILL --kill-whom main libvirtd; {RESUME_QEMU}"));
 
     // A recovery reports a problem only after several attempts, each of which waits for a minute.
-    let tasks = || run(host, "sleep 1; peerage tasks --json");
-    until("the advice", LATER * 3, tasks, |text| text.contains("stop the VM and start it again"));
+    let log = || run(host, "sleep 1; journalctl --unit peerage");
+    until("the advice", LATER * 4, log, |text| text.contains("stop the VM and start it again"));
     run(host, "virsh destroy a; virsh start a");
     assert_backup_works(host);
 }
