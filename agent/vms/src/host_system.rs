@@ -40,6 +40,9 @@ pub(crate) trait HostSystem {
     /// Stops a domain's QEMU with SIGSTOP, without libvirt. Returns whether the domain has one.
     fn freeze_qemu(&self, id: &VmId) -> Result<bool>;
 
+    /// Continues a domain's QEMU with SIGCONT, if it has one.
+    fn thaw_qemu(&self, id: &VmId) -> Result<()>;
+
     fn bridges(&self) -> Result<Vec<HostBridge>>;
 
     fn find_bridge(&self, name: &str) -> Result<HostBridge> {
@@ -81,6 +84,12 @@ impl HostSystem for LocalSystem {
         let Some(pid) = find_qemu(id) else { return Ok(false) };
         kill_process(pid, Signal::STOP).at("QEMU")?;
         Ok(true)
+    }
+
+    fn thaw_qemu(&self, id: &VmId) -> Result<()> {
+        let Some(pid) = find_qemu(id) else { return Ok(()) };
+        kill_process(pid, Signal::CONT).at("QEMU")?;
+        Ok(())
     }
 
     fn bridges(&self) -> Result<Vec<HostBridge>> {

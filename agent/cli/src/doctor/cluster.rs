@@ -156,8 +156,8 @@ fn check_members(members: &[MemberDetails]) -> Vec<Finding> {
         }
         if let Some(notice) = details.notice(NoticeTopic::VmOwner) {
             let message = format!("{name}: {}", notice.message);
-            let remedy =
-                "`peerage task list --action guest.check-owner` shows the VM, and what to do";
+            let remedy = "`peerage task list --action guest.check-owner` names the VM, and \
+                `peerage task show ID` says what to do";
             findings.push(Finding::failed("vm-owner", message, remedy));
         }
         if let Some(notice) = details.notice(NoticeTopic::VmHealth) {

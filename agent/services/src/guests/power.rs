@@ -9,6 +9,7 @@ use std::time::Duration;
 use peerage_api::guests::Powered;
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
 use peerage_base::task::spawn;
+use peerage_guest::vm::health::VmProblemKind;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_helper::HelperClient;
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter, Jobs};
@@ -99,6 +100,8 @@ pub struct Power {
     permits: Arc<Semaphore>,
     /// The libvirt VMs that users want to be off, until the health monitor has read that.
     stop_requests: watch::Sender<BTreeSet<GuestKey>>,
+    /// The VMs that are frozen after a takeover. libvirt lists them as running.
+    frozen: watch::Sender<BTreeSet<GuestKey>>,
     /// Held while the operations file is read and written.
     file_lock: tokio::sync::Mutex<()>,
     done: AtomicU64,
@@ -132,6 +135,7 @@ impl Power {
             operations,
             permits,
             stop_requests: watch::Sender::default(),
+            frozen: watch::Sender::default(),
             file_lock,
             done,
             failed,
@@ -174,6 +178,21 @@ impl Power {
             false
         });
         taken
+    }
+
+    pub(crate) fn set_frozen(&self, guests: BTreeSet<GuestKey>) {
+        let has_changed = *self.frozen.borrow() != guests;
+        if has_changed {
+            self.frozen.send_replace(guests);
+        }
+    }
+
+    pub(crate) fn is_frozen(&self, guest: &GuestKey) -> bool {
+        self.frozen.borrow().contains(guest)
+    }
+
+    pub(crate) fn watch_frozen(&self) -> watch::Receiver<BTreeSet<GuestKey>> {
+        self.frozen.subscribe()
     }
 
     /// Returns the number of finished operations.
@@ -342,6 +361,15 @@ impl Power {
         })
     }
 
+    fn check_not_frozen(&self, guest: &Guest) -> Result<(), ApiError> {
+        if self.is_frozen(&guest.full_key()) {
+            let message = "it is frozen, because another node has taken it over";
+            let remedy = VmProblemKind::Frozen.remedy(&self.history.qualified_name(guest));
+            return Err(ApiError::new(ErrorCode::Refused, message).hint(remedy));
+        }
+        Ok(())
+    }
+
     /// Performs the action. Returns whether the engine was called, and a message about the guest's
     /// resulting state. Signals `on_send` when a cancellation can no longer prevent the action.
     async fn execute_action(
@@ -351,6 +379,7 @@ impl Power {
         job: &JobContext,
         on_send: oneshot::Sender<()>,
     ) -> Result<(bool, String), ApiError> {
+        self.check_not_frozen(guest)?;
         // The helper refuses too, but the agent may have access to libvirt without it.
         if guest.is_migrating() && request.action != Action::Kill {
             return Err(ApiError::new(

@@ -33,7 +33,8 @@ const NO_GROUP: &str = "";
 const FROZEN_NOTICE: &str = "another node has taken over a VM that was still running on this node";
 const IN_DOUBT_NOTICE: &str = "a storage names another node as the owner of a VM of this node";
 const FAILED_NOTICE: &str = "the owner record of a VM cannot be read or updated";
-const HINT: &str = "`peerage task list --action guest.check-owner` shows the VM, and what to do";
+const HINT: &str = "`peerage task list --action guest.check-owner` names the VM, and \
+    `peerage task show ID` says what to do";
 
 /// The findings of one group of VMs.
 #[derive(Default)]
@@ -186,6 +187,9 @@ impl Vms {
         for group in &new_groups {
             groups.insert(group.clone(), GroupFindings::default());
         }
+        let findings = groups.values().flat_map(|group| &group.reported);
+        let frozen = findings.filter(|finding| finding.kind == OwnerFindingKind::Frozen);
+        self.0.guests.power.set_frozen(frozen.map(|finding| guest_key(&finding.id)).collect());
         self.update_owner_notice(groups);
         new_groups
     }

@@ -22,6 +22,10 @@ use crate::worker::Worker;
 /// The start of the extensions of the files that a lost VM leaves.
 const FORMER: &str = "former";
 
+const OVERRIDE_REFUSED: &str = "root's override has no effect, because a recovery has renamed the \
+    VM's volumes, or they are missing: reset this host if the VM is frozen, and then, if no other \
+    host has the VM, run `peerage guest recover`";
+
 /// Checks the VMs of one group. The spec copies of those in `confirmed` are known to be stale.
 pub(crate) fn check(worker: &Worker, group: &str, confirmed: &[VmId]) -> Result<OwnerReport> {
     let mut report = OwnerReport::default();
@@ -81,6 +85,14 @@ fn check_vm(
     let is_overridden = state.has(id, OVERRIDE)?;
     let is_stale_copy =
         confirmed.contains(id) && matches!(records.latest(), Some(LatestRecord::Copy(_)));
+    // An override that reaches a finding was not accepted.
+    let report = |mut found: OwnerFinding| {
+        if is_overridden {
+            let message = &found.message;
+            found.message = format!("{message}\n{OVERRIDE_REFUSED}");
+        }
+        Some(found)
+    };
     match ownership {
         Ownership::Owned => match records.error {
             // An unavailable storage has notices of its own.
@@ -91,17 +103,26 @@ fn check_vm(
         _ if (is_overridden || is_stale_copy) && has_all_volumes(worker, spec)? => {
             acquire(worker, spec, Authority::Operator)?
         }
-        Ownership::Lost => return freeze_or_give_up(worker, spec, &records.owner_name()).map(Some),
+        Ownership::Lost => {
+            return freeze_or_give_up(worker, spec, &records.owner_name()).map(report);
+        }
         Ownership::Unconfirmed | Ownership::Disputed => {
             let kind = OwnerFindingKind::InDoubt(records.owner_name());
-            return Ok(Some(finding(spec, kind, records.not_owner_error(state, id).message)));
+            return Ok(report(finding(spec, kind, records.not_owner_error(state, id).message)));
         }
     }
 
     // An override counts once, so that it cannot undo a later handover.
     if is_overridden {
-        state.remove_file(id, OVERRIDE)?;
+        if has_all_volumes(worker, spec)? {
+            worker.system.thaw_qemu(id)?;
+        } else if state.has(id, FROZEN_EXTENSION)? {
+            // A storage that is not mounted shows no other owner either.
+            return Ok(Some(finding(spec, OwnerFindingKind::Frozen, OVERRIDE_REFUSED.to_owned())));
+        }
         state.remove_file(id, FROZEN_EXTENSION)?;
+        state.remove_file(id, OVERRIDE)?;
+        info!(vm = %id, "root's override was accepted");
     }
     update_records(worker, id)?;
     Ok(None)

@@ -217,6 +217,37 @@ fn stale_copy_of_0_3_does_not_lock_the_owner_out() {
 }
 
 #[test]
+fn override_after_a_recovery_says_why_it_has_no_effect() {
+    let (owner, target, id) = pair("linux", &["dir"]);
+    owner.worker.hypervisor.start(&id).unwrap();
+    take_over(&target).unwrap();
+    let message = || check::check(&owner.worker, "dir", &[]).unwrap().findings.remove(0).message;
+    assert!(!message().contains("has no effect"));
+
+    File::create(owner.worker.state.path(&id, OVERRIDE)).unwrap();
+    assert!(message().contains("has no effect"));
+
+    // The absence of a record does not show that the disks are free.
+    for path in stored_files(&target, ".json") {
+        fs::remove_file(path).unwrap();
+    }
+    assert!(message().contains("has no effect"));
+    assert!(owner.machine.save().domains[&id].is_frozen);
+}
+
+#[test]
+fn accepted_override_thaws_qemu() {
+    let (owner, target, id) = pair("linux", &["dir"]);
+    owner.worker.hypervisor.start(&id).unwrap();
+    acquire(&target.worker, &owner.spec("web"), Authority::Operator).unwrap();
+    assert_eq!(findings(&owner, &[]), [OwnerFindingKind::Frozen]);
+
+    File::create(owner.worker.state.path(&id, OVERRIDE)).unwrap();
+    assert_eq!(findings(&owner, &[]), []);
+    assert!(!owner.machine.save().domains[&id].is_frozen);
+}
+
+#[test]
 fn override_of_root_counts_once() {
     let (owner, target, id) = pair("linux", &["dir"]);
     edit_record(&target, "/node_id", json!("other"));

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use peerage_api::guests::{Engine, ListGuests};
 use peerage_api::node::GetStatus;
 use peerage_api::vm_recovery::{
     ListRecoverableVms, RecoverOptions, RecoverVm, RecoverableVm, RecoverableVms,
@@ -77,7 +78,10 @@ pub(super) async fn recover_vm(
         // For a VM that the cluster knows, the target can say why it is not listed.
         None => match select_vm(&guest, client).await {
             Ok((_, uuid)) => uuid,
-            Err(_) => return Err(not_listed_error(&list.node, &guest).into()),
+            Err(_) => {
+                let holder = find_other_holder(owner, name, client).await;
+                return Err(not_listed_error(&list, &guest, holder).into());
+            }
         },
     };
 
@@ -120,7 +124,32 @@ fn find_listed<'l>(
     Ok(first)
 }
 
-fn not_listed_error(node: &str, guest: &str) -> ApiError {
+/// Returns a node other than `owner` that is known to have a VM of this name.
+async fn find_other_holder(owner: &str, name: &str, client: &Client) -> Option<String> {
+    let name = name.strip_prefix("libvirt:").unwrap_or(name);
+    let guests = client.call(&ListGuests { target: String::new() }).await.ok()?;
+    let vm = guests.into_iter().find(|guest| {
+        guest.engine == Engine::Libvirt
+            && guest.name == name
+            && !guest.node.eq_ignore_ascii_case(owner)
+    })?;
+    Some(vm.node)
+}
+
+fn not_listed_error(list: &RecoverableVms, guest: &str, holder: Option<String>) -> ApiError {
+    let node = &list.node;
+    if !list.problems.is_empty() {
+        let message = format!(
+            "{node} cannot read every storage, so it is unknown whether it can recover the VM"
+        );
+        return ApiError::new(ErrorCode::Failed, message)
+            .hint("`peerage storage list` shows the state of each storage");
+    }
+    if let Some(holder) = holder {
+        let message = format!("{guest} was not found, but a VM of that name is now on {holder}");
+        return ApiError::new(ErrorCode::NotFound, message)
+            .hint("`peerage guest list` lists the guests");
+    }
     ApiError::new(ErrorCode::NotFound, format!("{node} sees no VM {guest} that it could recover"))
         .hint(format!("`peerage guest recover --node {node}` lists them"))
 }
@@ -171,8 +200,17 @@ fn print_list(list: &RecoverableVms, console: &mut Console) -> CliResult {
             console.warn(format_args!("{}/{}: {warning}", vm.owner, vm.name));
         }
     }
-    console.print_info(format_args!(
-        "once its host is powered off, run `peerage guest recover VM {node} --owner-is-off --start`"
-    ));
+    if list.vms.iter().any(|vm| vm.owner == *node) {
+        console.print_info(format_args!(
+            "for a VM of {node} itself, run `peerage guest recover VM {node} --start`; after a \
+             reinstallation, add --owner-is-off to confirm that the former system no longer runs"
+        ));
+    }
+    if list.vms.iter().any(|vm| vm.owner != *node) {
+        console.print_info(format_args!(
+            "once its host is powered off, run `peerage guest recover VM {node} --owner-is-off \
+             --start`"
+        ));
+    }
     Ok(())
 }

@@ -6,11 +6,11 @@ use peerage_api::vm_recovery::{ListRecoverableVms, OwnerState, RecoverVm, Recove
 use peerage_api::vms::{ImageRef, VmDetails, VmTask, vm_resource};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
-use peerage_model::access::{Caller, Privilege};
+use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::orphans::Candidate;
 use super::planner::{ALL_NETWORKS, Planner};
-use crate::api::{Agent, Handle, Target};
+use crate::api::{Agent, Handle, Target, VisibilityFilter};
 
 impl Handle<ListRecoverableVms> for Agent {
     async fn handle(
@@ -51,7 +51,7 @@ impl Handle<RecoverVm> for Agent {
         candidate.authorize(&visibility)?;
         let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
         self.check_owner_is_gone(&candidate, &request)?;
-        planner.notes.extend(self.check_not_cut_off(&candidate, &request)?);
+        planner.notes.extend(self.check_not_cut_off(&candidate, &request, &visibility)?);
 
         let order = Takeover {
             vm: candidate.stored.clone(),
@@ -78,14 +78,15 @@ impl Handle<RecoverVm> for Agent {
 impl Agent {
     fn no_record_error(&self, problems: &[String]) -> ApiError {
         let node = self.node.name();
-        let message = format!("no storage that you may use on {node} has a record of the VM");
-        let error = ApiError::new(ErrorCode::NotFound, message);
-        match problems.first() {
-            Some(problem) => error.hint(problem.clone()),
-            None => error.hint(
-                "if its disks were on a local storage, restore it with `peerage guest restore`",
-            ),
+        if let Some(problem) = problems.first() {
+            let message = format!(
+                "{node} cannot read every storage, so it is unknown whether it can recover the VM"
+            );
+            return ApiError::new(ErrorCode::Failed, message).hint(problem.clone());
         }
+        let message = format!("no storage that you may use on {node} has a record of the VM");
+        ApiError::new(ErrorCode::NotFound, message)
+            .hint("if its disks were on a local storage, restore it with `peerage guest restore`")
     }
 
     /// Refuses while any member reaches the owner. SWIM declares a node down only if it answers no
@@ -134,19 +135,31 @@ impl Agent {
         &self,
         candidate: &Candidate,
         request: &RecoverVm,
+        visibility: &VisibilityFilter,
     ) -> RequestResult<Option<String>> {
         let mut members = self.matching_nodes(&Selector::default());
         members.retain(|member| Some(member.id) != candidate.owner);
-        let count = members.iter().filter(|member| member.state != MemberState::Alive).count();
+        let total = members.len();
+        members.retain(|member| member.state != MemberState::Alive);
+        let count = members.len();
         if count == 0 || candidate.owner == Some(self.node.id()) {
             return Ok(None);
         }
 
         let node = self.node.name();
         let owner = &candidate.listed.owner;
-        let message =
-            format!("{node} cannot ask {count} of the other members whether they reach {owner}");
-        if 2 * count < members.len() || request.force {
+        let may_see_all = members.iter().all(|member| {
+            let id = member.id.to_string();
+            visibility.authorize(Privilege::MemberAudit.on(Resource::Node(&id))).is_ok()
+        });
+        let message = if may_see_all {
+            let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+            let names = names.join(", ");
+            format!("{node} cannot ask {names} whether {owner} is reachable")
+        } else {
+            format!("{node} cannot ask {count} of the other members whether they reach {owner}")
+        };
+        if 2 * count < total || request.force {
             return Ok(Some(message));
         }
         let error = ApiError::new(ErrorCode::NeedsForce, message)

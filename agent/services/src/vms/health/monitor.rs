@@ -45,6 +45,7 @@ impl Vms {
         let mut changes = guests.changes();
         let mut requests = self.0.health.requests.subscribe();
         let mut stop_requests = guests.power.watch_stop_requests();
+        let mut frozen_vms = guests.power.watch_frozen();
         guests.wait_for_inventory().await;
         let mut monitor = Monitor {
             vms: self.clone(),
@@ -69,6 +70,7 @@ impl Vms {
             tokio::select! {
                 Ok(()) = changes.changed() => {}
                 Ok(()) = requests.changed() => {}
+                Ok(()) = frozen_vms.changed() => {}
                 Ok(()) = stop_requests.changed() => {}
                 () = sleep_until(next_at.unwrap_or_else(Instant::now)), if next_at.is_some() => {}
             }
@@ -101,6 +103,8 @@ impl Monitor {
         if !is_current || (libvirt.health == Health::Slow && guests.is_empty()) {
             let error = &libvirt.why;
             status.error = Some(format!("libvirt: {error}"));
+            // A frozen QEMU can be the reason why libvirt does not answer.
+            self.update_frozen(&guests, &mut status.problems);
             return None;
         }
 
@@ -124,6 +128,7 @@ impl Monitor {
         for (id, guest) in &guests {
             problems.extend(self.problems_of(id, guest, outages.of(id), &conflicts));
         }
+        self.update_frozen(&guests, &mut problems);
         status.problems = self.reporter.report(&self.vms, problems);
         status.error.clone_from(&self.inspector.error);
         status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
@@ -177,10 +182,18 @@ impl Monitor {
         if guest.is_migrating() {
             return problems;
         }
+        let will_retry =
+            outage == Some(Outage::NotStarted) && self.starter.will_retry(id, &self.inspector);
         let mut add = |kind: VmProblemKind, message: String| {
-            let name = guest.name.clone();
-            let remedy = kind.remedy(&format!("{}/{name}", self.vms.0.node.name()));
-            problems.push(VmProblem { uuid: id.clone(), name, kind, message, remedy });
+            let mut problem = self.new_problem(id, guest, kind, message);
+            if kind == VmProblemKind::NotStarted && will_retry {
+                let remedy = &problem.remedy;
+                problem.remedy = format!(
+                    "the agent retries by itself once the VM's disks and networks are available; \
+                     you can also {remedy}"
+                );
+            }
+            problems.push(problem);
         };
 
         if guest.is_halted_by_error() {
@@ -210,6 +223,31 @@ impl Monitor {
             }
         }
         problems
+    }
+
+    /// Makes the freeze the only problem of a frozen VM. Its renamed disks and its duplicate follow
+    /// from the takeover, and their remedies would do harm.
+    fn update_frozen(&self, guests: &BTreeMap<VmId, Guest>, problems: &mut Vec<VmProblem>) {
+        problems.retain(|problem| problem.kind != VmProblemKind::Frozen);
+        for (id, guest) in guests {
+            if self.vms.0.guests.power.is_frozen(&guest.full_key()) {
+                problems.retain(|problem| problem.uuid != *id);
+                let message = "it is frozen, because another node has taken it over".to_owned();
+                problems.insert(0, self.new_problem(id, guest, VmProblemKind::Frozen, message));
+            }
+        }
+    }
+
+    fn new_problem(
+        &self,
+        id: &VmId,
+        guest: &Guest,
+        kind: VmProblemKind,
+        message: String,
+    ) -> VmProblem {
+        let name = guest.name.clone();
+        let remedy = kind.remedy(&format!("{}/{name}", self.vms.0.node.name()));
+        VmProblem { uuid: id.clone(), name, kind, message, remedy }
     }
 
     fn explain_start(&self, id: &VmId) -> String {

@@ -27,6 +27,13 @@ impl Starter {
         self.retries.get(id)?.error.clone()
     }
 
+    /// Returns whether a failed start at boot will be repeated once nothing is missing.
+    pub(super) fn will_retry(&self, id: &VmId, inspector: &Inspector) -> bool {
+        // Without the hook's mark, the VM may have run and been stopped on purpose.
+        inspector.host.vms.get(id).is_some_and(|vm| vm.start == StartProgress::Attempted)
+            && self.retries.get(id).is_none_or(StartRetry::has_attempts_left)
+    }
+
     /// Must precede each search for conflicts.
     pub(super) fn poll_sync(&mut self) {
         if let Some(gate) = &mut self.gate {
@@ -62,15 +69,10 @@ impl Starter {
 
         let now = vms.0.node.now().mono;
         for (id, guest) in guests {
-            // Without the hook's mark, the VM may have run and been stopped on purpose.
-            let has_failed = outages.of(id) == Some(Outage::NotStarted)
-                && inspector
-                    .host
-                    .vms
-                    .get(id)
-                    .is_some_and(|vm| vm.start == StartProgress::Attempted);
+            let is_pending =
+                outages.of(id) == Some(Outage::NotStarted) && self.will_retry(id, inspector);
             let is_idle = guest.state.is_off() && !guest.is_migrating();
-            if !has_failed || !is_idle || inspector.obstacle(id).is_some() {
+            if !is_pending || !is_idle || inspector.obstacle(id).is_some() {
                 continue;
             }
             let retry = self.retries.entry(id.clone()).or_default();

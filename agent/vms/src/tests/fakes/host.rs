@@ -213,8 +213,17 @@ impl HostSystem for FakeSystem {
     }
 
     fn freeze_qemu(&self, id: &VmId) -> Result<bool> {
-        let domains = self.machine.domains.lock().unwrap();
-        Ok(domains.get(id).is_some_and(|domain| domain.live_xml.is_some()))
+        let mut domains = self.machine.domains.lock().unwrap();
+        let Some(domain) = domains.get_mut(id) else { return Ok(false) };
+        domain.is_frozen = domain.live_xml.is_some();
+        Ok(domain.is_frozen)
+    }
+
+    fn thaw_qemu(&self, id: &VmId) -> Result<()> {
+        if let Some(domain) = self.machine.domains.lock().unwrap().get_mut(id) {
+            domain.is_frozen = false;
+        }
+        Ok(())
     }
 
     fn bridges(&self) -> Result<Vec<HostBridge>> {

@@ -23,6 +23,7 @@ pub(crate) struct FakeDomain {
     pub(crate) xml: String,
     pub(crate) live_xml: Option<String>,
     pub(crate) is_paused_by_migration: bool,
+    pub(crate) is_frozen: bool,
     pub(crate) autostart: bool,
     /// The XML of each snapshot, by name.
     pub(crate) snapshots: BTreeMap<String, String>,

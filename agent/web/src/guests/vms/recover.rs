@@ -69,7 +69,13 @@ pub(super) async fn show_page(view: View) -> Response {
 pub(super) async fn recover_vm(view: View, Form(entries): Form<Entries>) -> Response {
     match submit(&view, &entries).await {
         Ok(next) => next,
-        Err(error) => render_page(&view, &entries, Some(&error)).await,
+        Err(mut rejection) => {
+            // The hints name flags of the CLI. Here, the error appears at the matching checkbox.
+            if matches!(rejection.field.as_deref(), Some("owner_is_off" | "force")) {
+                rejection.error.hint = None;
+            }
+            render_page(&view, &entries, Some(&rejection)).await
+        }
     }
 }
 

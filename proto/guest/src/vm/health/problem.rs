@@ -26,6 +26,8 @@ pub struct VmProblem {
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum VmProblemKind {
+    /// Another node has taken the VM over, so its QEMU here is frozen.
+    Frozen,
     /// Another node has a VM with the same UUID.
     Duplicate,
     /// An error has halted the VM.
@@ -47,6 +49,7 @@ impl VmProblemKind {
     /// Returns the text of the node's notice. It names no VM, since not every user may see each.
     pub fn summary(self) -> &'static str {
         match self {
+            Self::Frozen => "a VM is frozen, because another node has taken it over",
             Self::Duplicate => "a VM also exists on another node",
             Self::Halted => "an error has halted a VM",
             Self::Crashed => "a VM has crashed",
@@ -60,6 +63,9 @@ impl VmProblemKind {
     /// Returns what to do about the VM `guest`, which has the form `NODE/NAME`.
     pub fn remedy(self, guest: &str) -> String {
         match self {
+            Self::Frozen => "move the other guests away, and then reset its host or cut the \
+                power; do not kill QEMU or shut the host down: see `peerage guide recovery`"
+                .to_owned(),
             Self::Duplicate => "run only the one with the current data, and remove the other with \
                 --keep-disks: see `peerage guide vm-health`"
                 .to_owned(),

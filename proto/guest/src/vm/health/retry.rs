@@ -18,7 +18,12 @@ pub struct StartRetry {
 impl StartRetry {
     /// Returns whether another attempt is due.
     pub fn is_due(&self, now: Duration) -> bool {
-        self.attempts < ATTEMPTS_MAX && now >= self.next_at
+        self.has_attempts_left() && now >= self.next_at
+    }
+
+    /// Returns whether another attempt will become due.
+    pub fn has_attempts_left(&self) -> bool {
+        self.attempts < ATTEMPTS_MAX
     }
 
     /// Counts an attempt that begins now.

@@ -52,8 +52,9 @@ pub fn plan_takeover(
             fail_at!(
                 "skip_missing",
                 Refused,
-                "this node cannot provide {devices}: make the storage or network available here, \
-                 choose another node, or leave those devices out with --skip-missing"
+                "this node cannot provide {devices}: a disk needs its volume on an active storage \
+                 of this node, and a network card its network; provide them, choose another node, \
+                 or leave those devices out with --skip-missing"
             );
         }
         warnings.push(format!("the VM is recovered without {devices}"));

@@ -11,6 +11,7 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     let (mut fleet, hosts) = fleet_with_hosts(3);
     let id = create_vm(&fleet[0], "pve-2", "db", &json!({"nets": []}));
     create_vm(&fleet[0], "pve-3", "other", &json!({"nets": []}));
+    create_vm(&fleet[0], "pve-1", "here", &json!({"nets": []}));
     run(&fleet, "guest tag pve-2/db --add prod");
     run(&fleet, "user add ada");
     run(&fleet, "role add rescuer guest.audit guest.recover settings.use");
@@ -36,6 +37,9 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     fleet[2].stop();
     let refusal = || fleet[0].run_cli(&command).stderr;
     until("the node may be cut off", LATER, refusal, |text| text.contains("--force"));
+    assert!(refusal().contains("cannot ask pve-3 whether"));
+    let moved = fleet[0].run_cli(&["guest", "recover", "pve-2/here", "pve-1"]).stderr;
+    assert!(moved.contains("is now on pve-1"), "{moved}");
 
     let ada = TokenClient(&fleet, token);
     let route = format!("POST hosts/pve-1/recoverable-vms/{id}/recover");

@@ -167,6 +167,10 @@ mod long {
         wait_for(target, "peerage doctor", "still running on this node");
         prints(owner, "grep State /proc/$(cat /run/libvirt/qemu/a.pid)/status", "stopped");
         wait_for(owner, "peerage guest kill pve-1/a", "peerage guide recovery");
+        refuses(owner, "peerage guest resume pve-1/a", "it is frozen");
+        wait_for(owner, "peerage guest health", "it is frozen");
+        let advice = run(owner, "peerage doctor 2>&1 || true");
+        assert!(advice.contains("reset its host") && !advice.contains("disk back"), "{advice}");
         run(owner, "peerage guest migrate pve-1/b pve-2");
     }
 
