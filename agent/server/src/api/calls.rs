@@ -12,6 +12,7 @@ use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use peerage_api::encoding::{EncodedRequest, encode_error};
+use peerage_api::members::MemberState;
 use peerage_api::{
     ApiError, ErrorCause, ErrorCode, FiniteResponse, HumanDuration, Operation, Output,
     RequestError, RequestResult,
@@ -20,6 +21,7 @@ use peerage_base::http::HttpConnection;
 use peerage_cluster::wire::{StreamCode, StreamKind};
 use peerage_mesh::{FrameError, Mesh, Session, read_frame, write_frame};
 use peerage_model::access::{CallHead, Caller, Forwarded};
+use peerage_model::guests::Engine;
 use peerage_types::codec::DecodeError;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
@@ -268,6 +270,29 @@ impl Agent {
         call.request_with_details(operation)
             .await
             .map_err(|error| explain_missing_route(error, &name))
+    }
+
+    /// Points to `guest recover` if a call about a libvirt VM has failed because its node is down.
+    pub(super) fn suggest_recovery(
+        &self,
+        error: ApiError,
+        node: NodeId,
+        engine: Engine,
+    ) -> ApiError {
+        if error.code != ErrorCode::NodeUnreachable || engine != Engine::Libvirt {
+            return error;
+        }
+        let id = node.to_string();
+        let mut members = members::list_members(&self.node).into_iter();
+        let down = members.find(|member| member.id == id && member.state == MemberState::Down);
+        let Some(member) = down else { return error };
+
+        let name = member.name;
+        let message = format!("{name} does not answer; this node sees it as down");
+        ApiError::new(ErrorCode::NodeUnreachable, message).hint(
+            "`peerage node list` shows why; if the host is dead, `peerage guest recover` moves its \
+             VMs on shared storage to another node",
+        )
     }
 
     /// Builds the error for an unresponsive node, with its state and when it was last seen.

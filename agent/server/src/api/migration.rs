@@ -42,7 +42,9 @@ impl Serve<MigrateGuest> for Agent {
                 target: target.map(|id| id.to_string()),
                 ..request
             };
-            return self.ask_upgraded(caller, other, &request).await;
+            let source = other.id;
+            let started = self.ask_upgraded(caller, other, &request).await;
+            return started.map_err(|error| self.suggest_recovery(error, source, request.engine));
         }
 
         let visibility = self.visibility_filter(caller);

@@ -70,7 +70,15 @@ pub(super) fn prepare_with_details(
         match options.revert {
             RevertScope::None => {}
             RevertScope::OneField => {
-                violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }))
+                // An immutable field may change here, but its violation hides those of its value.
+                let mut unfixed = before.clone();
+                for fault in &violations {
+                    if matches!(fault.wrong, ViolationKind::Fixed { .. }) {
+                        unfixed.remove(fault.place.as_str());
+                    }
+                }
+                violations = settings::new_violations(path.as_str(), &unfixed, &now);
+                violations.retain(|fault| !matches!(fault.wrong, ViolationKind::Fixed { .. }));
             }
             RevertScope::Whole => violations.clear(),
         }

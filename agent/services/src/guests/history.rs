@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use peerage_guest::vm::health::VmProblem;
 use peerage_model::guests::{
-    Detail, Guest, GuestKey, HISTORY_MAX, Health, Inventory, Load, Moment, SAMPLES_MAX,
+    Detail, Engine, Guest, GuestKey, HISTORY_MAX, Health, Inventory, Load, Moment, SAMPLES_MAX,
 };
 use peerage_node::feed::FeedEvent;
 use peerage_node::node::Node;
@@ -19,6 +19,25 @@ const ENTRIES_MAX: usize = 1000;
 /// displace all other events.
 const EVENT_RATE_LIMIT: RateLimit = RateLimit { per_second: 0.1, burst: 100.0 };
 
+/// Why a running job makes a VM appear or disappear.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeCause {
+    Recovery,
+    Removal,
+}
+
+/// Attributes a guest's changes to a [`ChangeCause`] until it is dropped.
+pub(crate) struct CauseGuard {
+    history: GuestHistory,
+    guest: GuestKey,
+}
+
+impl Drop for CauseGuard {
+    fn drop(&mut self) {
+        self.history.lock_state().causes.remove(&self.guest);
+    }
+}
+
 /// The history of the guests. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct GuestHistory {
@@ -29,14 +48,19 @@ pub(super) struct GuestHistory {
 struct GuestHistoryState {
     entries: VecDeque<(GuestKey, Moment)>,
     samples: BTreeMap<GuestKey, VecDeque<Load>>,
+    causes: BTreeMap<GuestKey, ChangeCause>,
     events: TokenBucket,
 }
 
 impl GuestHistory {
     pub(super) fn new(node: Arc<Node>) -> Self {
         let events = TokenBucket::full(EVENT_RATE_LIMIT, node.now().mono);
-        let state_guard =
-            GuestHistoryState { entries: VecDeque::new(), samples: BTreeMap::new(), events };
+        let state_guard = GuestHistoryState {
+            entries: VecDeque::new(),
+            samples: BTreeMap::new(),
+            causes: BTreeMap::new(),
+            events,
+        };
         Self { node, state: Arc::new(Mutex::new(state_guard)) }
     }
 
@@ -51,6 +75,15 @@ impl GuestHistory {
                 .unwrap_or_default(),
             history: its.map(|(_, moment)| moment.clone()).take(HISTORY_MAX).collect(),
         }
+    }
+
+    pub(super) fn expect_change(&self, guest: GuestKey, cause: ChangeCause) -> CauseGuard {
+        self.lock_state().causes.insert(guest.clone(), cause);
+        CauseGuard { history: self.clone(), guest }
+    }
+
+    fn cause(&self, guest: &Guest) -> Option<ChangeCause> {
+        self.lock_state().causes.get(&guest.full_key()).copied()
     }
 
     pub(super) fn remove_guest(&self, guest: &GuestKey) {
@@ -91,14 +124,25 @@ impl GuestHistory {
                     "has restarted".to_owned()
                 }
                 None if guest.is_migrating() => "is arriving from another node".to_owned(),
+                None if self.cause(guest) == Some(ChangeCause::Recovery) => {
+                    format!("was recovered on this node, and is {}", guest.state)
+                }
                 None if was_listed => format!("was created, and is {}", guest.state),
                 _ => continue,
             };
             self.record_change(guest, guest.state.as_str(), &text);
         }
         for guest in before.guests.iter().filter(|guest| now.guest(&guest.full_key()).is_none()) {
-            let text =
-                if guest.is_migrating() { "is on another node now" } else { "no longer exists" };
+            let text = if guest.is_migrating() {
+                "is on another node now"
+            } else if guest.engine == Engine::Libvirt
+                && self.cause(guest) != Some(ChangeCause::Removal)
+            {
+                // Another node may have recovered it, which a host that has just returned cannot know.
+                "is no longer on this node"
+            } else {
+                "no longer exists"
+            };
             self.record_change(guest, "gone", text);
         }
     }

@@ -46,7 +46,8 @@ use tokio::time::timeout;
 
 use self::cache::FileCache;
 use self::collector::CollectorRequest;
-use self::history::GuestHistory;
+pub(crate) use self::history::ChangeCause;
+use self::history::{CauseGuard, GuestHistory};
 use self::local::LocalGuests;
 use self::remote::RemoteInventories;
 use self::replication::InventoryReplicator;
@@ -211,6 +212,11 @@ impl Guests {
 
     pub(crate) fn cache(&self) -> &FileCache {
         &self.cache
+    }
+
+    /// Makes a guest's events name their cause, until the guard is dropped.
+    pub(crate) fn expect_change(&self, guest: GuestKey, cause: ChangeCause) -> CauseGuard {
+        self.history.expect_change(guest, cause)
     }
 
     pub(crate) fn remove_history(&self, guest: &GuestKey) {

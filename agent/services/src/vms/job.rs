@@ -5,8 +5,8 @@
 
 use peerage_api::ApiError;
 use peerage_guest::vm::{
-    BackupRef, BackupRequest, RelocationStep, RestoreOptions, VmContext, VmDetails, VmId,
-    VmRequest, VmResult,
+    BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
+    VmDetails, VmId, VmRequest, VmResult,
 };
 use peerage_jobs::{Completion, JobContext, JobSpec};
 use peerage_model::access::Privilege;
@@ -16,6 +16,7 @@ use peerage_model::tasks::TaskRecord;
 use super::Vms;
 use super::identity::guest_key;
 use super::worker::into_vm;
+use crate::guests::ChangeCause;
 
 const CANCEL_EFFECT: &str =
     "the work so far is undone; a task that is too far along for that runs to its end";
@@ -67,6 +68,8 @@ impl Vms {
         context: VmContext,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
+        let _cause_guard = expected_change(&request)
+            .map(|(id, cause)| self.0.guests.expect_change(guest_key(id), cause));
         let vm = match self.run(request.clone(), context, &job).await {
             Ok(outcome) => into_vm(outcome)?,
             Err(error) => {
@@ -108,6 +111,18 @@ impl Vms {
         let list = BackupRequest::List(backup.storage.clone(), Some(backup.uuid.to_string()));
         // Listing corrects the record as a side effect. The job reports the restore's own error.
         let _ = self.query_backups(list).await;
+    }
+}
+
+fn expected_change(request: &VmRequest) -> Option<(&VmId, ChangeCause)> {
+    match request {
+        VmRequest::Ownership(OwnershipRequest::TakeOver(order)) => {
+            Some((&order.vm.id, ChangeCause::Recovery))
+        }
+        VmRequest::Remove(id, ..) | VmRequest::RemoveKeepingDisks(id, ..) => {
+            Some((id, ChangeCause::Removal))
+        }
+        _ => None,
     }
 }
 

@@ -33,12 +33,31 @@ pub(crate) fn find_any<'w>(worker: &'w Worker, id: &str) -> Result<&'w VmStorage
 fn check_allowed(worker: &Worker, storage: &VmStorage, purpose: StorageUse) -> Result<()> {
     let id = &storage.id;
     let Some(location) = allowed_location(worker, storage) else {
+        check_parent_allowed(worker, storage)?;
         fail!(
             NotAllowed,
             "this node does not allow the storage {id}: as root, run `peerage helper allow storage`"
         );
     };
     check_purpose_allowed(worker, id, location, purpose)
+}
+
+/// Names the allowed directories, if there are any and the storage is in none of them.
+fn check_parent_allowed(worker: &Worker, storage: &VmStorage) -> Result<()> {
+    let StorageBackend::Directory { path, .. } = &storage.backend else { return Ok(()) };
+    let folders = &worker.policy.folders;
+    let parent = Path::new(path).parent();
+    if !folders.is_empty() && !folders.iter().any(|folder| parent == Some(folder.as_path())) {
+        let names: Vec<_> = folders.iter().map(|folder| folder.to_string_lossy()).collect();
+        let allowed = names.join(", ");
+        let id = &storage.id;
+        fail!(
+            NotAllowed,
+            "this node does not allow the storage {id} at {path}: choose a path directly in \
+             {allowed}, or as root add its parent to `folders` of [storage] in helper.toml"
+        );
+    }
+    Ok(())
 }
 
 /// Checks the policy's list of locations for backups, or its list for all other files of VMs.

@@ -28,8 +28,8 @@ pub(super) struct GuestCounts {
 pub(super) struct ClusterGuests(BTreeMap<String, GuestCounts>);
 
 impl ClusterGuests {
-    /// Takes the counts from the node metadata. That of an offline node expires, and the copy of its
-    /// inventory on other nodes then takes its place.
+    /// Takes the counts from the node metadata. That of an offline node expires, and still counts
+    /// the VMs that were recovered elsewhere, so its branch of the tree takes its place.
     pub(super) async fn count(view: &View) -> Self {
         let unknown = |all| GuestCounts { all, unknown: all, ..GuestCounts::default() };
         let mut counts = BTreeMap::from_iter(view.current_members().filter_map(|member| {
@@ -46,9 +46,10 @@ impl ClusterGuests {
             };
             Some((member.id.clone(), counts))
         }));
-        let lacking = view
-            .current_members()
-            .filter(|member| member.state == MemberState::Down && member.vitals_age_s.is_none());
+        let outdated = view.current_members().filter(|member| {
+            let has_vms = member.guests.is_some_and(|summary| summary.vms > 0);
+            member.state == MemberState::Down && (has_vms || member.vitals_age_s.is_none())
+        });
         let fetch = |member: &Member| {
             timeout(
                 FETCH_TIMEOUT,
@@ -56,7 +57,7 @@ impl ClusterGuests {
             )
         };
         let branches =
-            join_all(lacking.take(FETCHED_MAX).map(fetch)).await.into_iter().flatten().flatten();
+            join_all(outdated.take(FETCHED_MAX).map(fetch)).await.into_iter().flatten().flatten();
         counts.extend(
             branches
                 .filter(|branch| branch.known)

@@ -144,7 +144,7 @@ impl StateReason {
             Self::NoAnswer { tried } => tried.describe(display_name),
             Self::Told { by, silent: Some(silent) } => {
                 format!(
-                    "reported by {}; last seen by this node {} ago",
+                    "reported by {} after {} without contact",
                     display_name(by),
                     HumanDuration(*silent)
                 )
@@ -238,7 +238,7 @@ mod tests {
             (StateReason::NoAnswer { tried: ProbeAttempts::default() }, "no answer"),
             (
                 StateReason::Told { by: node(2), silent: Some(over) },
-                "reported by pve-2; last seen by this node 2.1 s ago",
+                "reported by pve-2 after 2.1 s without contact",
             ),
             (
                 StateReason::Back {

@@ -29,7 +29,8 @@ impl Serve<PowerGuest> for Agent {
             return self.guests.power.perform(action).await;
         };
         let id = node.id;
-        let call = self.call(caller, node).await?;
+        let call = self.call(caller, node).await;
+        let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         self.publish_sent_event(id, &action);
         let powered =
             self.forward_power::<PowerGuest>(caller, (id, call), request, &action).await?;
@@ -48,7 +49,8 @@ impl Serve<StartPowerTask> for Agent {
             return Ok(PowerTask { task, operation });
         };
         let id = node.id;
-        let call = self.call(caller, node).await?;
+        let call = self.call(caller, node).await;
+        let call = call.map_err(|error| self.suggest_recovery(error, id, request.engine))?;
         let started =
             self.forward_power::<StartPowerTask>(caller, (id, call), request, &action).await;
         // An older node lacks the route, and the client's fallback then publishes the event.

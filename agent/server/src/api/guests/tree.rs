@@ -35,11 +35,40 @@ impl Agent {
         target: &Target,
     ) -> Vec<Branch> {
         let tree_nodes = self.matching_nodes(target);
-        let node_guests = self
-            .guests
-            .fetch_guests(&tree_nodes.iter().map(|stem| stem.id).collect::<Vec<_>>())
-            .await;
+        let ids: Vec<NodeId> = tree_nodes.iter().map(|node| node.id).collect();
+        let mut node_guests = self.guests.fetch_guests(&ids).await;
+
+        // A VM of a dead node may have been recovered on a node that the target leaves out.
+        let mut later_hosts = Vec::new();
+        for node in &tree_nodes {
+            if node.state == MemberState::Down
+                && let Some(list) = node_guests.get(&node.id)
+            {
+                later_hosts.extend(self.online_hosts_of(&list.inventory.guests));
+            }
+        }
+        later_hosts.retain(|host| !ids.contains(host));
+        later_hosts.sort_unstable();
+        later_hosts.dedup();
+        if !later_hosts.is_empty() {
+            node_guests.extend(self.guests.fetch_guests(&later_hosts).await);
+        }
         self.build_branches(caller, target, tree_nodes, &node_guests)
+    }
+
+    /// Returns the online members that have hosted one of the libvirt VMs among `guests`.
+    fn online_hosts_of(&self, guests: &[rules::Guest]) -> Vec<NodeId> {
+        let policy = self.sign_in.rights().policy();
+        let mut hosts = Vec::new();
+        for guest in guests {
+            hosts.extend(policy.access.pve_hosts().vms().all(guest.key()));
+        }
+        if !hosts.is_empty() {
+            let mut online = self.matching_nodes(&Target::default());
+            online.retain(|node| node.state == MemberState::Alive);
+            hosts.retain(|host| online.iter().any(|node| node.id == *host));
+        }
+        hosts
     }
 
     /// Returns the tree of nodes and guests immediately, from cached inventories. Missing

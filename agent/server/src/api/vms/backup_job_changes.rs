@@ -24,6 +24,8 @@ const NEVER_MS: u64 = 0;
 pub(super) enum JobChange {
     Add(JobOptions),
     Set(JobOptions),
+    /// Accepts the storage's location. Unlike `Set`, it does not accept that VMs have dropped out.
+    AcceptStorage,
     /// Asks for a run now, outside of the schedule.
     Run,
     Remove,
@@ -59,6 +61,9 @@ pub(super) fn check_and_apply_change(
                 Err(_) if !job.enabled => String::new(),
                 Err(error) => return Err(error.at("storage")),
             };
+        }
+        JobChange::AcceptStorage => {
+            job.location = storage_location(&job.storage, replica, roster)?;
         }
         JobChange::Run => {
             if let Some(why) = job.storage_problem(id, replica, roster) {

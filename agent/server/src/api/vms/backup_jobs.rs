@@ -78,7 +78,7 @@ impl Handle<RemoveBackupJob> for Agent {
 
 impl Agent {
     /// Authorizes and commits a change in one transaction, and returns the job's details.
-    async fn write_backup_job(
+    pub(super) async fn write_backup_job(
         &self,
         caller: &Caller,
         id: String,
@@ -113,7 +113,7 @@ impl Agent {
 
 impl VisibilityFilter {
     /// Checks that the caller may see and back up every VM.
-    fn authorize_backup_jobs(&self) -> ApiResult<()> {
+    pub(super) fn authorize_backup_jobs(&self) -> ApiResult<()> {
         let is_allowed = |privilege| is_allowed_everywhere(&self.policy, &self.caller, privilege);
         if is_allowed(Privilege::GuestBackup) && is_allowed(AUDIT) {
             return Ok(());

@@ -81,7 +81,7 @@ impl Agent {
     }
 
     /// Returns the members that can have backups on a storage.
-    fn members_with_storage(&self, settings: &VmSettings, storage: &str) -> Vec<Member> {
+    pub(super) fn members_with_storage(&self, settings: &VmSettings, storage: &str) -> Vec<Member> {
         let Some(membership) = self.node.membership() else { return Vec::new() };
         let roster = membership.roster();
         let mut members = list_members(&self.node);

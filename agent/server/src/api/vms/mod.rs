@@ -14,6 +14,7 @@ mod create;
 mod health;
 mod impact;
 mod mac_addresses;
+mod moved_backups;
 mod names;
 mod node_changes;
 mod orphans;

@@ -12,8 +12,7 @@ use peerage_api::backup_schedule::ConfigureBackups;
 use peerage_api::jobs::{CancelTask, FollowTask};
 use peerage_api::settings::{Fields, WriteOutcome};
 use peerage_api::storage_move::{MoveStorage, RelocateVm, StorageMove};
-use peerage_api::vm_backups::SetBackupJob;
-use peerage_api::{ApiError, ErrorCode, Span, Wait};
+use peerage_api::{ApiError, ErrorCode, RequestError, Span, Wait};
 use peerage_crdt::{Edit, Path, Replica};
 use peerage_guest::vm::{RelocationStep, VmUsage};
 use peerage_jobs::{Completion, JobContext, JobSpec};
@@ -29,6 +28,8 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::sleep;
 
+use super::backup_job_changes::JobChange;
+use super::moved_backups::BackupCheck;
 use super::planner::ALL_STORAGES;
 use super::usage::NodeUsage;
 use crate::api::commit::{commit_and_wait, single_write_outcome};
@@ -228,7 +229,7 @@ struct MoveJob {
 
 impl MoveJob {
     async fn run(self) -> ApiResult<Completion<WriteOutcome>> {
-        let PathChange { storage, directory, .. } = &self.change;
+        let PathChange { storage, old_directory, directory, .. } = &self.change;
         for name in &self.unchecked_nodes {
             self.job.report(&warning_line(&format!(
                 "the VMs of {name} were not checked: keep any old files, and set the same path \
@@ -241,6 +242,14 @@ impl MoveJob {
             compared.map_err(|error| cannot_follow(vm.uuid.as_str(), error))?;
         }
 
+        let backups = BackupCheck {
+            agent: &self.agent,
+            caller: &self.caller,
+            storage,
+            old_directory,
+            directory,
+        };
+        let expected_backups = backups.expected().await?;
         self.check_no_new_follower().await?;
         self.check_cancelled()?;
         let outcome = self.write_setting().await?;
@@ -256,6 +265,9 @@ impl MoveJob {
                 self.job.report(&error.message);
                 failure = Some(error);
             }
+        }
+        for warning in backups.warnings(expected_backups).await {
+            self.job.report(&warning_line(&warning));
         }
         if let Some(error) = failure {
             return Err(error.hint(
@@ -351,9 +363,10 @@ impl MoveJob {
     /// Accepts the new path for the backup jobs, if the caller may change them.
     async fn update_backup_jobs(&self) {
         for id in &self.change.backup_jobs {
-            let request = SetBackupJob { job: id.clone(), options: Default::default() };
+            let accepted =
+                self.agent.write_backup_job(&self.caller, id.clone(), JobChange::AcceptStorage);
             if let Err(ApiError { message: why, .. }) =
-                self.agent.serve(&self.caller, request).await
+                accepted.await.map_err(RequestError::into_plain)
             {
                 self.job
                     .report(&format!("a backup job is suspended until it is saved again: {why}"));

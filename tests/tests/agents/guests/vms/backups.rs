@@ -300,3 +300,37 @@ fn restored_cluster_has_the_jobs_disabled() {
         fresh.run_cli(&["guest", "backup-job", "list", "--json"]).assert_exit(0).json().to_string();
     assert!(jobs.contains(r#""enabled":false"#) && jobs.contains("tag:prod"), "{jobs}");
 }
+
+fn fleet_with_backup() -> (Fleet, Vec<MockHost>) {
+    let (fleet, hosts) = fleet_with_vault();
+    create_vm(&fleet[0], "pve-2", "db", &json!({}));
+    run(&fleet, "guest tag pve-2/db --add prod");
+    run(&fleet, "guest backup-job add nightly --storage vault --target tag:prod --schedule 2-29");
+    run(&fleet, "guest backup-job run nightly");
+    wait_for_states(&fleet, json!({"db": "ok"}));
+    (fleet, hosts)
+}
+
+#[test]
+fn storage_move_names_the_node_whose_backups_were_not_copied() {
+    let (fleet, hosts) = fleet_with_backup();
+    let copied = run(&fleet, "storage set vault path=/mnt/copied").stderr;
+    assert!(!copied.contains("on that node"), "{copied}");
+
+    hosts[1].state().backups.clear();
+    run(&fleet, "storage set vault path=/mnt/empty")
+        .assert_stderr_contains(&["on pve-2 are missing from /mnt/empty"]);
+    let coverage = || fleet[0].client().get("vm-backups/coverage").unwrap();
+    until("the status follows", LATER, coverage, |all| all["vms"][0]["last"].is_null());
+}
+
+#[test]
+fn storage_move_keeps_the_warning_about_a_dropped_vm() {
+    let (fleet, _hosts) = fleet_with_backup();
+    run(&fleet, "guest tag pve-2/db --remove prod");
+    wait_for_problem(&fleet, "no longer selects");
+
+    run(&fleet, "storage set vault path=/mnt/new");
+    wait_for_problem(&fleet, "no longer selects");
+    run(&fleet, "guest backup-job run nightly");
+}

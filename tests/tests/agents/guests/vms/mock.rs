@@ -142,6 +142,9 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 impl HostState {
     fn execute(&mut self, request: &Value, context: &Value, is_job: bool) -> Result<Value, Value> {
+        if request == "list_usage" {
+            return Ok(json!({"usage": []}));
+        }
         if request == "list_migrations" {
             return Ok(json!({"migrations": []}));
         }
@@ -152,7 +155,12 @@ impl HostState {
             return Ok(json!({"stored_vms": self.records}));
         }
         if let Some(name) = request["ownership"]["take_over"]["vm"]["name"].as_str() {
-            return Ok(json!({"vm": new_vm(name, &json!({"start": false, "onboot": false}))}));
+            let mut vm = new_vm(name, &json!({"start": false, "onboot": false}));
+            vm["id"] = request["ownership"]["take_over"]["vm"]["id"].clone();
+            if is_job {
+                self.vms.insert(vm["id"].as_str().unwrap().to_owned(), vm.clone());
+            }
+            return Ok(json!({"vm": vm}));
         }
         if request["send"].is_object() || request["receive"].is_string() {
             return Ok(json!({"checked": {"checks": []}}));

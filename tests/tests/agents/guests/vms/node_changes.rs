@@ -65,3 +65,11 @@ fn storage_keeps_its_path_if_another_field_is_wrong() {
     refused.assert_stderr_contains(&["films"]);
     assert!(run(&fleet, "settings get storage/vault").stdout.contains("/mnt/vault"));
 }
+
+#[test]
+fn storage_move_refuses_a_relative_path() {
+    let (fleet, _hosts) = fleet_with_hosts(1);
+    let refused = fleet[0].run_cli(&["storage", "set", "nas1", "path=mnt/x"]);
+    refused.assert_stderr_contains(&["an absolute path"]);
+    assert!(run(&fleet, "settings get storage/nas1").stdout.contains("/mnt/nas1"));
+}
