@@ -160,7 +160,7 @@ fn collect_module_dirs(
         }
     }
     let mut all = Sources::new();
-    for (file, sources) in &files {
+    for (file, sources) in files.iter().filter(|(file, _)| *file != "tests") {
         let below = |path: &Name| [std::slice::from_ref(file), path].concat();
         all.extend(sources.iter().map(|(path, text)| (below(path), text.clone())));
     }
