@@ -189,7 +189,7 @@ fn adopt_cd(worker: &Worker, path: &str) -> Result<FileRef> {
 }
 
 fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<Volume> {
-    if !path.starts_with("/dev/") {
+    if !path.starts_with("/dev/") || path.starts_with("/dev/shm/") {
         return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
     }
     locate_logical_volume(worker, path, *format)
