@@ -10,12 +10,12 @@ async fn rename_changes_backup_jobs_only_with_guest_backup() {
         "guest backup-job add nightly --storage vault --target node:pve-1",
         "user add ada",
         "role add renamer member.modify",
-        "role add keeper guest.backup",
+        "role add keeper member.modify guest.backup",
         "grant add --to user:ada --role renamer --path /",
     ] {
         agent.run_cli_ok(command_line).await;
     }
-    let auth_header = agent.create_bearer_header("ci", "ada", "all").await;
+    let auth_header = agent.create_bearer_header("ci", "ada", "keeper@/").await;
     let jobs_after_rename = async |old: &str, new: &str| {
         let line = format!("PATCH /api/v1/members/{old}");
         let body = format!(r#"{{"name": "{new}"}}"#);

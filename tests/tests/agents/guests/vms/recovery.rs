@@ -18,8 +18,6 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     for path in ["/nodes/pve-1", "/nodes/pve-3", "/settings/storage"] {
         grant(&fleet, "rescuer", path);
     }
-    run(&fleet, "user add bob");
-    run(&fleet, &format!("grant add --user bob --role Auditor /nodes/pve-3/guests/libvirt/{id}"));
     let token = TokenClient::new(&fleet, "ci", "rescuer@/").1;
     let name_owner = |index: usize| {
         let context = hosts[index].state().workers.last().unwrap()["context"].clone();
@@ -56,7 +54,14 @@ fn recovery_needs_a_dead_owner_and_takes_no_permission_from_the_record() {
     ada.expect(&route, starting, 403, "guest.power");
 
     // A rule on a member that never had the VM does not follow it.
-    let check = format!("user can bob guest.audit /nodes/pve-1/guests/libvirt/{id}");
-    let answer = fleet[0].run_cli(&check.split(' ').collect::<Vec<_>>());
+    let run_here = |line: &str| fleet[0].run_cli(&line.split(' ').collect::<Vec<_>>());
+    for line in [
+        "user add bob",
+        &format!("grant add --user bob --role Auditor /nodes/pve-3/guests/libvirt/{id}"),
+        "guest recover pve-2/db pve-1 --owner-is-off --force",
+    ] {
+        run_here(line).assert_exit(0);
+    }
+    let answer = run_here(&format!("user can bob guest.audit /nodes/pve-1/guests/libvirt/{id}"));
     assert!(answer.stdout.starts_with("no"), "{}{}", answer.stdout, answer.stderr);
 }
