@@ -11,6 +11,10 @@ use super::snapshots::CHECKS_TIMEOUT;
 use super::vms::{VmId, VmTask};
 use super::{JsonResponse, Method, Operation, Recording};
 
+/// How long a share may block a file while it recalls the NFS 4 delegation or the SMB lease of a
+/// dead host. That takes about 90 s on NFS, and 35 s on SMB.
+pub const LEASE_BREAK_TIMEOUT: Duration = Duration::from_secs(130);
+
 /// Lists the VMs on a node's storages that no living member has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -132,7 +136,8 @@ impl Operation for RecoverVm {
     }
 
     fn timeout(&self) -> Duration {
-        CHECKS_TIMEOUT
+        // Both the record and the disks can be blocked.
+        CHECKS_TIMEOUT + LEASE_BREAK_TIMEOUT * 2
     }
 
     fn is_dry_run(&self) -> bool {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use peerage_api::vm_recovery::LEASE_BREAK_TIMEOUT;
 use peerage_api::{ApiError, ErrorCause, ErrorCode, HumanDuration, RequestError, RequestResult};
 use peerage_base::task::spawn;
 use peerage_guest::GuestError;
@@ -75,13 +76,26 @@ impl Vms {
     ///
     /// # Errors
     /// The worker's error, or a timeout.
-    pub async fn query(
+    pub async fn query(&self, request: VmRequest, context: VmContext) -> RequestResult<VmOutcome> {
+        let limit = match &request {
+            VmRequest::Ownership(OwnershipRequest::TakeOver(_)) => LEASE_BREAK_TIMEOUT,
+            _ if request.is_read_only() => READ_TIMEOUT,
+            _ => DRY_RUN_TIMEOUT,
+        };
+        self.query_within(request, context, limit).await
+    }
+
+    /// Like [`query`](Self::query), with the caller's timeout.
+    ///
+    /// # Errors
+    /// The worker's error, or a timeout.
+    pub async fn query_within(
         &self,
         request: VmRequest,
         mut context: VmContext,
+        limit: Duration,
     ) -> RequestResult<VmOutcome> {
         context.is_dry_run = !request.is_read_only();
-        let limit = if context.is_dry_run { DRY_RUN_TIMEOUT } else { READ_TIMEOUT };
         match timeout(limit, self.run_query_worker(request, context)).await {
             Ok(result) => result,
             Err(_) => Err(self.query_timeout_error(limit)),

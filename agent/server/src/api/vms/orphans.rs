@@ -4,6 +4,7 @@
 //! come from the replica and from the nodes' own inventories.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use peerage_api::members::MemberState;
@@ -51,9 +52,10 @@ impl Agent {
     pub(super) async fn find_candidates(
         &self,
         visibility: &VisibilityFilter,
+        timeout: Duration,
     ) -> ApiResult<(Vec<Candidate>, Vec<String>)> {
         let membership = require_membership(&self.node)?;
-        let (stored_vms, problems) = self.read_stored_vms(visibility).await?;
+        let (stored_vms, problems) = self.read_stored_vms(visibility, timeout).await?;
 
         let nodes = self.matching_nodes(&Selector::default());
         let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
@@ -77,6 +79,7 @@ impl Agent {
     async fn read_stored_vms(
         &self,
         visibility: &VisibilityFilter,
+        timeout: Duration,
     ) -> ApiResult<(BTreeMap<VmId, StoredVm>, Vec<String>)> {
         let settings = self.vms.settled(&[ALL_STORAGES.to_owned()]).await?;
         let mut problems = Vec::new();
@@ -90,7 +93,7 @@ impl Agent {
             match settings.storage(&storage.id) {
                 Ok(_) => {
                     let request = VmRequest::Ownership(OwnershipRequest::List(storage.id));
-                    queries.push(self.vms.query(request, settings.context()));
+                    queries.push(self.vms.query_within(request, settings.context(), timeout));
                 }
                 Err(error) => problems.push(error.message),
             }

@@ -1,9 +1,13 @@
 //! The handlers that list and recover the VMs of dead hosts. They run on the node that gets the VM.
 
+use std::time::Duration;
+
 use peerage_api::members::MemberState;
 use peerage_api::target::Target as Selector;
-use peerage_api::vm_recovery::{ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms};
-use peerage_api::vms::{ImageRef, VmDetails, VmTask, vm_resource};
+use peerage_api::vm_recovery::{
+    LEASE_BREAK_TIMEOUT, ListRecoverableVms, OwnerState, RecoverVm, RecoverableVms,
+};
+use peerage_api::vms::{ImageRef, VmDetails, VmId, VmTask, vm_resource};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{OwnershipRequest, Takeover, VmRequest};
 use peerage_model::access::{Caller, Privilege, Resource};
@@ -11,6 +15,9 @@ use peerage_model::access::{Caller, Privilege, Resource};
 use super::orphans::Candidate;
 use super::planner::{ALL_NETWORKS, Planner};
 use crate::api::{Agent, Handle, Target, VisibilityFilter};
+
+/// How long a list waits for a storage.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Handle<ListRecoverableVms> for Agent {
     async fn handle(
@@ -24,7 +31,7 @@ impl Handle<ListRecoverableVms> for Agent {
         }
 
         let visibility = self.visibility_filter(caller);
-        let (candidates, problems) = self.find_candidates(&visibility).await?;
+        let (candidates, problems) = self.find_candidates(&visibility, LIST_TIMEOUT).await?;
         let mut vms = Vec::new();
         for candidate in candidates {
             if candidate.holder.is_none() && candidate.authorize(&visibility).is_ok() {
@@ -44,10 +51,7 @@ impl Handle<RecoverVm> for Agent {
         }
 
         let visibility = self.visibility_filter(caller);
-        let (candidates, problems) = self.find_candidates(&visibility).await?;
-        let Some(candidate) = candidates.into_iter().find(|vm| vm.stored.id == request.uuid) else {
-            return Err(self.no_record_error(&problems).into());
-        };
+        let candidate = self.find_candidate(&visibility, &request.uuid).await?;
         candidate.authorize(&visibility)?;
         let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
         self.check_owner_is_gone(&candidate, &request)?;
@@ -76,6 +80,20 @@ impl Handle<RecoverVm> for Agent {
 }
 
 impl Agent {
+    /// Finds a VM's record. It waits for a blocked storage only if no other has the record.
+    async fn find_candidate(
+        &self,
+        visibility: &VisibilityFilter,
+        uuid: &VmId,
+    ) -> Result<Candidate, ApiError> {
+        let (mut candidates, mut problems) = self.find_candidates(visibility, LIST_TIMEOUT).await?;
+        if !problems.is_empty() && candidates.iter().all(|vm| vm.stored.id != *uuid) {
+            (candidates, problems) = self.find_candidates(visibility, LEASE_BREAK_TIMEOUT).await?;
+        }
+        let found = candidates.into_iter().find(|vm| vm.stored.id == *uuid);
+        found.ok_or_else(|| self.no_record_error(&problems))
+    }
+
     fn no_record_error(&self, problems: &[String]) -> ApiError {
         let node = self.node.name();
         if let Some(problem) = problems.first() {
