@@ -25,7 +25,7 @@ use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::locks::{check_locks, is_locked};
+pub(crate) use self::locks::{check_locks, is_locked, refuses_lock};
 pub(crate) use self::permissions::{give_to_qemu, is_accessible};
 use crate::durable;
 use crate::error::{AtPath as _, optional};

@@ -103,8 +103,8 @@ fn refuse_locked<T>(worker: &Worker, disk: &Disk) -> Result<T> {
         fail!(
             Refused,
             "{} is locked, and NFS 3 keeps the locks of a dead host, so peerage cannot know \
-             whether the VM runs: if its host is off, release the locks on the NFS server, as by \
-             restarting that service",
+             whether the VM runs: if its host is off, release the locks on the NFS server: see \
+             `peerage guide recovery`",
             disk.path()
         );
     }

@@ -119,6 +119,13 @@ impl StorageDriver for DirectoryDriver<'_> {
     }
 
     fn is_in_use(&self) -> Result<bool> {
+        // On NFS 3 with Linux 6.1, a query misses the locks of other hosts. A read-only share allows
+        // nothing else.
+        if self.lock_recovery()? == LockRecovery::AtRestart
+            && let Ok(file) = files::open(self.file, OFlags::RDWR)
+        {
+            return files::refuses_lock(file, &self.file.path());
+        }
         files::is_locked(&files::open(self.file, OFlags::RDONLY)?, &self.file.path())
     }
 

@@ -5,6 +5,7 @@ use std::fs::File;
 use peerage_vm::mounts::Mount;
 use peerage_vm::spec::FileRef;
 use peerage_vm::{Result, fail};
+use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use rustix::process::{FlockType, fcntl_getlk};
 
@@ -17,6 +18,17 @@ pub(crate) fn is_locked(file: &File, path: &str) -> Result<bool> {
         Ok(lock) => Ok(lock.is_some()),
         // The file system has no locks.
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
+        Err(error) => {
+            fail!(Failed, "cannot determine whether {path} is in use: {error}; repair its storage")
+        }
+    }
+}
+
+/// Like [`is_locked`], but takes the lock for a moment. The file must be open for writing.
+pub(crate) fn refuses_lock(file: File, path: &str) -> Result<bool> {
+    match fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(false),
+        Err(Errno::AGAIN | Errno::ACCESS) => Ok(true),
         Err(error) => {
             fail!(Failed, "cannot determine whether {path} is in use: {error}; repair its storage")
         }
