@@ -351,7 +351,8 @@ fn wait_for_job_start(worker: &Worker, id: &VmId, journal: &Journal) -> Result<(
             fail!(
                 Failed,
                 "libvirt has not finished starting the backup of the VM {id} ({why}): check the \
-                 VM's storages; if libvirtd was restarted meanwhile, stop the VM and start it again"
+                 VM's storages; if libvirtd was restarted meanwhile, stop the VM, restart libvirtd, \
+                 and start the VM"
             );
         }
         thread::sleep(START_POLL_INTERVAL);

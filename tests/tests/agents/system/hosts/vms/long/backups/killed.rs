@@ -63,7 +63,7 @@ fn job_that_libvirt_has_lost_ends_with_a_restart_of_the_vm() {
 
     // A recovery reports a problem only after several attempts, each of which waits for a minute.
     let log = || run(host, "sleep 1; journalctl --unit peerage");
-    until("the advice", LATER * 4, log, |text| text.contains("stop the VM and start it again"));
-    run(host, "virsh destroy a; virsh start a");
+    until("the advice", LATER * 4, log, |text| text.contains("stop the VM, restart libvirtd"));
+    run(host, "virsh destroy a; systemctl restart libvirtd; virsh start a");
     assert_backup_works(host);
 }
