@@ -14,6 +14,7 @@ use peerage::host::config::{self, Config, ConfigError, Environment, Flags};
 use peerage::host::log;
 use peerage::store::StoreError;
 use peerage::{apply, daemon, demo, helper};
+use peerage_base::transient_unit;
 use peerage_cli::{CommandLine, RootCommand};
 use peerage_proto::api::{ApiError, ErrorCode, Exit, text};
 use serde_json::Value;
@@ -41,6 +42,8 @@ fn run_subprocess() -> Option<ExitCode> {
     }
     let mut arguments = std::env::args_os().skip(1);
     let has_succeeded = match arguments.next()?.to_str()? {
+        transient_unit::LAUNCHER => return Some(transient_unit::launcher_main(arguments)),
+        transient_unit::ATTACHER => return Some(transient_unit::attacher_main(arguments)),
         apply::RENDER => apply::render_main().is_ok(),
         helper::PROBE => {
             helper::probe_main();

@@ -14,3 +14,4 @@ pub mod resolver;
 pub mod route;
 pub mod ssh_banner;
 pub mod task;
+pub mod transient_unit;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
+use peerage_base::transient_unit;
 use peerage_model::guests::{DEADLINE_MAX, Health};
 use tokio::process::Command;
 
@@ -34,17 +35,7 @@ pub(super) async fn run_command_within(
         return Err(EngineError::new(Health::Denied, format!("only root can run {}", argv[0])));
     }
     let is_unit = user.is_some() || Path::new("/run/systemd/system").exists();
-    let mut command = Command::new(if is_unit { "systemd-run" } else { argv[0] });
-    if is_unit {
-        command.args(["--pipe", "--wait", "--collect", "--quiet", "--property=KillMode=process"]);
-        if let Some(user) = user {
-            command.args([
-                format!("--uid={user}"),
-                format!("--setenv=XDG_RUNTIME_DIR=/run/user/{user}"),
-            ]);
-        }
-        command.args(["--", argv[0]]);
-    }
+    let mut command = if is_unit { unit_command(user, argv[0]) } else { Command::new(argv[0]) };
     // Reject `$`, because systemd would expand it as a variable in the command line.
     if argv.iter().any(|word| word.contains('$')) {
         return Err(EngineError::failed(
@@ -68,4 +59,16 @@ pub(super) async fn run_command_within(
         &output.stderr
     });
     Err(EngineError::failed(format!("{} failed ({}): {error_output}", argv[0], output.status)))
+}
+
+/// Returns a command that runs a program in a transient unit, which the program's children outlive.
+fn unit_command(user: Option<u32>, program: &str) -> Command {
+    let mut options = vec!["--property=KillMode=process".to_owned()];
+    if let Some(user) = user {
+        options.push(format!("--uid={user}"));
+        options.push(format!("--setenv=XDG_RUNTIME_DIR=/run/user/{user}"));
+    }
+    let mut command = transient_unit::command(options);
+    command.arg(program);
+    command
 }

@@ -9,12 +9,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use peerage_base::transient_unit::installed_binary;
 use peerage_model::helper::{GUEST_UNITS, Volume};
 use tokio::sync::Mutex;
 
 use super::allowlist::{Allowlist, FILE};
 use super::mount::{STATE_DIR, UNIT_DIR, run_systemctl, write_or_remove};
-use super::unconfined::installed_binary;
 use super::volume;
 
 /// The first argument with which the unit activates the storages.

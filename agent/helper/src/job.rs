@@ -15,6 +15,7 @@ use std::time::Duration;
 use peerage_base::atomic_file::{Durability, Replacement};
 use peerage_base::process::RunError;
 use peerage_base::task::spawn;
+use peerage_base::transient_unit::installed_binary;
 use peerage_model::updates::JobStatus;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::allowlist::FILE;
 use super::exec::{Command, LINE_MAX, command_runner};
-use super::unconfined::{installed_binary, is_confined};
+use super::unconfined::is_confined;
 use super::updates::{DefaultCommand, PackageJob, RunFailure};
 
 /// The first argument that selects the job's process. The second is the state directory.

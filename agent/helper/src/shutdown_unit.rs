@@ -7,12 +7,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use peerage_base::atomic_file::Replacement;
+use peerage_base::transient_unit::installed_binary;
 
 use super::allowlist::FILE;
 use super::boot_volumes::is_supported;
 use super::mount::UNIT_DIR;
 use super::program::run_with;
-use super::unconfined::installed_binary;
 use super::vms::{RECORD_EXTENSION, state_dir};
 
 const UNIT: &str = "peerage-vms.service";

@@ -8,9 +8,10 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use std::{env, fmt, io};
+use std::{fmt, io};
 
 use peerage_base::process::{RunError, Runner};
+use peerage_base::transient_unit::{self, installed_binary};
 use peerage_model::helper::{HostResponse, Volume};
 use peerage_model::network::{NetworkRequest, Plan};
 use rustix::process::geteuid;
@@ -111,25 +112,15 @@ pub(super) fn is_confined() -> io::Result<bool> {
         && Path::new("/run/systemd/system").exists())
 }
 
-/// Returns the path of the helper's binary. An upgrade that has not restarted the helper, as when
-/// another package fails, has put a newer one there.
-pub fn installed_binary() -> io::Result<PathBuf> {
-    let path = env::current_exe()?;
-    Ok(path
-        .to_str()
-        .and_then(|path| path.strip_suffix(" (deleted)"))
-        .map_or(path.clone(), PathBuf::from))
-}
-
 /// Returns a command that runs this program outside the helper's sandbox, if necessary in a
 /// transient unit with these properties.
 pub(super) fn unconfined_command(description: &str, properties: &[&str]) -> io::Result<Command> {
     if !is_confined()? {
         return Ok(Command::new("/proc/self/exe"));
     }
-    let mut command = Command::new("systemd-run");
-    command.args(["--pipe", "--wait", "--collect", "--quiet", "--description", description]);
-    command.args(properties.iter().map(|property| format!("--property={property}")));
+    let mut options = vec![format!("--description={description}")];
+    options.extend(properties.iter().map(|property| format!("--property={property}")));
+    let mut command = transient_unit::command(options);
     command.arg(installed_binary()?);
     Ok(command)
 }

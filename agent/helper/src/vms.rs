@@ -11,7 +11,6 @@ use peerage_model::guests::{Engine, Source};
 use serde::{Deserialize, Serialize};
 
 use super::allowlist::{Allowlist, FILE};
-pub use super::unconfined::installed_binary;
 pub use super::vm_policy::{AllowedBackups, AllowedVms, VmPolicy};
 
 /// The first argument that selects a worker.

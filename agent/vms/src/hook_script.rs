@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use peerage_base::atomic_file::Replacement;
-use peerage_helper::vms::installed_binary;
+use peerage_base::transient_unit::installed_binary;
 use peerage_vm::Result;
 use rustix::process::{Pid, Signal, kill_process};
 use tracing::warn;

@@ -13,6 +13,7 @@ mod recovery;
 mod storages;
 mod supervision;
 mod terminal;
+mod transient_units;
 mod unit;
 mod updates;
 mod vm_consoles;

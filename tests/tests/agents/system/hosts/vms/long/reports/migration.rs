@@ -35,14 +35,17 @@ fn node_is_not_drained_while_its_receiving_worker_starts() {
     create(&site[0], "a", "");
     // Holds the receiving worker of the migration, but not that of the checks before it.
     let wrapper = r#"#!/bin/bash
-[[ $* = *'VM worker'* ]] || exec /usr/bin/systemd-run "$@"
-input=$(cat)
+[ "${!#}" = @vm-worker ] || exec /usr/bin/systemd-run "$@"
+exec /usr/bin/systemd-run "${@:1:$#-2}" bash /srv/hold "${@: -2}"
+"#;
+    let hold = r#"input=$(cat)
 if [[ $input = *'"receive"'* && $input = *'"is_dry_run":false'* ]]; then
     touch /run/held
     until [ -e /run/released ]; do sleep 0.1; done
 fi
-exec /usr/bin/systemd-run "$@" < <(printf %s "$input")"#;
+exec "$@" < <(printf %s "$input")"#;
     std::fs::write(site[1].path("/usr/local/sbin/systemd-run"), wrapper).unwrap();
+    std::fs::write(site[1].path("/srv/hold"), hold).unwrap();
     run(&site[1], "chmod +x /usr/local/sbin/systemd-run");
     let task = run(&site[0], &format!("{MIGRATE} --detach 2>/dev/null"));
     wait_for(&site[1], "ls /run", "held");
