@@ -318,6 +318,9 @@ async fn allow(
             console.warn(step);
         }
     }
+    for warning in editor.support_warnings(&Vec::from_iter(names.iter().map(String::as_str))) {
+        console.warn(warning);
+    }
     Ok(documents)
 }
 

@@ -46,6 +46,12 @@ pub trait AllowlistFile {
         Ok(())
     }
 
+    /// Returns what makes this host unsupported or untested for the capabilities with these names.
+    #[doc(hidden)]
+    fn support_warnings(&self, _names: &[&str]) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Allows VMs on one of the host's own bridges, without saving. Returns whether that is a change.
     ///
     /// # Errors

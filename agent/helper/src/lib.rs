@@ -27,6 +27,7 @@ pub mod file_systems;
 mod guest_protocol;
 mod guests;
 mod host_config;
+pub mod host_support;
 mod install;
 mod job;
 mod libvirt_pool;
@@ -40,6 +41,7 @@ mod pool_records;
 mod probe;
 pub mod program;
 pub mod seen_mounts;
+pub mod selinux;
 mod server;
 pub mod shutdown_unit;
 #[cfg(test)]

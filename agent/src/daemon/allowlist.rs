@@ -3,11 +3,13 @@
 use std::any::Any;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::thread;
 
 use peerage_cli::{AllowlistEntry, AllowlistFile};
 use peerage_helper::vms::AdoptionPermit;
 use peerage_helper::{
-    AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, shutdown_unit,
+    AllowlistEditor, AllowlistError, Capability, CapabilityStatus, FILE, host_support,
+    shutdown_unit,
 };
 use peerage_proto::api::{ApiError, ErrorCode};
 
@@ -64,7 +66,28 @@ impl AllowlistFile for LocalAllowlist {
             if is_allowed { shutdown_unit::install } else { shutdown_unit::remove_if_unused };
         let path = self.path().to_owned();
         // It runs programs on a runtime of its own, which cannot be nested in the CLI's.
-        std::thread::spawn(move || configure(&path)).join().expect("it does not panic")
+        thread::spawn(move || configure(&path)).join().expect("it does not panic")
+    }
+
+    fn support_warnings(&self, names: &[&str]) -> Vec<String> {
+        let check = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            std::io::Result::Ok(runtime.block_on(host_support::check(Path::new("/"), names)))
+        };
+        // That runtime cannot be nested in the CLI's.
+        let findings =
+            match thread::scope(|scope| scope.spawn(check).join().expect("it does not panic")) {
+                Ok(findings) => findings,
+                Err(error) => return vec![format!("cannot check this host: {error}")],
+            };
+
+        let mut warnings = Vec::new();
+        for finding in findings {
+            if let Some(remedy) = finding.remedy {
+                warnings.push(format!("{}: {remedy}", finding.message));
+            }
+        }
+        warnings
     }
 
     fn allow_bridge(&mut self, bridge: &str) -> Result<bool, ApiError> {

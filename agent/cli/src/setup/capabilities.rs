@@ -69,6 +69,12 @@ impl CapabilityPlan {
         is_allowed(&self.editor.entries(), name)
     }
 
+    /// Returns what makes this host unsupported or untested for what is allowed after the edits.
+    pub(super) fn support_warnings(&self) -> Vec<String> {
+        let allowed = self.editor.entries().into_iter().filter(|entry| entry.allowed);
+        self.editor.support_warnings(&Vec::from_iter(allowed.map(|entry| entry.name)))
+    }
+
     /// Returns whether the edits allow a capability that was not allowed.
     fn adds(&self, name: &str) -> bool {
         self.names.contains(&name) && !is_allowed(&self.before, name)

@@ -94,6 +94,10 @@ pub(super) async fn run_setup(
     let nat = registration.as_ref().and_then(|registration| registration.nat.as_ref());
     plan.extend(network.step(nat));
     plan.print(console)?;
+    let warnings = capabilities.support_warnings();
+    for warning in &warnings {
+        console.warn(warning);
+    }
     if args.dry_run {
         return plan.print_outcome(&args, None, console);
     }
@@ -106,6 +110,12 @@ pub(super) async fn run_setup(
 
     if let Some(software) = software {
         software.install(client.installer()?, console)?;
+        // libvirt's version is known only once it is installed.
+        for warning in capabilities.support_warnings() {
+            if !warnings.contains(&warning) {
+                console.warn(warning);
+            }
+        }
     }
     capabilities.apply(console)?;
     // A network that was rolled back must not cost the host its storage.

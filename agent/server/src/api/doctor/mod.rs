@@ -5,11 +5,13 @@ mod host;
 mod paths;
 mod vms;
 
+use std::path::Path;
 use std::time::Duration;
 
 use peerage_api::doctor::{CheckNode, Finding, Level};
 use peerage_api::node::{GetStatus, Status};
 use peerage_api::section_status::{DocumentState, ListSectionStatus};
+use peerage_helper::host_support;
 use peerage_model::access::Caller;
 use peerage_types::notice::NoticeTopic;
 use tokio::time::timeout;
@@ -58,7 +60,7 @@ impl Serve<CheckNode> for Agent {
         let addresses = self.check_listen_addresses();
         let web_and_clock = self.check_web_and_clock(&status);
         let mut findings =
-            [paths, vec![helper], alerts, addresses, targets, realms, web_and_clock].concat();
+            [paths, helper, alerts, addresses, targets, realms, web_and_clock].concat();
         findings.extend(config);
         findings.extend(vms);
         findings.extend(self.check_expiries(caller).await);
@@ -135,23 +137,23 @@ impl Agent {
         unreachable.into_iter().map(finding).collect()
     }
 
-    async fn check_helper(&self) -> Finding {
+    /// Checks the helper, and whether the host supports what the helper allows.
+    async fn check_helper(&self) -> Vec<Finding> {
         let helper = self.guests.helper();
-        match timeout(HELPER_TIMEOUT, helper.list_capabilities()).await {
+        let problem = match timeout(HELPER_TIMEOUT, helper.list_capabilities()).await {
             Ok(Ok(Some(capabilities))) => {
                 let names = |wanted: bool| {
-                    Vec::from_iter(
-                        capabilities
-                            .iter()
-                            .filter(|capability| *capability.1 == wanted)
-                            .map(|capability| capability.0.as_str()),
-                    )
-                    .join(", ")
+                    let matching = capabilities.iter().filter(|capability| *capability.1 == wanted);
+                    Vec::from_iter(matching.map(|capability| capability.0.as_str()))
                 };
-                let [allowed, denied] = [true, false]
-                    .map(names)
-                    .map(|names| if names.is_empty() { "nothing".to_owned() } else { names });
-                Finding::ok("helper", format!("the helper allows {allowed}; it denies {denied}"))
+                let [allowed, denied] = [true, false].map(names).map(|names| {
+                    if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
+                });
+                let summary = format!("the helper allows {allowed}; it denies {denied}");
+
+                let mut findings = vec![Finding::ok("helper", summary)];
+                findings.extend(host_support::check(Path::new("/"), &names(true)).await);
+                return findings;
             }
             Ok(Ok(None)) => Finding::warning(
                 "helper",
@@ -168,7 +170,8 @@ impl Agent {
                 "the helper does not answer",
                 "as root, run `systemctl restart peerage-hands.service`",
             ),
-        }
+        };
+        vec![problem]
     }
 
     async fn check_settings(&self, caller: &Caller) -> Vec<Finding> {
