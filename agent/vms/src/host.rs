@@ -3,9 +3,7 @@
 //! The planner in `peerage_vm` does no I/O. It asks about the host through [`PlanHost`], which is
 //! implemented here.
 
-use std::fs;
-
-use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, StorageUse, VmHost, VmId};
+use peerage_guest::vm::{ImageFormat, ImageRef, StorageUse, VmHost, VmId};
 use peerage_vm::capabilities::{Capabilities, Limits};
 use peerage_vm::plan::{Bridge, ImageFile, PlanHost};
 use peerage_vm::spec::{Disk, FileRef, VmSpec, Volume};
@@ -14,6 +12,7 @@ use peerage_vm::{Result, fail};
 use rustix::fs::OFlags;
 
 use crate::bridges::HostBridge;
+use crate::memory::{free_memory, total_memory};
 use crate::storage::cleanup_marks::check_unmarked;
 use crate::storage::{chain, files, image_files, locations};
 use crate::worker::{Worker, is_listed};
@@ -129,7 +128,7 @@ impl PlanHost for Host<'_> {
             Err(_) => 1,
         };
         Limits {
-            memory: allowed.max_memory.unwrap_or_else(|| read_meminfo("MemTotal:")),
+            memory: allowed.max_memory.unwrap_or_else(total_memory),
             cores: allowed.max_cores.unwrap_or(host_cores).min(CORES_MAX),
             disk: self.worker.max_disk(),
         }
@@ -201,16 +200,4 @@ impl PlanHost for Host<'_> {
         }
         chain::fingerprint(&files::open(file, OFlags::RDONLY)?, &file.path(), format)
     }
-}
-
-pub(crate) fn free_memory() -> ByteSize {
-    read_meminfo("MemAvailable:")
-}
-
-/// Returns a value of `/proc/meminfo`, rounded down to whole MiB, or zero if it cannot be read.
-fn read_meminfo(key: &str) -> ByteSize {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let value = text.split_whitespace().skip_while(|word| *word != key).nth(1);
-    let kibibytes: u64 = value.unwrap_or_default().parse().unwrap_or_default();
-    ByteSize::mib(kibibytes / 1024)
 }

@@ -2,6 +2,7 @@
 //! needs no root, and touches no system directory.
 
 use std::fs;
+use std::path::Path;
 
 use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
@@ -24,6 +25,15 @@ const RUNTIME_DIR: &str = "/run/libvirt";
 pub(crate) trait HostSystem {
     /// Makes libvirt run the hook at each start of a VM.
     fn install_hook(&self, state: &StateDir) -> Result<()>;
+
+    /// Returns the directory that has the host's `proc`, `sys`, `etc` and `usr`.
+    fn root(&self) -> &Path;
+
+    /// Returns the text of proc_pid_mountinfo(5), which is empty if it cannot be read.
+    fn mount_table(&self) -> String {
+        let table = fs::read(self.root().join("proc/self/mountinfo")).unwrap_or_default();
+        String::from_utf8_lossy(&table).into_owned()
+    }
 
     /// Returns the directory for the UEFI variables of new VMs.
     fn nvram_dir(&self) -> &str;
@@ -62,6 +72,10 @@ pub(crate) struct LocalSystem;
 impl HostSystem for LocalSystem {
     fn install_hook(&self, state: &StateDir) -> Result<()> {
         hook_script::install(state)
+    }
+
+    fn root(&self) -> &Path {
+        Path::new("/")
     }
 
     fn nvram_dir(&self) -> &str {

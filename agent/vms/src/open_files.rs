@@ -109,6 +109,13 @@ fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
     files.iter().filter(|file| file.dir.storage.is_some()).map(|file| file.path()).collect()
 }
 
+/// Returns the files that a process has open for direct I/O.
+pub(crate) fn directly_opened_files(pid: Pid) -> BTreeSet<PathBuf> {
+    let mut files = read_open_files(pid).unwrap_or_default();
+    files.retain(|_, mode| *mode == IoMode::Direct);
+    files.into_keys().collect()
+}
+
 /// Returns the files that a domain's QEMU has open, and whether each is open for direct I/O.
 fn read_open_files(pid: Pid) -> Option<BTreeMap<PathBuf, IoMode>> {
     let process_dir = Path::new("/proc").join(pid.as_raw_nonzero().to_string());

@@ -28,6 +28,7 @@ use rustix::process::Pid;
 use crate::channel::Channel;
 use crate::error::AtPath as _;
 use crate::libvirt::qemu_pid;
+use crate::selinux;
 use crate::state::{SEED, StateDir};
 use crate::worker::{Worker, is_plain_name};
 
@@ -99,10 +100,11 @@ impl Sockets {
         channel: &Arc<Channel>,
         qemu_user: QemuUser,
     ) -> Result<()> {
+        selinux::label_socket_dir(&self.dir);
         for kind in [DataChannel::Memory, DataChannel::Mirror] {
             let path = self.path(kind);
             let vm_pid = qemu_pid(&self.vm_name);
-            let listener = UnixListener::bind(&path).at(&path)?;
+            let listener = selinux::listen_for_qemu(&path).at(&path)?;
             chown(&path, Some(qemu_user.uid), Some(qemu_user.gid)).at(&path)?;
 
             let channel = channel.clone();
@@ -113,6 +115,7 @@ impl Sockets {
 
     /// Lets QEMU create its sockets.
     pub(crate) fn give_to_qemu(&self, qemu_user: QemuUser) -> Result<()> {
+        selinux::label_socket_dir(&self.dir);
         chown(&self.dir, Some(qemu_user.uid), Some(qemu_user.gid)).at(&self.dir)
     }
 

@@ -13,9 +13,9 @@ use peerage_vm::{Result, fail};
 use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::ownership::local::LocalOwnership;
-use crate::seed;
-use crate::storage::{locations, volumes};
+use crate::storage::{direct_io, locations, volumes};
 use crate::worker::Worker;
+use crate::{seed, selinux};
 
 /// What to do about changes that were made to a definition outside of peerage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,6 +191,11 @@ impl Vm {
 
         warnings.extend(self.storage_warnings(worker));
         warnings.extend(self.network_warnings(worker));
+        let system = worker.system.as_ref();
+        warnings.extend(selinux::boolean_warnings(system, &self.spec));
+        for warning in direct_io::find_on_zfs(system, &system.mount_table(), &self.spec) {
+            warnings.push(format!("{}: {}", warning.message, warning.remedy));
+        }
         warnings.dedup();
         warnings
     }

@@ -28,7 +28,8 @@ pub enum LockRecovery {
 pub struct Mount<'t> {
     /// Its mount point.
     pub path: String,
-    type_name: &'t str,
+    /// Its type, such as `nfs4`.
+    pub type_name: &'t str,
     options: &'t str,
 }
 

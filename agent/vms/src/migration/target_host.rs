@@ -12,7 +12,8 @@ use peerage_vm::plan::PlanHost;
 use peerage_vm::spec::{Chain, Volume};
 
 use crate::bridges::has_uplink;
-use crate::host::{Host, free_memory};
+use crate::host::Host;
+use crate::memory::free_memory;
 use crate::migration_journal as journal;
 use crate::storage::{locations, probes};
 use crate::worker::Worker;

@@ -14,7 +14,7 @@ use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, Vm
 use peerage_vm::{Result, fail};
 
 use crate::state::SEED;
-use crate::storage::{dependents, files, locations, lvm, volumes};
+use crate::storage::{dependents, direct_io, files, locations, lvm, volumes};
 use crate::worker::Worker;
 
 /// Derives a spec from a domain's definition. `old` is the spec of a VM that is already managed.
@@ -142,7 +142,7 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
     let chain = inspect_chain(worker, id, drive, old_disk)?;
     worker.driver(&chain.volume).check_locks()?;
 
-    let is_direct = worker.driver(&chain.volume).allows_direct_io();
+    let is_direct = direct_io::is_safe(worker, &chain);
     disks.push(Disk { instance, is_direct, ..drive.to_disk(index, chain) });
     Ok(())
 }

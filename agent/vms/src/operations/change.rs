@@ -19,8 +19,9 @@ use crate::open_files::check_open_files;
 use crate::ownership;
 use crate::ownership::local::{LocalOwnership, set_stores_secrets};
 use crate::seed;
+use crate::selinux;
 use crate::state::LockMode;
-use crate::storage::{dependents, space, volumes};
+use crate::storage::{dependents, direct_io, space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, Vm, plan_details};
 use crate::vm_lock::lock_vm;
@@ -42,6 +43,8 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
     check_data_loss(worker, &vm, &plan.spec, changes)?;
     let warnings = removal_warnings(&vm, &plan.spec, changes);
     plan.warnings.extend(warnings);
+    plan.warnings.extend(direct_io::turn_off_on_zfs(worker.system.as_ref(), old, &mut plan.spec));
+    plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
     let has_records = |disk: &Disk| worker.driver(&disk.chain.volume).owner_records(id).is_some();
     if changes.store_secrets == Some(true) && !plan.spec.disks.iter().any(has_records) {
         let warning =

@@ -9,15 +9,16 @@ use peerage_vm::plan::{Plan, plan_clone, plan_creation};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail, fail_at};
 
-use crate::durable;
 use crate::error::{AtPath as _, optional};
-use crate::host::{Host, free_memory};
+use crate::host::Host;
+use crate::memory::free_memory;
 use crate::state::{LOCK_TIMEOUT, LockMode};
 use crate::storage::{space, volumes};
 use crate::transaction::Transaction;
 use crate::vm::{ExternalEdits, plan_details};
 use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
+use crate::{durable, secure_boot, selinux};
 
 /// The default of `max_vms`.
 const VMS_MAX: usize = 1000;
@@ -35,7 +36,8 @@ pub(crate) enum FinalState {
 
 pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Result<VmDetails> {
     let host = Host::new(worker)?;
-    let plan = plan_creation(&host, name, options)?;
+    let mut plan = plan_creation(&host, name, options)?;
+    plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
     let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
     let no_last_step = |_: &VmSpec| Ok(());
     build(worker, &host, plan, no_last_step, final_state)
@@ -81,6 +83,7 @@ pub(crate) fn build(
     let domains = worker.hypervisor.list()?;
     check_room(worker, &name, &domains)?;
     space::check_plan(worker, &mut plan, None)?;
+    plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
     if plan.spec.platform.memory > free_memory() {
         plan.warnings.push(format!(
             "the node has only {} of free memory, which is less than the VM can use",

@@ -13,6 +13,7 @@ use peerage_vm::spec::{Disk, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::bridges::HostBridge;
+use crate::storage::direct_io;
 use crate::worker::Worker;
 use crate::{migration_journal, start_marks};
 
@@ -20,6 +21,7 @@ use crate::{migration_journal, start_marks};
 pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
     let mut host = HostObservation::default();
     let bridges = worker.system.bridges()?;
+    let mount_table = worker.system.mount_table();
     for id in worker.state.list(RECORD_EXTENSION)? {
         let start = start_marks::read(worker.system.as_ref(), &id);
         let mut vm = ManagedVm { start, ..ManagedVm::default() };
@@ -28,6 +30,10 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
                 let Some(spec) = record.and_then(|record| record.spec) else { continue };
                 vm.locations = spec.attached_disks().map(location_of).collect();
                 vm.obstacle = find_missing_network(worker, &spec, &bridges);
+                vm.warnings = direct_io::find_on_zfs(worker.system.as_ref(), &mount_table, &spec);
+                for warning in &mut vm.warnings {
+                    warning.message = format!("{}: {}", spec.name, warning.message);
+                }
             }
             Err(error) => vm.record_error = Some(error.message),
         }

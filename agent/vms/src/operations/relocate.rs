@@ -21,7 +21,7 @@ use crate::host::Host;
 use crate::ownership::check_may_delete;
 use crate::snapshot_records::{SavedVm, libvirt_snapshots};
 use crate::state::LockMode;
-use crate::storage::{copies, dependents, locations, volumes};
+use crate::storage::{copies, dependents, direct_io, locations, volumes};
 use crate::transaction::{Transaction, define};
 use crate::vm::ExternalEdits;
 use crate::vm_lock::lock_vm;
@@ -62,7 +62,7 @@ pub(crate) fn relocate(
     for disk in &mut relocation.spec.disks {
         if disk.chain.volume.storage() == Some(storage_id) {
             check_disk(worker, &vm.spec, disk)?;
-            disk.is_direct &= worker.driver(&disk.chain.volume).allows_direct_io();
+            disk.is_direct &= direct_io::is_safe(worker, &disk.chain);
         }
     }
 

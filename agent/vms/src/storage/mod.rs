@@ -8,6 +8,7 @@ mod claims;
 pub(crate) mod cleanup_marks;
 pub(crate) mod copies;
 pub(crate) mod dependents;
+pub(crate) mod direct_io;
 pub(crate) mod drivers;
 pub(crate) mod files;
 pub(crate) mod image_files;

@@ -8,6 +8,7 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::plan::Fill;
 use peerage_vm::spec::{Chain, Disk, VmSpec};
 
+use super::direct_io;
 use super::qemu_img::QemuImg;
 use crate::image_tool::{CacheMode, Layer};
 use crate::storage_driver::DiskAccess;
@@ -26,7 +27,7 @@ pub(crate) fn create(
     worker.channel.report(format_args!("creating {} ({}) at {path}", disk.name(), chain.size));
 
     worker.driver(&chain.volume).create(worker.driver_context(), chain, fill, qemu_user)?;
-    disk.is_direct = worker.driver(&chain.volume).allows_direct_io();
+    disk.is_direct = direct_io::is_safe(worker, chain);
 
     let target = open(worker, chain)?;
     if let Fill::Copy(original) = fill {

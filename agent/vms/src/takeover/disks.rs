@@ -9,7 +9,7 @@ use peerage_vm::{Result, fail};
 
 use crate::operations::adopt::has_permit;
 use crate::ownership::reading::{Location, Records};
-use crate::storage::{dependents, locations};
+use crate::storage::{dependents, direct_io, locations};
 use crate::worker::Worker;
 
 /// The volumes that were found, by the index of their disk.
@@ -78,7 +78,7 @@ impl FoundDisks {
             let driver = worker.driver(volume);
             driver.check_locks()?;
             disk.chain.size = driver.open(&current.chain)?[0].size;
-            disk.is_direct = driver.allows_direct_io();
+            disk.is_direct = direct_io::is_safe(worker, &current.chain);
             if !planned.template {
                 dependents::check_unused(worker, &[volume], Some(&planned.id))?;
             }

@@ -6,6 +6,7 @@ mod fakes;
 mod fault_sweep;
 mod fixtures;
 mod formats;
+mod host_kinds;
 mod observations;
 mod operations;
 mod owner_guards;

@@ -30,6 +30,16 @@ impl Agent {
             }
         }
 
+        for (uuid, warnings) in status.warnings {
+            let requirement = Privilege::GuestAudit.on(vm_resource(&node_id, &uuid));
+            if visibility.authorize(requirement).is_err() {
+                continue;
+            }
+            for warning in warnings {
+                findings.push(Finding::warning(CHECK, warning.message, warning.remedy));
+            }
+        }
+
         if let Some(why) = status.error {
             findings.push(Finding::warning(
                 CHECK,

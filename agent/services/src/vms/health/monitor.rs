@@ -132,6 +132,8 @@ impl Monitor {
         status.problems = self.reporter.report(&self.vms, problems);
         status.error.clone_from(&self.inspector.error);
         status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
+        let managed = self.inspector.host.vms.iter();
+        status.warnings = managed.map(|(id, vm)| (id.clone(), vm.warnings.clone())).collect();
 
         let is_busy = outages.not_started().next().is_some() || self.reporter.is_waiting();
         self.save(outages).await;

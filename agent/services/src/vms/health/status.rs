@@ -1,6 +1,9 @@
 //! What the monitor shares with the API.
 
-use peerage_guest::vm::health::VmProblem;
+use std::collections::BTreeMap;
+
+use peerage_guest::vm::VmId;
+use peerage_guest::vm::health::{VmProblem, VmWarning};
 use tokio::sync::watch;
 
 /// The last observation of this node's VMs.
@@ -12,6 +15,8 @@ pub struct HealthStatus {
     pub error: Option<String>,
     /// Why the VMs would not shut down cleanly with the host.
     pub shutdown_problem: Option<String>,
+    /// What endangers each VM, but raises no notice.
+    pub warnings: BTreeMap<VmId, Vec<VmWarning>>,
     /// The number of requests for a check that preceded this observation. `None` before the first.
     pub(super) served_requests: Option<u64>,
 }

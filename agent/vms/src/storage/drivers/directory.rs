@@ -23,8 +23,9 @@ use crate::storage::claims::DIR;
 use crate::storage::{claims, files, space};
 use crate::storage_driver::{DiskAccess, DriverContext, MarkerStore, RecordStore, StorageDriver};
 
-/// The type of a Btrfs file system (statfs(2)).
+/// The types of file systems (statfs(2), and `zfs.h` of OpenZFS).
 const BTRFS_MAGIC: u32 = 0x9123_683e;
+const ZFS_MAGIC: u32 = 0x2fc1_2fc1;
 
 /// The granularity of the size of a disk in a file.
 const SECTOR_BYTES: u64 = 512;
@@ -106,7 +107,11 @@ impl StorageDriver for DirectoryDriver<'_> {
         let Ok(opened) = files::open(self.file, OFlags::RDONLY | OFlags::DIRECT) else {
             return false;
         };
-        if !is_on_btrfs(&opened) {
+        // The module `direct_io` has the reason. Unlike the mount table, this follows links.
+        if is_on(&opened, ZFS_MAGIC) {
+            return false;
+        }
+        if !is_on(&opened, BTRFS_MAGIC) {
             return true;
         }
         // With direct I/O, a guest can change a buffer while it is being written. Btrfs then stores
@@ -262,12 +267,12 @@ impl MarkerStore for MarkerFiles {
 /// Turns off Btrfs's copy on write for an empty file. qcow2 has its own copy on write, and the two
 /// together fragment a disk.
 fn disable_copy_on_write(empty: &File) {
-    if is_on_btrfs(empty) {
+    if is_on(empty, BTRFS_MAGIC) {
         // The disk also works without the flag, and `allows_direct_io` checks whether it is set.
         let _ = ioctl_setflags(empty, IFlags::NOCOW);
     }
 }
 
-fn is_on_btrfs(file: &File) -> bool {
-    fstatfs(file).is_ok_and(|file_system| file_system.f_type as u32 == BTRFS_MAGIC)
+fn is_on(file: &File, magic: u32) -> bool {
+    fstatfs(file).is_ok_and(|file_system| file_system.f_type as u32 == magic)
 }

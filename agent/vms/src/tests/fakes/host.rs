@@ -197,6 +197,10 @@ impl HostSystem for FakeSystem {
         self.machine.call("install_hook", "", || Ok(()))
     }
 
+    fn root(&self) -> &Path {
+        Path::new(&self.machine.root)
+    }
+
     fn nvram_dir(&self) -> &str {
         &self.nvram_dir
     }

@@ -9,7 +9,7 @@ mod retry;
 mod tests;
 
 pub use conflicts::{is_duplicate, is_running_copy};
-pub use observations::{DiskFault, HostObservation, ManagedVm, StartProgress};
+pub use observations::{DiskFault, HostObservation, ManagedVm, StartProgress, VmWarning};
 pub use outages::{Outage, Outages};
 pub use problem::{VmProblem, VmProblemKind};
 pub use retry::StartRetry;

@@ -26,6 +26,18 @@ pub struct ManagedVm {
     pub obstacle: Option<String>,
     /// Why its record cannot be read. Its disks are then unknown.
     pub record_error: Option<String>,
+    /// What endangers it, but does not keep it from running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<VmWarning>,
+}
+
+/// A risk to a VM, for `peerage doctor`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmWarning {
+    /// What was observed.
+    pub message: String,
+    /// What to do.
+    pub remedy: String,
 }
 
 /// How far a start has got.

@@ -7,6 +7,7 @@ mod cloud_init_changes;
 mod first_day;
 mod guest_agents;
 mod health;
+mod host_kinds;
 mod hosts;
 mod images;
 mod migration;
