@@ -60,7 +60,7 @@ fn check_booleans(root: &Path) -> Vec<Finding> {
     booleans.into_iter().map(to_finding).collect()
 }
 
-/// Returns `None` if libvirt is not installed, or does not tell its version.
+/// Returns `None` if libvirt is not installed, or does not print its version.
 async fn check_libvirt(root: &Path) -> Option<Finding> {
     let daemon = LIBVIRT_DAEMONS.iter().map(|path| root.join(path)).find(|path| path.exists())?;
     let mut command = clean_command(daemon.to_str()?);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn libvirt_that_tells_no_version_is_not_reported_as_ok() {
+    async fn libvirt_that_prints_no_version_is_not_reported_as_ok() {
         let host = tempfile::tempdir().unwrap();
         fs::create_dir_all(host.path().join("usr/sbin")).unwrap();
         symlink("/bin/false", host.path().join("usr/sbin/libvirtd")).unwrap();

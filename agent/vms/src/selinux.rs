@@ -34,8 +34,8 @@ const MODE_FILE: &str = "/sys/fs/selinux/enforce";
 
 /// Gives a directory the label of QEMU's runtime directory, which new sockets in it inherit.
 ///
-/// A directory below that one would inherit the label too, but the path of a socket has no room for
-/// another component.
+/// A directory below that one would inherit the label too, but the paths of the sockets would then
+/// exceed the limit of 107 bytes.
 pub(crate) fn label_socket_dir(dir: &str) {
     let mut label = [0; LABEL_BYTES_MAX];
     // Without SELinux there is no label.

@@ -8,9 +8,9 @@ use std::fs;
 use peerage_tests::hosts::{Host, HostKit, Site};
 
 use crate::system::hosts::transient_units::refuse_pipes_through_dbus;
-use crate::system::hosts::vms::backup_site::{allow_backups, backup_site};
+use crate::system::hosts::vms::backup_site::allow_backups;
 use crate::system::hosts::vms::migration_site::{
-    prepare_migrations, start_counter, wait_for_counter,
+    migration_site, prepare_migrations, start_counter, wait_for_counter,
 };
 use crate::system::hosts::vms::site::{prints, run, vm_site, wait_for};
 
@@ -64,12 +64,11 @@ fn vms_need_no_pipe_through_dbus_and_their_sockets_are_labelled() {
 
 #[test]
 fn disks_on_zfs_lose_direct_io_and_the_arc_counts_as_free() {
-    let Some(site) = backup_site(1) else { return };
+    let Some(site) = migration_site(1) else { return };
     let host = &site[0];
     let cache =
         |name: &str| run(host, &format!("virsh dumpxml {name} | grep -o \"cache='[a-z]*'\""));
-    let mut serial = start_counter(host, "pve-1/a", "nas1", "");
-    serial.type_text("w");
+    drop(start_counter(host, "pve-1/a", "nas1", ""));
     assert_eq!(cache("a"), "cache='none'");
 
     refuse_pipes_through_dbus(host);
