@@ -2,12 +2,13 @@
 
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, PreEscaped, html};
+use maud::{Markup, html};
 use peerage_api::{ApiError, ErrorCode};
 use peerage_guide::{TOPICS, TOPICS_ZH_HANT, Topic};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag};
 
 use super::i18n::Language;
+use super::markdown::render_events;
 use super::page::{Width, with_inline_code};
 use super::view::View;
 
@@ -83,7 +84,5 @@ fn render_markdown(text: &str) -> Markup {
         }
         other => Some(other),
     });
-    let mut html = String::new();
-    pulldown_cmark::html::push_html(&mut html, events);
-    PreEscaped(html)
+    render_events(events)
 }

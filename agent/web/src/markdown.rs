@@ -34,9 +34,19 @@ pub(super) fn render_untrusted_markdown(text: &str) -> Markup {
         Event::End(TagEnd::Heading(level)) => Some(Event::End(TagEnd::Heading(demote(level)))),
         other => Some(other),
     });
+    html! { div.prose { (render_events(events)) } }
+}
+
+/// Renders parsed Markdown that has no raw HTML. Code blocks and tables scroll sideways in a narrow
+/// window, so they take the keyboard focus (WCAG 2.2, success criterion 2.1.1).
+pub(super) fn render_events<'a>(events: impl Iterator<Item = Event<'a>>) -> Markup {
     let mut rendered = String::new();
     pulldown_cmark::html::push_html(&mut rendered, events);
-    html! { div.prose { (PreEscaped(rendered)) } }
+    // Text is escaped, so only tags match.
+    let focusable = rendered
+        .replace("<pre>", r#"<pre tabindex="0">"#)
+        .replace("<table>", r#"<table tabindex="0">"#);
+    PreEscaped(focusable)
 }
 
 /// Moves a heading below those of the page and of its panel.

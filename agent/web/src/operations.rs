@@ -65,7 +65,7 @@ fn render_operation_details(operation: &Description, host: &str) -> Markup {
             @for paragraph in operation.text.split("\n\n") { p { (with_inline_code(paragraph)) } }
             p { "Requires the privilege " code { (operation.privilege) } "." }
             @if !operation.fields.is_empty() {
-                div.scroll {
+                div.scroll tabindex="0" {
                     table {
                         thead { tr { th { "Field" } th { "In" } th { "Description" } } }
                         tbody { @for field in &operation.fields { (render_field_row(field)) } }

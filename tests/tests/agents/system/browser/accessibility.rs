@@ -1,7 +1,7 @@
 //! Checks the pages' accessibility, layout, escaping and translation.
 
-use peerage_tests::Browser;
 use peerage_tests::browser::{DisplayMode, screenshot_dir};
+use peerage_tests::{Browser, Fleet};
 
 use super::populated_cluster;
 
@@ -165,5 +165,20 @@ mod long {
     #[test]
     fn pages_are_accessible_in_every_display_mode() {
         check_pages(PAGES, PAGES);
+    }
+
+    /// These pages have long lines of code, and wide tables.
+    #[test]
+    fn guide_and_api_reference_are_accessible_on_a_phone() {
+        let fleet = Fleet::create(1);
+        let browser = Browser::start_signed_in(&fleet[0]);
+        browser.set_display_mode(DisplayMode::Phone);
+        let mut faults = Vec::new();
+        for path in ["/guide/first-steps", "/guide/realms", "/api"] {
+            browser.open_page(path);
+            let problems = page_problems(&browser, DisplayMode::Phone);
+            faults.extend(problems.iter().map(|problem| format!("{path}: {problem}")));
+        }
+        assert!(faults.is_empty(), "{faults:#?}");
     }
 }
