@@ -116,6 +116,17 @@ struct Instance {
     expanded_config: Option<BTreeMap<String, String>>,
 }
 
+impl Instance {
+    /// Returns whether a boolean key is set, in any of the spellings of Incus's `util.IsTrue`.
+    fn is_enabled(&self, key: &str) -> bool {
+        let Some(config) = self.expanded_config.as_ref().or(self.config.as_ref()) else {
+            return false;
+        };
+        let Some(value) = config.get(key) else { return false };
+        ["true", "1", "yes", "on"].iter().any(|word| value.eq_ignore_ascii_case(word))
+    }
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct InstanceState {
@@ -372,6 +383,7 @@ fn instance_path(id: &str, suffix: &str) -> String {
 }
 
 fn to_guest(instance: Instance) -> Guest {
+    let starts = instance.is_enabled("boot.autostart");
     let name = match instance.project.as_deref() {
         None | Some("" | "default") => instance.name,
         Some(project) => format!("{}@{project}", instance.name),
@@ -392,9 +404,6 @@ fn to_guest(instance: Instance) -> Guest {
         _ => State::Unknown,
     };
     let config = instance.expanded_config.or(instance.config).unwrap_or_default();
-    let starts = config.get("boot.autostart").is_some_and(|value| {
-        ["true", "1", "yes", "on"].iter().any(|word| value.eq_ignore_ascii_case(word))
-    });
     Guest {
         since_ms: instance
             .last_used_at

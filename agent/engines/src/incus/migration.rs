@@ -42,11 +42,7 @@ pub(super) async fn migrate(
         return failed(&format!("Incus does not see {name} as online"));
     }
     let instance: Instance = incus.get_metadata(&instance_path(id, "")).await?;
-    let is_stateful = instance
-        .expanded_config
-        .unwrap_or_default()
-        .get("migration.stateful")
-        .is_some_and(|value| value == "true");
+    let is_stateful = instance.is_enabled("migration.stateful");
     let unmovable = |why: &str| Ok(CheckKind::State.failed(why).for_any_target().into());
     if migration.is_running && migration.guest.kind == Kind::Container {
         return unmovable("Incus cannot move a running container reliably: stop it first");

@@ -32,11 +32,7 @@ pub(super) async fn list(site: &EngineSite, id: &str) -> Result<SnapshotList, En
         memory: snapshot.stateful,
         ..Snapshot::default()
     });
-    let is_stateful = instance
-        .expanded_config
-        .unwrap_or_default()
-        .get("migration.stateful")
-        .is_some_and(|value| value == "true");
+    let is_stateful = instance.is_enabled("migration.stateful");
     Ok(SnapshotList {
         snapshots: snapshots.collect(),
         memory_unavailable: (!is_stateful).then(|| {
