@@ -1,6 +1,7 @@
 //! Runs the command-line tools of engines that have no socket.
 
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use peerage_base::process::{RunError, Runner};
@@ -15,6 +16,12 @@ const COMMAND_TIMEOUT: Duration = DEADLINE_MAX.saturating_mul(2);
 
 /// Maximum output of a command, in bytes.
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
+
+/// The length at which a line of streamed output is split, in bytes.
+const LINE_BYTES_MAX: u64 = 1024;
+
+/// How many of the last lines of stdout the error of a failed command includes.
+const ERROR_LINES_MAX: usize = 2;
 
 /// Runs a command as root, or as `user`, and returns its stdout. Under systemd it runs in a
 /// transient unit, so that a guest inherits neither the sandbox nor the cgroup of this process.
@@ -31,34 +38,73 @@ pub(super) async fn run_command_within(
     argv: &[&str],
     timeout: Duration,
 ) -> Result<String, EngineError> {
+    let command = build_command(user, argv)?;
+    let output = Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await;
+    let output = output.map_err(|error| run_error(argv, error))?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    if output.status.success() {
+        return Ok(stdout.into_owned());
+    }
+    let error_output = failure_output(&String::from_utf8_lossy(&output.stderr), &stdout);
+    Err(EngineError::failed(format!("{} failed ({}): {error_output}", argv[0], output.status)))
+}
+
+/// Runs a command as root like [`run_command`], and passes each line of its stdout and stderr to
+/// `on_line`, without control characters.
+///
+/// # Errors
+/// If this process is not root, or if the command does not run to its end.
+pub(super) async fn stream_command(
+    argv: &[&str],
+    timeout: Duration,
+    mut on_line: impl FnMut(&str) + Send + 'static,
+) -> Result<ExitStatus, EngineError> {
+    let runner = Runner::new(build_command(None, argv)?, timeout);
+    let streaming = runner.stream_lines(LINE_BYTES_MAX, move |bytes| {
+        let line = String::from_utf8_lossy(bytes).replace(char::is_control, " ");
+        if !line.trim().is_empty() {
+            on_line(line.trim_end());
+        }
+    });
+    streaming.await.map_err(|error| run_error(argv, error))
+}
+
+fn build_command(user: Option<u32>, argv: &[&str]) -> Result<Command, EngineError> {
     if !rustix::process::geteuid().is_root() {
         return Err(EngineError::new(Health::Denied, format!("only root can run {}", argv[0])));
     }
     let is_unit = user.is_some() || Path::new("/run/systemd/system").exists();
-    let mut command = if is_unit { unit_command(user, argv[0]) } else { Command::new(argv[0]) };
-    // Reject `$`, because systemd would expand it as a variable in the command line.
-    if argv.iter().any(|word| word.contains('$')) {
-        return Err(EngineError::failed(
-            "a guest whose name contains $ cannot be controlled from a command line",
-        ));
+    if !is_unit {
+        let mut command = Command::new(argv[0]);
+        command.args(&argv[1..]);
+        return Ok(command);
     }
-    command.args(&argv[1..]);
-    let output = Runner::new(command, timeout).capture(OUTPUT_BYTES_MAX).await;
-    let output = output.map_err(|error| match error {
+
+    let mut command = unit_command(user, argv[0]);
+    // systemd expands variables in a unit's arguments, and reads `$$` as one dollar sign. The option
+    // that turns this off needs systemd 254.
+    command.args(argv[1..].iter().map(|word| word.replace('$', "$$")));
+    Ok(command)
+}
+
+fn run_error(argv: &[&str], error: RunError) -> EngineError {
+    match error {
         RunError::Spawn(error) => {
             EngineError::failed(format!("{} cannot be started: {error}", argv[0]))
         }
         error => EngineError::failed(format!("{}: {error}", argv[0])),
-    })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let error_output = String::from_utf8_lossy(if output.stderr.is_empty() {
-        &output.stdout
-    } else {
-        &output.stderr
-    });
-    Err(EngineError::failed(format!("{} failed ({}): {error_output}", argv[0], output.status)))
+}
+
+/// Returns stderr, followed by the end of stdout. A task of Proxmox VE prints only its result to
+/// stderr, and its log with the cause to stdout (`tee_worker` in `RESTEnvironment.pm`).
+fn failure_output(stderr: &str, stdout: &str) -> String {
+    let log: Vec<&str> = stdout.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let mut parts = log[log.len().saturating_sub(ERROR_LINES_MAX)..].to_vec();
+    if !stderr.trim().is_empty() {
+        parts.insert(0, stderr.trim());
+    }
+    parts.join("; ")
 }
 
 /// Returns a command that runs a program in a transient unit, which the program's children outlive.

@@ -13,6 +13,7 @@ use peerage_model::guests::{PowerOrder, PowerOutcome};
 use peerage_model::logs::{GuestLogQuery, LogPage};
 
 use super::driver::EngineError;
+use super::output::OutputSink;
 
 /// An open console, or why it could not be opened.
 pub(super) type ConsoleResult = Result<Box<dyn Attachment>, GuestError>;
@@ -47,7 +48,11 @@ pub(super) trait GuestEngine: Send + Sync {
     }
 
     /// Checks a migration within the engine's own cluster and, unless it is a dry run, waits for it.
-    async fn migrate(&self, migration: &EngineMigration) -> Result<MigrationChecks, EngineError> {
+    async fn migrate(
+        &self,
+        migration: &EngineMigration,
+        _output: &OutputSink,
+    ) -> Result<MigrationChecks, EngineError> {
         let engine = migration.guest.source.engine;
         Err(EngineError::failed(format!("{engine} guests cannot be migrated")))
     }

@@ -19,6 +19,7 @@ mod logs;
 mod lxc;
 mod machined;
 mod operations;
+mod output;
 mod polled;
 mod processes;
 mod pve;
@@ -40,7 +41,8 @@ pub use libvirt::admin::{DomainState, LibvirtAdmin};
 pub use libvirt::guest_agent::domains_with_guest_agent;
 pub use libvirt::migration::{MigrationParameters, RunState};
 pub use logs::read_journal;
-pub use operations::{open_console, perform, power, read_guest_log};
+pub use operations::{open_console, perform, perform_with_output, power, read_guest_log};
+pub use output::OutputSink;
 pub use processes::{Neighbours, Usage, count_running_by_cgroups, network_of, own_macs, usage_of};
 pub use systemd::unit_exists;
 

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::discovery::EngineSite;
 use super::driver::EngineError;
 use super::engine::{GuestEngine, ReadOnlyEngine};
+use super::output::OutputSink;
 use super::{docker, incus, libvirt, lxc, machined, pve};
 
 fn engine_at(site: &EngineSite) -> Box<dyn GuestEngine + '_> {
@@ -32,6 +33,18 @@ pub async fn perform(
     site: &EngineSite,
     operation: &GuestOperation,
 ) -> Result<GuestOutcome, GuestError> {
+    perform_with_output(site, operation, &OutputSink::default()).await
+}
+
+/// Like [`perform`], and sends the engine's log of a migration to `output`.
+///
+/// # Errors
+/// As for [`perform`].
+pub async fn perform_with_output(
+    site: &EngineSite,
+    operation: &GuestOperation,
+    output: &OutputSink,
+) -> Result<GuestOutcome, GuestError> {
     operation.validate()?;
     let engine = engine_at(site);
     let outcome = async {
@@ -42,7 +55,7 @@ pub async fn perform(
                 GuestOutcome::ListAddresses(engine.list_addresses(guest).await?)
             }
             GuestOperation::Migrate(migration) => {
-                GuestOutcome::Migrate(engine.migrate(migration).await?)
+                GuestOutcome::Migrate(engine.migrate(migration, output).await?)
             }
             GuestOperation::ListSnapshots(guest) => {
                 GuestOutcome::ListSnapshots(engine.list_snapshots(guest).await?)

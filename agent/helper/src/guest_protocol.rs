@@ -14,7 +14,13 @@ use serde::{Deserialize, Serialize};
 #[allow(clippy::large_enum_variant, reason = "a connection carries one request")]
 pub(super) enum GuestRequest {
     /// Its result is a [`GuestOutcome`](peerage_guest::GuestOutcome).
-    GuestOperation { operation: GuestOperation, configured_path: Option<PathBuf> },
+    GuestOperation {
+        operation: GuestOperation,
+        configured_path: Option<PathBuf>,
+        /// Whether an [`OutputLine`] may precede the result. An older helper ignores this field.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        wants_output: bool,
+    },
     /// Its result comes with a socket, which carries the console's messages.
     Console { target: ConsoleTarget, request: ConsoleRequest },
     /// Its result comes with a socket to the worker.
@@ -51,6 +57,15 @@ impl GuestRequest {
         }
     }
 }
+
+/// A line that an engine has logged during an operation.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct OutputLine {
+    pub(super) output: String,
+}
+
+/// A function that gets the text of each line that an engine logs.
+pub type OutputHandler<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Where a console is opened.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -62,7 +62,7 @@ pub use capability::{Capability, CapabilityStatus};
 pub use client::vm_worker::{VmEvents, VmInput};
 pub use client::{EngineReports, HelperClient};
 pub use console::{CONSOLE, console_main};
-pub use guest_protocol::ConsoleTarget;
+pub use guest_protocol::{ConsoleTarget, OutputHandler};
 pub use job::{JOB, job_main};
 pub use probe::{PROBE, probe_main};
 pub use server::{Options, serve};

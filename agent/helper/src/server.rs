@@ -19,6 +19,7 @@ use futures_util::FutureExt as _;
 use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
 use peerage_engines::EngineSite;
+use peerage_engines::OutputSink;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
@@ -380,7 +381,8 @@ impl HelperServer {
                 hook.apply_change(&change).await?
             }
             Request::Power { order, place } => {
-                return Ok(match self.perform(&GuestOperation::Power(order), place).await {
+                let operation = GuestOperation::Power(order);
+                return Ok(match self.perform(&operation, place, &OutputSink::default()).await {
                     Ok(GuestOutcome::Power(outcome)) => HelperResponse::Taken(Ok(outcome)),
                     Ok(_) => HelperResponse::Failed(GuestError::UnexpectedResponse.to_string()),
                     Err(GuestError::NotAllowed(remedy)) => HelperResponse::Failed(remedy),

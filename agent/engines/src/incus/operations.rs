@@ -16,6 +16,7 @@ use super::{
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
+use crate::output::OutputSink;
 
 pub(crate) struct IncusEngine<'s>(pub(crate) &'s EngineSite);
 
@@ -29,7 +30,11 @@ impl GuestEngine for IncusEngine<'_> {
         read_console_log(self.0, &query.id, &query.lines).await
     }
 
-    async fn migrate(&self, request: &EngineMigration) -> Result<MigrationChecks, EngineError> {
+    async fn migrate(
+        &self,
+        request: &EngineMigration,
+        _output: &OutputSink,
+    ) -> Result<MigrationChecks, EngineError> {
         migration::migrate(self.0, request).await
     }
 

@@ -4,6 +4,7 @@
 mod console;
 mod ha;
 mod migration;
+mod migration_log;
 mod operations;
 mod power;
 mod snapshots;

@@ -12,6 +12,7 @@ use super::{console, migration, power, snapshots};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
+use crate::output::OutputSink;
 
 pub(crate) struct PveEngine<'s>(pub(crate) &'s EngineSite);
 
@@ -28,8 +29,12 @@ impl GuestEngine for PveEngine<'_> {
         Ok(vec![console::availability(self.0, &guest.id).await?])
     }
 
-    async fn migrate(&self, request: &EngineMigration) -> Result<MigrationChecks, EngineError> {
-        migration::migrate(self.0, request).await
+    async fn migrate(
+        &self,
+        request: &EngineMigration,
+        output: &OutputSink,
+    ) -> Result<MigrationChecks, EngineError> {
+        migration::migrate(self.0, request, output).await
     }
 
     async fn list_snapshots(&self, guest: &GuestRef) -> Result<SnapshotList, EngineError> {

@@ -17,14 +17,14 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::{HelperClient, helper_absent_message, with_response_timeout};
-use crate::guest_protocol::{ConsoleTarget, GuestRequest};
+use crate::guest_protocol::{ConsoleTarget, GuestRequest, OutputHandler, OutputLine};
 
 /// How long the helper may take to start a process.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl HelperClient {
     /// Has the helper carry out an operation. `configured_path` is the engine's socket or
-    /// directory, if the configuration sets one.
+    /// directory, if the configuration sets one. `on_output` gets each line that the engine logs.
     ///
     /// # Errors
     /// [`GuestError::NotAllowed`], or any error of the engine.
@@ -33,12 +33,14 @@ impl HelperClient {
         &self,
         operation: &GuestOperation,
         configured_path: Option<PathBuf>,
+        on_output: Option<OutputHandler<'_>>,
     ) -> Result<GuestOutcome, GuestError> {
         let request = GuestRequest::GuestOperation {
             operation: operation.clone(),
             configured_path: configured_path.clone(),
+            wants_output: on_output.is_some(),
         };
-        match (self.exchange_guest(&request, operation.capability()).await, operation) {
+        match (self.exchange_guest(&request, operation.capability(), on_output).await, operation) {
             // Guests must start again after an upgrade, even if that has not restarted the helper.
             (Err(GuestError::HelperOutdated), GuestOperation::Power(order)) => {
                 let outcome = self
@@ -80,7 +82,7 @@ impl HelperClient {
         request: &GuestRequest,
         capability: &str,
     ) -> Result<UnixStream, GuestError> {
-        let response = timeout(START_TIMEOUT, self.exchange_guest(request, capability)).await;
+        let response = timeout(START_TIMEOUT, self.exchange_guest(request, capability, None)).await;
         let ((), socket) = response
             .map_err(|_| GuestError::failed("the privileged helper does not respond"))??;
         let socket = net::UnixStream::from(socket.ok_or_else(|| {
@@ -117,12 +119,21 @@ impl HelperClient {
         &self,
         request: &GuestRequest,
         capability: &str,
+        on_output: Option<OutputHandler<'_>>,
     ) -> Result<(T, Option<OwnedFd>), GuestError> {
         let exchange = async {
             let stream = self.connect_and_send(request).await?;
             let (first, socket) = receive_fd(&stream).await?;
             let mut line = vec![first];
-            BufReader::new(stream).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+            let mut reader = BufReader::new(stream);
+            loop {
+                (&mut reader).take(REPORT_BYTES_MAX).read_until(b'\n', &mut line).await?;
+                let Some(on_output) = on_output else { break };
+                let Ok(OutputLine { output }) = serde_json::from_slice(&line) else { break };
+                on_output(&output);
+                line.clear();
+            }
+
             if let Ok(HelperResponse::Failed(why)) = serde_json::from_slice(&line) {
                 return Ok(Err(self.explain_rejection(request, why).await));
             }

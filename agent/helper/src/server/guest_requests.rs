@@ -4,22 +4,26 @@ use std::path::PathBuf;
 
 use peerage_base::descriptor::send_fd;
 use peerage_base::task::spawn_blocking;
+use peerage_engines::OutputSink;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
 use peerage_model::guests::Action;
 use peerage_types::features::Features;
 use tokio::net::UnixStream;
 use tokio::process::Child;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::{SemaphorePermit, mpsc};
 use tracing::{info, warn};
 
 use super::{HelperServer, respond};
 use crate::console::ConsoleSpec;
-use crate::guest_protocol::{ConsoleTarget, GuestRequest};
+use crate::guest_protocol::{ConsoleTarget, GuestRequest, OutputLine};
 use crate::guests::EngineAccess;
 use crate::vms::{is_frozen, is_managed, is_migrating};
 
 /// Maximum number of open consoles. Their windows together fit that of one mesh connection.
 pub(super) const CONSOLES_MAX: usize = 48;
+
+/// Maximum number of lines of an engine's log that wait for the agent to read them.
+const QUEUED_LINES_MAX: usize = 1024;
 
 impl HelperServer {
     pub(super) async fn serve_guest_request(&self, request: GuestRequest, mut stream: UnixStream) {
@@ -27,8 +31,13 @@ impl HelperServer {
             GuestRequest::Features => {
                 respond(&mut stream, &Ok::<_, GuestError>(Features::advertisement())).await;
             }
-            GuestRequest::GuestOperation { operation, configured_path } => {
-                respond(&mut stream, &self.perform(&operation, configured_path).await).await;
+            GuestRequest::GuestOperation { operation, configured_path, wants_output } => {
+                let result = if wants_output {
+                    self.perform_and_send_output(&operation, configured_path, &mut stream).await
+                } else {
+                    self.perform(&operation, configured_path, &OutputSink::default()).await
+                };
+                respond(&mut stream, &result).await;
             }
             GuestRequest::Vm { request, context } => {
                 self.serve_vm_request(request, context, stream).await
@@ -48,11 +57,34 @@ impl HelperServer {
         }
     }
 
+    /// Carries out an operation, and meanwhile writes the engine's log to `stream`.
+    async fn perform_and_send_output(
+        &self,
+        operation: &GuestOperation,
+        configured_path: Option<PathBuf>,
+        stream: &mut UnixStream,
+    ) -> Result<GuestOutcome, GuestError> {
+        let (sender, mut lines) = mpsc::channel(QUEUED_LINES_MAX);
+        let performing = async {
+            let result = self.perform(operation, configured_path, &OutputSink::new(&sender)).await;
+            drop(sender);
+            result
+        };
+        let sending = async {
+            while let Some(output) = lines.recv().await {
+                respond(stream, &OutputLine { output }).await;
+            }
+        };
+        let (result, ()) = tokio::join!(performing, sending);
+        result
+    }
+
     /// Carries out an operation, if the allowlist permits it.
     pub(super) async fn perform(
         &self,
         operation: &GuestOperation,
         configured_path: Option<PathBuf>,
+        output: &OutputSink,
     ) -> Result<GuestOutcome, GuestError> {
         let access = match operation {
             GuestOperation::Power(order) if is_frozen(&self.allowlist_path, &order.id) => {
@@ -99,7 +131,8 @@ impl HelperServer {
                 Err(why) => warn!("not done: {why}"),
             }
         }
-        peerage_engines::perform(&site.map_err(GuestError::NotAllowed)?, operation).await
+        let site = site.map_err(GuestError::NotAllowed)?;
+        peerage_engines::perform_with_output(&site, operation, output).await
     }
 
     async fn start_console(

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use peerage_engines::EngineSite;
 use peerage_guest::{GuestError, GuestOperation, GuestOutcome};
-use peerage_helper::HelperClient;
+use peerage_helper::{HelperClient, OutputHandler};
 use tokio::time::timeout;
 
 pub(super) async fn perform(
@@ -12,15 +12,24 @@ pub(super) async fn perform(
     site: &EngineSite,
     operation: &GuestOperation,
 ) -> Result<GuestOutcome, GuestError> {
+    perform_with_output(helper, site, operation, None).await
+}
+
+/// Like [`perform`]. If the helper carries the operation out, `on_output` gets the engine's log.
+pub(super) async fn perform_with_output(
+    helper: &HelperClient,
+    site: &EngineSite,
+    operation: &GuestOperation,
+    on_output: Option<OutputHandler<'_>>,
+) -> Result<GuestOutcome, GuestError> {
     if !operation.needs_helper() {
         match peerage_engines::perform(site, operation).await {
             Err(GuestError::Denied(_)) => {}
             result => return result,
         }
     }
-    let result =
-        timeout(operation.timeout(), helper.perform(operation, configured_path(site))).await;
-    result.map_err(|_| GuestError::TimedOut)?
+    let performing = helper.perform(operation, configured_path(site), on_output);
+    timeout(operation.timeout(), performing).await.map_err(|_| GuestError::TimedOut)?
 }
 
 /// Returns the engine's location if the configuration sets it. The allowlist must then list it too.

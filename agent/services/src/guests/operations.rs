@@ -5,12 +5,12 @@ use peerage_api::{ApiError, ErrorCode};
 use peerage_engines::EngineSite;
 use peerage_guest::vm::MigrationChecks;
 use peerage_guest::{EngineMigration, GuestError, GuestOperation, GuestOutcome};
-use peerage_helper::ConsoleTarget;
-use peerage_model::guests::{Guest, GuestKey, State};
+use peerage_helper::{ConsoleTarget, OutputHandler};
+use peerage_model::guests::{Guest, GuestKey, Source, State};
 use peerage_model::logs::{GuestLogQuery, LogPage, LogQuery};
 
 use super::Guests;
-use super::dispatch::{configured_path, perform};
+use super::dispatch::{configured_path, perform, perform_with_output};
 use super::local::LocalGuests;
 
 impl Guests {
@@ -103,8 +103,11 @@ impl Guests {
     pub(crate) async fn migrate_in_engine(
         &self,
         migration: EngineMigration,
+        on_output: OutputHandler<'_>,
     ) -> Result<MigrationChecks, GuestError> {
-        match self.perform(&GuestOperation::Migrate(migration)).await? {
+        let site = self.engine_site(migration.guest.source)?;
+        let operation = GuestOperation::Migrate(migration);
+        match perform_with_output(self.helper(), &site, &operation, Some(on_output)).await? {
             GuestOutcome::Migrate(checks) => Ok(checks),
             _ => Err(GuestError::UnexpectedResponse),
         }
@@ -115,12 +118,13 @@ impl Guests {
         &self,
         operation: &GuestOperation,
     ) -> Result<GuestOutcome, GuestError> {
-        let source = operation.source();
+        perform(self.helper(), &self.engine_site(operation.source())?, operation).await
+    }
+
+    fn engine_site(&self, source: Source) -> Result<EngineSite, GuestError> {
         let site =
             self.local_guests.borrow().sites.iter().find(|site| site.source == source).cloned();
-        let site =
-            site.ok_or_else(|| GuestError::failed(format!("{source} was not found on this host")))?;
-        perform(self.helper(), &site, operation).await
+        site.ok_or_else(|| GuestError::failed(format!("{source} was not found on this host")))
     }
 
     async fn find_local(&self, key: &GuestKey) -> Result<(Guest, EngineSite), ApiError> {

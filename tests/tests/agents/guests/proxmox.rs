@@ -237,6 +237,7 @@ mod system {
     use std::os::unix::fs::PermissionsExt;
     use std::time::{Duration, Instant};
 
+    use peerage_tests::ProcessOutput;
     use peerage_tests::acme::private_host;
     use peerage_tests::helper::{HelperHost, HelperProcess};
 
@@ -251,6 +252,7 @@ start() { sh -c "echo \$\$ >$file; while [ \"\$(cat $file)\" = \$\$ ] && kill -0
 case ${0##*/}-$1 in
 qm-start) (exec >/dev/null 2>&1; start) & ;;
 qm-shutdown) rm $file ;;
+qm-snapshot) [ $3 != full ] || { echo 'zfs error: out of space'; echo 'snapshot failed' >&2; exit 255; } ;;
 qm-reboot) rm $file; (exec >/dev/null 2>&1; sleep 7; start) & ;;
 esac
 "#;
@@ -356,6 +358,135 @@ esac
         assert!(output.contains("warning: pve-2 does not list g100"), "{output}");
     }
 
+    /// A mock of `qm migrate` that moves the guest if `/run/vmlist` exists, and then logs as
+    /// `AbstractMigrate.pm` does. It fails with `/run/error`, and waits while `/run/hold` exists.
+    const MIGRATION_MOCK: &str = r#"#!/bin/sh
+echo "${0##*/} $*" >/run/commands
+echo "2026-09-22 14:29:17 starting migration of VM $2 to node '$3'"
+while [ -e /run/hold ]; do sleep 0.1; done
+[ ! -e /run/vmlist ] || cp /run/vmlist "$(cat /run/etc-pve)/.vmlist"
+[ -e /run/error ] || exit 0
+echo "2026-09-22 14:29:18 ERROR: $(cat /run/error)"
+seq 5 | sed 's/.*/2026-09-22 14:29:19 cleaning up/'
+echo "migration aborted" >&2
+exit 255
+"#;
+
+    /// A mock of `pvesh get /nodes/NODE/capabilities/qemu/migration`, which Proxmox VE 8 lacks.
+    const CAPABILITIES_MOCK: &str = r#"#!/bin/sh
+node=${2#/nodes/}
+cat "/run/capabilities-${node%/capabilities/qemu/migration}"
+"#;
+
+    /// The node pve-1 with the running VM 100 and mocks of Proxmox VE, and the node pve-2.
+    struct MigrationLab {
+        _helper: HelperProcess,
+        fleet: Fleet,
+        pve: EtcPve,
+        run: TempDir,
+    }
+
+    impl MigrationLab {
+        fn start() -> Option<Self> {
+            let network = private_host()?;
+            let pve = EtcPve::new("one");
+            let run = tempfile::tempdir().unwrap();
+            for (program, script) in [("qm", MIGRATION_MOCK), ("pvesh", CAPABILITIES_MOCK)] {
+                let path = run.path().join(program);
+                fs::write(&path, script).unwrap();
+                fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+            }
+            fs::write(run.path().join("etc-pve"), pve.0.path().to_str().unwrap()).unwrap();
+            let nodes = json!({"a": {"online": 1}, "pve-2": {"online": 1}});
+            pve.write(".members", &json!({"nodename": "a", "nodelist": nodes}).to_string());
+            pve.set_guests(&[(100, "qemu", "running", "")]);
+
+            let fleet = Fleet::create_from_agents(vec![pve.agent("pve-1"), Agent::new("pve-2")]);
+            wait_for_guest(&fleet[0], "g100", Value::is_object);
+            let host =
+                HelperHost { network, folder: run.path().into(), mount_point: "/run".into() };
+            let allowlist = format!(
+                "[migration]\n[guests]\npower = ['pve']\n[guests.at]\npve = {:?}\n",
+                pve.0.path()
+            );
+            let mut helper = HelperProcess::start_on_host(Some(host), &fleet[0], &allowlist);
+            helper.restart_with_path("/run:/usr/bin:/bin");
+            Some(Self { _helper: helper, fleet, pve, run })
+        }
+
+        fn write(&self, file: &str, text: &str) {
+            fs::write(self.run.path().join(file), text).unwrap();
+        }
+
+        fn migrate(&self, options: &str) -> ProcessOutput {
+            run_cli_line(&self.fleet[0], format!("guest migrate pve-1/g100 pve-2 {options}").trim())
+        }
+
+        fn last_command(&self) -> String {
+            fs::read_to_string(self.run.path().join("commands")).unwrap_or_default()
+        }
+    }
+
+    /// proxcenter-ui 995: the cause is only in the log.
+    #[test]
+    fn failed_migration_shows_its_log_its_cause_and_where_the_guest_is() {
+        let Some(lab) = MigrationLab::start() else { return };
+        lab.write("error", "storage 'fast' is not available on node 'pve-2'");
+        lab.write("hold", "");
+        let task = lab.migrate("--detach").assert_exit(0).stdout;
+        let show = || run_cli_line(&lab.fleet[0], &format!("task show {}", task.trim())).stdout;
+        until("the running task has the log", LATER, show, |shown| {
+            shown.contains("starting migration of VM 100")
+        });
+        fs::remove_file(lab.run.path().join("hold")).unwrap();
+        until("the task has the cause", LATER, show, |shown| {
+            shown.contains("still on a, because Proxmox VE could not move it: storage 'fast' is")
+        });
+
+        lab.write("error", "tunnel replied 'ERR: resume failed' to command 'resume 100'");
+        let moved = json!({"ids": {"100": {"node": "pve-2", "type": "qemu", "version": 2}}});
+        lab.write("vmlist", &moved.to_string());
+        lab.migrate("").assert_exit(1).assert_stderr_contains(&[
+            "the guest has moved to pve-2, but check its state",
+            "reports: tunnel replied",
+        ]);
+    }
+
+    /// ProxLB 326: Proxmox VE 8 refuses the option for conntrack.
+    #[test]
+    fn migration_gets_only_the_options_that_take_effect() {
+        let Some(lab) = MigrationLab::start() else { return };
+        // Each migration fails, so that the guest stays.
+        lab.write("error", "no route to host");
+        let plain = "qm migrate 100 pve-2 --online 1 --with-local-disks 1";
+        let supported = r#"{"has-dbus-vmstate":true}"#;
+        lab.write("capabilities-pve-2", supported);
+        lab.migrate("").assert_exit(1);
+        assert_eq!(lab.last_command().trim(), plain);
+
+        lab.write("capabilities-a", supported);
+        for (of_target, option) in [
+            (r#"{"has-dbus-vmstate":false}"#, ""),
+            (r#"{"has-dbus-vmstate":1}"#, " --with-conntrack-state 1"),
+            (supported, " --with-conntrack-state 1"),
+        ] {
+            lab.write("capabilities-pve-2", of_target);
+            lab.migrate("").assert_exit(1);
+            assert_eq!(lab.last_command().trim(), format!("{plain}{option}"), "{of_target}");
+        }
+
+        lab.pve.write("ha/resources.cfg", "vm: 100\n\tstate started\n");
+        lab.migrate("--storage fast")
+            .assert_exit(4)
+            .assert_stderr_contains(&["ha-manager set vm:100 --state ignored"]);
+        lab.migrate("--bwlimit 1M").assert_stderr_contains(&["ignores this bandwidth limit"]);
+        assert_eq!(lab.last_command().trim(), format!("{plain} --bwlimit 1024"));
+
+        lab.pve.write("ha/resources.cfg", "vm: 100\n\tstate ignored\n");
+        lab.migrate("--storage fast").assert_exit(1);
+        assert!(lab.last_command().contains("--targetstorage fast"));
+    }
+
     #[test]
     fn snapshots_are_read_from_the_configuration_and_changed_with_qm() {
         let Some(network) = private_host() else { return };
@@ -397,7 +528,7 @@ esac
             .assert_exit(4)
             .assert_stderr_contains(&["of a container"]);
         for arguments in [
-            "add pve-1/g100 new --memory --description=--force",
+            "add pve-1/g100 new --memory --description=--force$HOME",
             "rollback pve-1/g100 one --yes",
             "remove pve-1/g100 two --yes",
         ] {
@@ -405,8 +536,10 @@ esac
         }
         assert_eq!(
             fs::read_to_string(run.path().join("commands")).unwrap(),
-            "qm snapshot 100 new --description=--force --vmstate=1\nqm rollback 100 one --start=1\nqm delsnapshot 100 two\n"
+            "qm snapshot 100 new --description=--force$HOME --vmstate=1\nqm rollback 100 one --start=1\nqm delsnapshot 100 two\n"
         );
+        snapshot("add pve-1/g100 full")
+            .assert_stderr_contains(&["snapshot failed; zfs error: out of space"]);
     }
 
     #[test]

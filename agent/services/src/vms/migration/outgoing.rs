@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use peerage_api::migration::{CheckKind, MigrationChecks, MigrationResult};
 use peerage_api::{ApiError, ErrorCode, HumanDuration};
-use peerage_guest::vm::{ByteSize, MigrationCheck, VmId};
+use peerage_guest::vm::{ByteSize, CheckResult, MigrationCheck, VmId};
 use peerage_guest::{EngineMigration, GuestError};
 use peerage_jobs::{Completion, JobContext, JobSpec, JobWaiter};
 use peerage_model::access::Privilege;
@@ -180,8 +180,7 @@ impl Vms {
         {
             self.send_vm(&membership, order, &vm, job, measured).await
         } else if matches!(guest.engine, Engine::Pve | Engine::Incus) {
-            let is_dry_run = job.is_none();
-            self.delegate_to_engine(order, &target_name, is_dry_run).await
+            self.check_or_migrate_in_engine(order, &target_name, job).await
         } else {
             let engine = guest.engine;
             Err(CheckKind::State
@@ -197,12 +196,34 @@ impl Vms {
         checks
     }
 
-    /// Has Proxmox VE or Incus check or run the migration of its guest.
+    /// Has Proxmox VE or Incus make its checks. With a job, reports their warnings and migrates.
+    async fn check_or_migrate_in_engine(
+        &self,
+        order: &MigrationOrder,
+        target: &str,
+        job: Option<&JobContext>,
+    ) -> Result<MigrationChecks, MigrationCheck> {
+        let checks = self.delegate_to_engine(order, target, None).await?;
+        let Some(job) = job else { return Ok(checks) };
+        if checks.failure().is_some() {
+            return Ok(checks);
+        }
+
+        for check in &checks.checks {
+            if check.result == CheckResult::Warning {
+                job.report(&warning_line(&check.message));
+            }
+        }
+        self.delegate_to_engine(order, target, Some(job)).await
+    }
+
+    /// Has Proxmox VE or Incus run the migration of its guest for `job`, which gets the engine's
+    /// log. Without a job, it is a dry run.
     async fn delegate_to_engine(
         &self,
         order: &MigrationOrder,
         target: &str,
-        is_dry_run: bool,
+        job: Option<&JobContext>,
     ) -> Result<MigrationChecks, MigrationCheck> {
         let MigrationOrder { guest, storage, bwlimit, .. } = order.clone();
         let is_running = !guest.state.is_off();
@@ -213,9 +234,14 @@ impl Vms {
             storage,
             bwlimit,
             is_running,
-            is_dry_run,
+            is_dry_run: job.is_none(),
         };
-        self.0.guests.migrate_in_engine(migration).await.map_err(|why| match why {
+        let report = |line: &str| {
+            if let Some(job) = job {
+                job.report(line);
+            }
+        };
+        self.0.guests.migrate_in_engine(migration, &report).await.map_err(|why| match why {
             GuestError::NotAllowed(_) => CheckKind::Permission
                 .failed(format!("{}: {why}", self.0.node.name()))
                 .for_any_target(),

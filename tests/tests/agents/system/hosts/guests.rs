@@ -259,6 +259,28 @@ fn unit_managed_container_is_stopped_via_unit(host: &Host) {
 mod long {
     use super::*;
 
+    /// The command runs in a transient unit, whose arguments systemd expands.
+    #[test]
+    fn description_of_a_snapshot_reaches_qm_unchanged() {
+        let Some(kit) = HostKit::detect() else { return };
+        let site = Site::with_cluster(&kit, 1);
+        let host = &site[0];
+        host.shell(
+            r#"mkdir -p /etc/pve/nodes/a/qemu-server && cd /etc/pve && ln -s nodes/a local && : >.rrd &&
+            echo 'name: db' >local/qemu-server/100.conf &&
+            echo '{"ids": {"100": {"node": "a", "type": "qemu"}}}' >.vmlist &&
+            printf '#!/bin/sh\nprintf "%%s|" "$@" >/srv/arguments\n' >/usr/sbin/qm && chmod +x /usr/sbin/qm &&
+            printf "[snapshots]\n[guests]\npower = ['pve']\n" >>/etc/peerage/helper.toml &&
+            systemctl restart peerage"#,
+        );
+        host.wait_for_guest("pve", "db", Value::is_object);
+
+        let option = "--description=5$ $$ $PATH ${PATH} %n 100%";
+        host.cli(&["guest", "snapshot", "add", "pve-1/db", "one", option]).assert_exit(0);
+
+        assert_eq!(host.shell("cat /srv/arguments"), format!("snapshot|100|one|{option}|"));
+    }
+
     #[test]
     fn engine_failures_are_reported_and_recover() {
         let Some(kit) = HostKit::with_engines() else { return };
