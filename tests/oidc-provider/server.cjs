@@ -4,7 +4,7 @@
 //   client     metadata of the one client
 //   accounts   the claims of each subject; the ID token has none of them, as with Authelia
 //   forged     `header` and `claims` to overwrite in the ID token, and `key: "other"` to sign it with an unknown key
-//   replies    for a path, the `status` and the `body` fields to overwrite
+//   replies    for a path, the `status`, the `location` and the `body` fields to overwrite
 //   clock      seconds by which the Date header is off
 const crypto = require('node:crypto');
 const fs = require('node:fs');
@@ -64,6 +64,7 @@ async function main() {
     if (forged && ctx.body?.id_token) ctx.body.id_token = forge(ctx.body.id_token, forged);
     if (replies?.[ctx.path]) {
       ctx.body = { ...ctx.body, ...replies[ctx.path].body };
+      if (replies[ctx.path].location) ctx.set('location', replies[ctx.path].location);
       ctx.status = replies[ctx.path].status ?? 200;
     }
     ctx.set('date', new Date(Date.now() + 1000 * (clock ?? 0)).toUTCString());

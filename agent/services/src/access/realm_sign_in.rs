@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use peerage_cluster::preauth::Source;
-use peerage_model::access::{Access, Account, Bearer, Identity, Realm};
+use peerage_model::access::{Access, Account, Bearer, Identity, ProviderSignIn, Realm};
 use peerage_types::id::{SessionId, UserId};
 
 use super::passwords::Overloaded;
@@ -15,6 +15,17 @@ use super::sign_in::{IssuedTicket, SignIn, SignInError, lock_ignoring_poison};
 use crate::realms::{
     Callback, Claims, Flow, PasswordCheck, RealmError, RealmErrorKind, Replication, UserQuery,
 };
+
+pub(super) const PASSWORD_EXPIRED: &str =
+    "the password has expired or is temporary: change it in the directory first";
+
+/// What a sign-in with OpenID Connect has shown about the realm's configuration.
+struct Observation {
+    /// The redirect address that the provider has accepted.
+    redirect_url: String,
+    /// What was missing from the provider's answer, or did not fit the rules.
+    warning: Option<RealmError>,
+}
 
 impl SignIn {
     /// Returns the directory that checks the password for this name, if there is one. A local user
@@ -79,6 +90,11 @@ impl SignIn {
                     &why,
                 );
                 return Err(SignInError::Wrong);
+            }
+            PasswordCheck::Expired => {
+                let access = self.rights().policy().access;
+                self.report_failure(access.account_of(name), Some(source), PASSWORD_EXPIRED);
+                return Err(SignInError::Barred(PASSWORD_EXPIRED.to_owned()));
             }
             PasswordCheck::Unavailable { cause, was_sent } => {
                 if !was_sent {
@@ -166,7 +182,8 @@ impl SignIn {
         let (identity, warning) = self.read_identity(&realm, flow, callback).await?;
         drop(permit);
 
-        let account = self.provision(&realm, identity, warning).await?;
+        let observation = Observation { redirect_url: flow.redirect_url.clone(), warning };
+        let account = self.provision(&realm, identity, Some(observation)).await?;
         lock_ignoring_poison(&state.attempts).refund(attempt);
         let method = format!("the realm {}", realm.name);
         Ok(self.begin_realm_session(flow.session(), account, &method, client))
@@ -214,19 +231,21 @@ impl SignIn {
         Err(SignInError::Barred(why))
     }
 
-    /// Returns the identity, with a warning if the groups claim is missing. Only a new user needs
-    /// the username claim.
+    /// Returns the identity, with a warning if the groups claim is missing or does not fit the
+    /// rules. Only a new user needs the username claim.
     fn identity_from_claims(
         &self,
         realm: &Realm,
         claims: &Claims<'_>,
     ) -> Result<(Identity, Option<RealmError>), RealmError> {
         let identity = claims.to_identity()?;
-        let is_new = realm.users_with(&self.rights().policy().access, &identity.subject).is_empty();
+        let access = self.rights().policy().access;
+        let is_new = realm.users_with(&access, &identity.subject).is_empty();
         if is_new && let Some(error) = claims.missing_name() {
             return Err(error);
         }
-        Ok((identity, claims.missing_groups()))
+        let warning = claims.missing_groups().or_else(|| claims.mismatched_groups(&access));
+        Ok((identity, warning))
     }
 
     /// Stores what the provider says about a user, and returns the user if it may sign in.
@@ -234,18 +253,25 @@ impl SignIn {
         &self,
         realm: &Arc<Realm>,
         identity: Identity,
-        warning: Option<RealmError>,
+        observation: Option<Observation>,
     ) -> Result<Account, SignInError> {
         let name = realm.user_name(&identity.login);
         let committed = self.realms().commit(realm, Replication::Awaited, move |users| {
-            let status = users.access.realms().status(users.realm);
-            let problem = warning.as_ref().map(describe);
-            let status_edit = status.sign_in_edit(users.realm, problem.as_deref());
             let (result, mut edits) = match users.sign_in(&identity) {
                 Ok((id, edits)) => (Ok(id), edits),
                 Err(error) => (Err(error.to_string()), Vec::new()),
             };
-            edits.extend(status_edit);
+            if let Some(observation) = observation {
+                let problem = observation.warning.as_ref().map(describe);
+                let is_known = !users.realm.users_with(users.access, &identity.subject).is_empty();
+                let sign_in = ProviderSignIn {
+                    redirect_url: &observation.redirect_url,
+                    problem: problem.as_deref(),
+                    is_known_user: is_known,
+                };
+                let status = users.access.realms().status(users.realm);
+                edits.extend(status.accepted_sign_in_edit(users.realm, &sign_in));
+            }
             (result, edits)
         });
 

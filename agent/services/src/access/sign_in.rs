@@ -21,6 +21,7 @@ use tracing::debug;
 use super::host_user::HostUser;
 use super::login_links::LoginLinks;
 use super::passwords::{Overloaded, PasswordHashPool};
+use super::realm_sign_in::PASSWORD_EXPIRED;
 use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
@@ -423,6 +424,9 @@ impl SignIn {
                 {
                     PasswordCheck::Unavailable { cause, .. } => {
                         return Err(self.unavailable(realm, &cause));
+                    }
+                    PasswordCheck::Expired => {
+                        return Err(SignInError::Barred(PASSWORD_EXPIRED.to_owned()));
                     }
                     check => Ok(matches!(check, PasswordCheck::Accepted(_))),
                 }

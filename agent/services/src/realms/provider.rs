@@ -88,6 +88,8 @@ pub(crate) struct Provider {
     pub(super) now_s: u64,
     /// A warning if the realms' CAs are not those under `trust/`.
     pub(super) unapproved: Option<Finding>,
+    /// The redirect address of the last sign-in that has worked with this client ID and secret.
+    pub(super) proven_redirect_url: Option<String>,
 }
 
 impl Provider {
@@ -116,6 +118,7 @@ impl Provider {
             egress,
             now_s: now_ms / 1000,
             unapproved,
+            proven_redirect_url: access.realms().status(realm).proven_redirect_url(realm),
         })
     }
 

@@ -55,8 +55,8 @@ pub use private::private_cluster_permission_edits;
 pub use privilege::{ParsePrivilegeError, Privilege, PrivilegeArea, Requirement};
 pub use privilege_set::PrivilegeSet;
 pub use realm::{
-    BoundSecret, MappingRule, ProviderGroups, REALM_RECORDS, REALMS_MAX, RULES_MAX, Realm,
-    RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState, Realms,
+    BoundSecret, MappingRule, ProviderGroups, ProviderSignIn, REALM_RECORDS, REALMS_MAX, RULES_MAX,
+    Realm, RealmLink, RealmOptions, RealmStatus, RealmTrust, RealmType, RealmUserState, Realms,
     SyncRecord, realm_name,
 };
 pub use realm_users::{Identity, ProvisionError, REALM_USERS_MAX, RealmUsers};

@@ -59,10 +59,15 @@ pub enum ProvisionError {
     },
     /// The name belongs to a user who is linked to another account.
     #[error(
-        "the user {0} belongs to another account at the provider: ask an administrator to rename \
-         or remove that user"
+        "the user {name} belongs to another account at the provider: ask an administrator to \
+         rename or remove that user or, if it is yours, to run `{command} --replace`"
     )]
-    NameLinked(String),
+    NameLinked {
+        /// The name.
+        name: String,
+        /// The command that links the user.
+        command: String,
+    },
     /// The user is linked to another account, and the link was not to be replaced.
     #[error(
         "{0} is linked to another account, whose permissions the new one would get: if both are \
@@ -170,7 +175,7 @@ impl RealmUsers<'_> {
         let command = self.link_command(&name, identity);
         if let Some(user) = self.access.account_of(&name) {
             if self.access.realms().link(&user.id).is_some() {
-                return Err(ProvisionError::NameLinked(name));
+                return Err(ProvisionError::NameLinked { name, command });
             }
             return Err(ProvisionError::NameTaken { name, command });
         }

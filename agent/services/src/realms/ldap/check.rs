@@ -59,6 +59,14 @@ impl Directory<'_> {
         let Some(login) = login else { return Ok(()) };
         let user = self.find_user(UserQuery::Login(login)).await??;
         let dn = excerpt(&user.dn);
+        if user.must_change_password(self.provider.now_s) {
+            findings.push(Finding::warning(
+                "user",
+                format!("the password of {dn} has expired or is temporary"),
+                "have the user change it in the directory",
+            ));
+        }
+
         let identity = self.identity_of(&user).await?;
         let groups = identity.groups.sure.into_iter().collect::<Vec<_>>().join("; ");
         if groups.is_empty() {

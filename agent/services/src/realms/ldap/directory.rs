@@ -7,10 +7,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use ldap3::controls::{Control, ControlType, PagedResults};
 use ldap3::{Ldap, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult};
+use peerage_model::access::RealmType;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::Server;
+use super::dialect::Dialect;
 use super::entry::Entry;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
@@ -23,6 +25,8 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the second server is asked first after the first one has failed.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
+
+const VENDOR_NAME: &str = "vendorName";
 
 const PAGE_ENTRIES: i32 = 100;
 const SAMPLE_ENTRIES: i32 = 3;
@@ -42,6 +46,7 @@ const BIND_REFUSED: [u32; 6] = [19, 32, 48, 49, 50, 53];
 pub(super) struct Directory<'p> {
     pub(super) provider: &'p Provider,
     pub(super) address: &'p str,
+    pub(super) dialect: Dialect,
     ldap: Ldap,
     _driver: AbortOnDropHandle<()>,
 }
@@ -113,9 +118,24 @@ impl<'p> Directory<'p> {
             .connect(&provider.egress)
             .await
             .map_err(|error| provider.egress_failure(address, &error))?;
-        let mut directory = Self { provider, address, ldap, _driver };
+        let mut directory = Self { provider, address, dialect: Dialect::Standard, ldap, _driver };
         directory.bind_search_account().await?;
+        if provider.realm.kind == RealmType::Ldap {
+            directory.dialect = directory.detect_dialect().await?;
+        }
         Ok(directory)
+    }
+
+    async fn detect_dialect(&mut self) -> Result<Dialect, RealmError> {
+        let root_dse = self.request("", Scope::Base, "(objectClass=*)", &[VENDOR_NAME], &[]).await;
+        let entries = match root_dse {
+            Ok((entries, _)) => entries,
+            // A server need not show its root DSE.
+            Err(error) if error.kind == RealmErrorKind::Search => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        let vendor = entries.first().and_then(|entry| entry.texts(VENDOR_NAME).next());
+        Ok(Dialect::of_vendor(vendor.unwrap_or_default()))
     }
 
     pub(super) fn is_fallback(&self) -> bool {

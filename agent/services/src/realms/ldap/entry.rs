@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ldap3::SearchEntry;
 use peerage_host::clock::rfc3339;
 
-/// The attributes that are read of every user, besides the realm's own.
-pub(super) const USER_ATTRIBUTES: [&str; 12] = [
+/// The attributes that describe a user in the standard schema, Active Directory and FreeIPA.
+pub(super) const USER_ATTRIBUTES: &[&str] = &[
     "uid",
     "mail",
     "gidNumber",
@@ -19,6 +19,8 @@ pub(super) const USER_ATTRIBUTES: [&str; 12] = [
     "pwdEndTime",
     "shadowExpire",
     "krbPrincipalExpiration",
+    "krbPasswordExpiration",
+    "pwdReset",
 ];
 
 /// The flag `ADS_UF_ACCOUNT_DISABLE` (MS-ADTS, section 2.2.16).
@@ -33,6 +35,9 @@ const SECONDS_PER_DAY: u64 = 86_400;
 /// Marks a lock by an administrator (slapo-ppolicy(5)). Any other value is a lockout after wrong
 /// passwords, which anyone can cause.
 const LOCKED_FOR_GOOD: &str = "000001010000Z";
+
+/// The time 0, which in Kerberos means that a password never expires.
+const KERBEROS_NEVER: &str = "19700101000000Z";
 
 pub(super) struct Entry {
     pub(super) dn: String,
@@ -93,10 +98,18 @@ impl Entry {
             return true;
         }
 
-        // Generalized times in UTC sort as text.
-        let now = format!("{:.19}Z", rfc3339(now_s * 1000)).replace(['-', ':', 'T'], "");
-        let mut end_times = self.texts("pwdEndTime").chain(self.texts("krbPrincipalExpiration"));
-        end_times.any(|end| end <= now.as_str())
+        ["pwdEndTime", "krbPrincipalExpiration", "account_expire"]
+            .into_iter()
+            .flat_map(|name| self.texts(name))
+            .any(|end| has_passed(end, now_s))
+    }
+
+    /// Whether the password has expired, or is a temporary one from an administrator. FreeIPA and
+    /// OpenLDAP accept a bind with such a password, so that the user can change it.
+    pub(super) fn must_change_password(&self, now_s: u64) -> bool {
+        let mut expiry_times = self.texts("krbPasswordExpiration");
+        expiry_times.any(|end| end != KERBEROS_NEVER && has_passed(end, now_s))
+            || self.texts("pwdReset").any(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Returns the `uid` under which a `posixGroup` lists the user. If there are several, only the
@@ -115,6 +128,13 @@ impl Entry {
         let group_id = u32::try_from(self.number("primaryGroupID")?).ok()?;
         Some([domain, &group_id.to_le_bytes()].concat())
     }
+}
+
+/// Returns whether a time in UTC has come. It is a generalized time or, from Kanidm, in RFC 3339.
+fn has_passed(time: &str, now_s: u64) -> bool {
+    // Without their separators, both forms sort as text.
+    let compact = |time: &str| time.replace(['-', ':', 'T'], "");
+    compact(time) <= compact(&format!("{:.19}Z", rfc3339(now_s * 1000)))
 }
 
 /// Escapes a value for a filter (RFC 4515, section 3). Stored subjects have this form.
@@ -147,6 +167,9 @@ mod tests {
             ("shadowExpire", "99999", false),
             ("pwdEndTime", "20270115075959Z", true),
             ("krbPrincipalExpiration", "20270115080001Z", false),
+            ("krbPasswordExpiration", "20200101000000Z", false),
+            ("account_expire", "2027-01-15T07:59:59.5Z", true),
+            ("account_expire", "2027-01-15T08:00:01Z", false),
             ("nsaccountlock", "TRUE", true),
             ("pwdAccountLockedTime", "000001010000Z", true),
             ("pwdAccountLockedTime", "20270101000000Z", false),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use peerage_api::doctor::Finding;
 use peerage_model::access::{ProviderGroups, RealmType};
 
+use super::dialect::Dialect;
 use super::directory::{Directory, NO_ATTRIBUTES};
 use super::entry::{Entry, escape};
 use crate::realms::error::{RealmError, RealmErrorKind};
@@ -76,12 +77,11 @@ impl GroupResolver {
             return Ok(ProviderGroups::default());
         }
 
-        let kind = directory.provider.realm.kind;
-        let other_terms = membership_terms(kind, user);
+        let other_terms = membership_terms(directory, user);
         let sure_dns = self.ancestors(directory, &user.dn, &other_terms).await?;
 
         // A further `uid` grants nothing, and neither does it lift the deny rules of the first.
-        let aliases = alias_terms(kind, user);
+        let aliases = alias_terms(directory, user);
         let maybe_dns = if aliases.is_empty() {
             sure_dns.clone()
         } else {
@@ -129,9 +129,9 @@ impl GroupResolver {
 
 /// Returns the filter terms for a user's groups that do not list the user's DN: POSIX groups, and
 /// the primary group.
-fn membership_terms(kind: RealmType, user: &Entry) -> String {
+fn membership_terms(directory: &Directory<'_>, user: &Entry) -> String {
     let mut terms = String::new();
-    if kind == RealmType::Ldap {
+    if directory.has_other_member_attributes() {
         if let Some(uid) = user.posix_name() {
             terms += &format!("(memberUid={})", escape(uid));
         }
@@ -145,8 +145,8 @@ fn membership_terms(kind: RealmType, user: &Entry) -> String {
 }
 
 /// Returns the filter terms for the groups that list a `uid` other than the user's POSIX name.
-fn alias_terms(kind: RealmType, user: &Entry) -> String {
-    if kind != RealmType::Ldap {
+fn alias_terms(directory: &Directory<'_>, user: &Entry) -> String {
+    if !directory.has_other_member_attributes() {
         return String::new();
     }
     user.texts("uid")
@@ -161,10 +161,11 @@ impl<'p> Directory<'p> {
         let realm = &self.provider.realm;
         let base = self.group_base();
         let address = self.address;
-        let filter = format!(
-            "(&{}(|(member=*)(uniqueMember=*)(memberUid=*)))",
-            option(&realm.options.group_filter)
-        );
+        let has_members = match self.dialect {
+            Dialect::Standard => "(|(member=*)(uniqueMember=*)(memberUid=*))",
+            Dialect::Kanidm => "(member=*)",
+        };
+        let filter = format!("(&{}{has_members})", option(&realm.options.group_filter));
         if realm.rules.is_empty() || !self.sample(base, &filter, NO_ATTRIBUTES).await?.is_empty() {
             return Ok(());
         }
@@ -172,6 +173,12 @@ impl<'p> Directory<'p> {
             format!("{address} shows no group with members below {base}"),
             "check group_dn, group_filter and the permissions of the search account",
         ))
+    }
+
+    /// Returns whether groups may list their members in `uniqueMember` and `memberUid`. Active
+    /// Directory and FreeIPA have no index for the former, and Kanidm refuses both.
+    fn has_other_member_attributes(&self) -> bool {
+        self.provider.realm.kind == RealmType::Ldap && self.dialect == Dialect::Standard
     }
 
     fn group_base(&self) -> &'p str {
@@ -200,8 +207,7 @@ impl<'p> Directory<'p> {
         other_terms: &str,
     ) -> Result<Vec<String>, RealmError> {
         let dn = escape(member);
-        // The other directories have no index for this attribute.
-        let unique = if self.provider.realm.kind == RealmType::Ldap {
+        let unique = if self.has_other_member_attributes() {
             format!("(uniqueMember={dn})")
         } else {
             String::new()

@@ -2,6 +2,7 @@
 
 mod check;
 mod connection;
+mod dialect;
 mod directory;
 mod entry;
 mod groups;

@@ -11,9 +11,6 @@ use super::groups::GroupResolver;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, option};
 
-/// The number of users in one search. OpenLDAP's default limit is 500, even with paging.
-const BATCH_USERS: usize = 250;
-
 /// If most users are gone at once, and they are at least this many, a fault is the likelier cause.
 const MASS_DEPARTURE_MIN: usize = 3;
 
@@ -113,7 +110,7 @@ impl Directory<'_> {
         let attribute = option(&self.provider.realm.options.id_attribute);
         let mut users = BTreeMap::new();
         let subjects: Vec<_> = links.iter().map(|link| link.subject.as_str()).collect();
-        for batch in subjects.chunks(BATCH_USERS) {
+        for batch in subjects.chunks(self.dialect.batch_users()) {
             for user in self.users_with_subjects(batch).await? {
                 // One entry that has gained a second value must not stop the sync of all.
                 let linked =

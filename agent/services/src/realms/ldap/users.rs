@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use peerage_model::access::{Identity, same_name};
 
 use super::directory::{Directory, QUERY_TIMEOUT};
-use super::entry::{Entry, USER_ATTRIBUTES, escape};
+use super::entry::{Entry, escape};
 use super::groups::GroupResolver;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{Provider, excerpt, option};
@@ -31,6 +31,8 @@ pub(crate) enum PasswordCheck {
     Accepted(Identity),
     /// With the reason, unless it is a wrong password or an unknown name.
     Refused(Option<String>),
+    /// The password is right, but the user must change it in the directory first.
+    Expired,
     /// No server has decided. An attempt counts against the limit only if the password was sent.
     Unavailable {
         cause: RealmError,
@@ -55,6 +57,9 @@ impl Provider {
             was_sent.store(true, Relaxed);
             if !directory.verify_password(&user, password).await? {
                 return Ok(PasswordCheck::Refused(None));
+            }
+            if user.must_change_password(self.now_s) {
+                return Ok(PasswordCheck::Expired);
             }
 
             directory.bind_search_account().await?;
@@ -205,7 +210,7 @@ impl<'p> Directory<'p> {
 
     fn user_attributes(&self) -> Vec<&'p str> {
         let options = &self.provider.realm.options;
-        let mut names: Vec<&str> = USER_ATTRIBUTES.to_vec();
+        let mut names: Vec<&str> = self.dialect.user_attributes().to_vec();
         names.push(option(&options.user_attribute));
         names.push(option(&options.id_attribute));
         names.sort_unstable();

@@ -1,11 +1,11 @@
 //! The checks of an OpenID Connect provider that need no user, for `realm test` and `doctor`.
 
-use hyper::Response;
 use hyper::header::LOCATION;
+use hyper::{Response, StatusCode};
 use peerage_api::doctor::{Finding, Level};
 use serde_json::Value;
 
-use super::client::{LOG_REMEDY, OidcClient, is_code_refused, refusal, response_time_s};
+use super::client::{OidcClient, is_code_refused, refusal, response_time_s};
 use super::flow::Flow;
 use super::id_token::{ALGORITHM_REMEDY, CLOCK_LEEWAY_S, CLOCK_REMEDY, is_usable_key};
 use crate::realms::error::{RealmError, RealmErrorKind};
@@ -74,7 +74,7 @@ impl OidcClient<'_> {
             }
             Err(error) => return Err(error),
         };
-        findings.push(check_client(&response));
+        findings.push(check_client(&response, self.provider.proven_redirect_url.is_some()));
 
         // No cache answers a POST, so this date is current.
         if let Some(provider_time_s) = response_time_s(&response) {
@@ -86,6 +86,8 @@ impl OidcClient<'_> {
     /// Checks that the provider knows the flow's redirect address.
     ///
     /// With `prompt=none`, a provider redirects at once, but only to an address that it knows.
+    /// Dex redirects to its connector instead, and Kanidm shows a page. Only a sign-in can then
+    /// prove the address.
     async fn check_redirect(&mut self, flow: &Flow, level: Level) -> Result<Finding, RealmError> {
         let mut request = self.authorization_url(flow)?;
         let url = &flow.redirect_url;
@@ -99,8 +101,21 @@ impl OidcClient<'_> {
                 let message = format!("the provider refuses the redirect address {url}");
                 return Ok(Finding { level, ..Finding::failed("redirect", message, remedy) });
             }
-            let message = format!("the provider did not confirm the redirect address {url}");
-            return Ok(Finding::warning("redirect", message, remedy));
+            // A refusal is only a warning for a node's own address, which users need not open.
+            let is_any_address_enough = level == Level::Warning;
+            if let Some(proven) = &self.provider.proven_redirect_url
+                && !response.status().is_server_error()
+                && (proven == url || is_any_address_enough)
+            {
+                let message = format!("a sign-in has worked with the redirect address {proven}");
+                return Ok(Finding::ok("redirect", message));
+            }
+            return Ok(Finding::warning(
+                "redirect",
+                format!("the provider did not confirm the redirect address {url}"),
+                "sign in once through that address; if that fails, register it for this client ID, \
+                 or set public_url to the address that users open",
+            ));
         };
 
         let error = query_parameter(query, "error");
@@ -116,9 +131,15 @@ impl OidcClient<'_> {
 
 /// Judges the response to a token request with a made-up code. The check passes if the provider
 /// objects to the code rather than to the client.
-fn check_client(response: &Response<Value>) -> Finding {
+///
+/// Kanidm calls such a code an `invalid_request`, which can mean anything. Only a sign-in can then
+/// prove the client.
+fn check_client(response: &Response<Value>, is_proven: bool) -> Finding {
     if is_code_refused(response) {
         return Finding::ok("client", "the provider did not refuse the client ID and its secret");
+    }
+    if is_proven && response.status() == StatusCode::BAD_REQUEST {
+        return Finding::ok("client", "a sign-in has worked with this client ID and secret");
     }
     Finding::warning(
         "client",
@@ -126,7 +147,7 @@ fn check_client(response: &Response<Value>) -> Finding {
             "the provider does not reveal whether it accepts the client ({})",
             response.status()
         ),
-        LOG_REMEDY,
+        "sign in once; if that fails, see the provider's log",
     )
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use peerage_model::access::{Identity, ProviderGroups, Realm};
+use peerage_model::access::{Access, Identity, ProviderGroups, Realm};
 use serde_json::Value;
 
+use super::group_hints::find_mismatch;
 use crate::realms::error::{RealmError, RealmErrorKind};
 use crate::realms::provider::{excerpt, option};
 
@@ -53,11 +54,19 @@ impl Claims<'_> {
         if self.text(name).is_some() {
             return None;
         }
-        if self.get(name).is_some() {
+        if name == "email" && self.get(name).is_some() && self.is_email_unverified() {
             return Some(RealmErrorKind::Claim.error(
-                format!("the claim {name} is empty, unverified or not a text"),
-                CLAIM_REMEDY,
+                "the provider marks the e-mail address as unverified",
+                "choose another username_claim or, if users cannot enter an address of their \
+                 choice, have the provider send email_verified as true: authentik sends false \
+                 unless you replace its scope mapping for email",
             ));
+        }
+        if self.get(name).is_some() {
+            return Some(
+                RealmErrorKind::Claim
+                    .error(format!("the claim {name} is empty or not a text"), CLAIM_REMEDY),
+            );
         }
         match &self.user_info_error {
             Some(error) => Some(error.clone()),
@@ -73,6 +82,16 @@ impl Claims<'_> {
             return None;
         }
         Some(self.missing(name))
+    }
+
+    /// Describes a rule that probably names one of the user's groups in another spelling.
+    pub(crate) fn mismatched_groups(&self, access: &Access) -> Option<RealmError> {
+        let rules = self.realm.provider_groups();
+        let mut proven = BTreeSet::new();
+        for (_, link) in access.realms().users(&self.realm.name) {
+            proven.extend(link.groups.sure.iter().filter_map(|group| rules.get(group.as_str())));
+        }
+        find_mismatch(&rules, &proven, &self.sent_groups(option(&self.realm.options.groups_claim)))
     }
 
     fn missing(&self, name: &str) -> RealmError {
@@ -109,10 +128,9 @@ impl Claims<'_> {
         })
     }
 
-    /// Returns the user's groups according to `claim`, as far as the realm's rules name them.
-    fn groups(&self, claim: &str) -> ProviderGroups {
-        let value = self.get(claim);
-        let sent: Vec<&str> = match value {
+    /// Returns all the groups in `claim`.
+    fn sent_groups(&self, claim: &str) -> Vec<&str> {
+        match self.get(claim) {
             // Zitadel's roles are the keys of an object.
             Some(Value::Object(roles)) => roles
                 .iter()
@@ -121,8 +139,13 @@ impl Claims<'_> {
                 .collect(),
             Some(list) => strings(list),
             None => Vec::new(),
-        };
+        }
+    }
 
+    /// Returns the user's groups according to `claim`, as far as the realm's rules name them.
+    fn groups(&self, claim: &str) -> ProviderGroups {
+        let sent = self.sent_groups(claim);
+        let is_claim_missing = self.get(claim).is_none();
         let mut groups = ProviderGroups::default();
         for name in self.realm.provider_groups() {
             let is_member = sent.contains(&name);
@@ -130,7 +153,7 @@ impl Claims<'_> {
                 groups.sure.insert(name.to_owned());
             }
             // A missing claim may be an empty one, or a mistake in the configuration.
-            if is_member || value.is_none() {
+            if is_member || is_claim_missing {
                 groups.maybe.insert(name.to_owned());
             }
         }

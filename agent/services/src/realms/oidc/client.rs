@@ -22,7 +22,7 @@ use crate::realms::provider::{Provider, excerpt, option};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) const LOG_REMEDY: &str = "see the provider's log";
+const LOG_REMEDY: &str = "see the provider's log";
 
 /// A provider whose discovery document has been read.
 pub(crate) struct OidcClient<'p> {

@@ -37,7 +37,7 @@ pub struct Callback {
 pub struct Flow {
     seed: String,
     pub(crate) realm: String,
-    pub(super) redirect_url: String,
+    pub(crate) redirect_url: String,
     /// When it began, in Unix milliseconds.
     pub begun_ms: u64,
     /// The page to open afterwards.

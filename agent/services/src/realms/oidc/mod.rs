@@ -8,6 +8,7 @@ mod check;
 mod claims;
 mod client;
 mod flow;
+mod group_hints;
 mod id_token;
 
 pub(crate) use claims::Claims;

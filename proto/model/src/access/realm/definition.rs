@@ -133,6 +133,11 @@ impl Realm {
         digest(&json!([self.definition(), self.secret]).to_string())
     }
 
+    /// Returns a digest that changes with the issuer, the client ID and the secret.
+    pub(super) fn client_revision(&self) -> String {
+        digest(&json!([self.options.issuer, self.options.client_id, self.secret]).to_string())
+    }
+
     /// Whether its users have access.
     pub fn is_in_use(&self) -> bool {
         self.options.enabled != Some(false)

@@ -17,6 +17,6 @@ pub use definition::{BoundSecret, MappingRule, REALM_RECORDS, REALMS_MAX, RULES_
 pub(super) use link::{LINK_FIELDS, REALM_MARK};
 pub use link::{ProviderGroups, RealmLink, RealmUserState};
 pub use options::{RealmOptions, RealmType};
-pub use status::{RealmStatus, SyncRecord};
+pub use status::{ProviderSignIn, RealmStatus, SyncRecord};
 pub use trust::RealmTrust;
 pub use validation::realm_name;

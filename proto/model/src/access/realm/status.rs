@@ -6,13 +6,17 @@ use peerage_crdt::{Edit, Path};
 use peerage_types::id::NodeId;
 use peerage_types::time::DRIFT_MAX;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::definition::Realm;
 use crate::access::record::Record;
 use crate::system_record;
 
 pub(super) const STATUS_RECORDS: &str = "@access/realm-status/";
+
+const SIGN_IN_PROBLEM: &str = "sign_in_problem";
+const PROVEN_CLIENT: &str = "proven_client";
+const FORMER_CLIENT_ID: &str = "former_client_id";
 
 /// The delay after which twice as many nodes step in for a sync that is due.
 const TAKEOVER_STEP: Duration = Duration::from_secs(5);
@@ -30,6 +34,25 @@ pub struct SyncRecord {
     pub problem: Option<String>,
 }
 
+/// A sign-in that an OpenID Connect provider has confirmed.
+#[derive(Debug, Clone, Copy)]
+pub struct ProviderSignIn<'a> {
+    /// The address to which the provider has returned the user.
+    pub redirect_url: &'a str,
+    /// What was wrong with the claims.
+    pub problem: Option<&'a str>,
+    /// Whether the subject already belonged to a user.
+    pub is_known_user: bool,
+}
+
+/// The client and the redirect address with which a sign-in has worked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::access) struct ProvenClient {
+    /// The [`Realm::client_revision`].
+    revision: String,
+    redirect_url: String,
+}
+
 /// The replicated observations of a realm.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RealmStatus {
@@ -39,6 +62,10 @@ pub struct RealmStatus {
     pub failure: Option<SyncRecord>,
     /// What was wrong with the provider's answer at the last sign-in with OpenID Connect.
     pub sign_in_problem: Option<String>,
+    /// The client of the last sign-in that has worked.
+    pub(in crate::access) proven_client: Option<ProvenClient>,
+    /// The client ID under which the users were linked, until one of them signs in under another.
+    pub former_client_id: Option<String>,
 }
 
 impl RealmStatus {
@@ -49,7 +76,11 @@ impl RealmStatus {
         Self {
             success: read("success"),
             failure: if is_cleared { None } else { read("failure") },
-            sign_in_problem: record.text("sign_in_problem"),
+            sign_in_problem: record.text(SIGN_IN_PROBLEM),
+            proven_client: record
+                .value(PROVEN_CLIENT)
+                .and_then(|value| ProvenClient::deserialize(value).ok()),
+            former_client_id: record.text(FORMER_CLIENT_ID),
         }
     }
 
@@ -74,11 +105,52 @@ impl RealmStatus {
         if self.sign_in_problem.as_deref() == problem {
             return None;
         }
-        let value = match problem {
-            Some(problem) => Value::from(problem),
-            None => Value::from(false),
+        Some(system_record::set(Self::path(realm), SIGN_IN_PROBLEM, &text_or_false(problem)))
+    }
+
+    /// Returns the edit that records what a confirmed sign-in has shown, unless that is known.
+    pub fn accepted_sign_in_edit(
+        &self,
+        realm: &Realm,
+        sign_in: &ProviderSignIn<'_>,
+    ) -> Option<(Path, Edit)> {
+        let mut edit = Edit::default();
+        if self.sign_in_problem.as_deref() != sign_in.problem {
+            edit.set.insert(system_record::field(SIGN_IN_PROBLEM), text_or_false(sign_in.problem));
+        }
+        let client = ProvenClient {
+            revision: realm.client_revision(),
+            redirect_url: sign_in.redirect_url.to_owned(),
         };
-        Some(system_record::set(Self::path(realm), "sign_in_problem", &value))
+        if self.proven_client.as_ref() != Some(&client) {
+            edit.set.insert(system_record::field(PROVEN_CLIENT), json!(client));
+        }
+        if sign_in.is_known_user && self.former_client_id.is_some() {
+            edit.set.insert(system_record::field(FORMER_CLIENT_ID), text_or_false(None));
+        }
+
+        if edit.set.is_empty() { None } else { Some((Self::path(realm), edit)) }
+    }
+
+    /// Returns the redirect address of the last sign-in, if it used the realm's current client.
+    pub fn proven_redirect_url(self, realm: &Realm) -> Option<String> {
+        let client = self.proven_client?;
+        if client.revision != realm.client_revision() {
+            return None;
+        }
+        Some(client.redirect_url)
+    }
+
+    /// Returns the edit for a realm with users whose client ID may have changed. With pairwise
+    /// subjects (OpenID Connect Core 1.0, section 8), another client gets other subjects.
+    pub fn client_change_edit(&self, before: &Realm, after: &Realm) -> Option<(Path, Edit)> {
+        let linked_under = self.former_client_id.as_ref().or(before.options.client_id.as_ref());
+        let former = linked_under.filter(|id| Some(*id) != after.options.client_id.as_ref());
+        if former == self.former_client_id.as_ref() {
+            return None;
+        }
+        let value = text_or_false(former.map(String::as_str));
+        Some(system_record::set(Self::path(after), FORMER_CLIENT_ID, &value))
     }
 
     /// Returns the age of the last complete sync of the realm as it is defined now. One that is
@@ -106,5 +178,13 @@ impl RealmStatus {
         let rank = online.into_iter().filter(|node| key(*node) < key(me)).count();
         let steps = (rank + 1).next_power_of_two().ilog2();
         TAKEOVER_STEP * steps
+    }
+}
+
+/// Returns the stored form of an optional text.
+fn text_or_false(text: Option<&str>) -> Value {
+    match text {
+        Some(text) => Value::from(text),
+        None => Value::from(false),
     }
 }

@@ -8,6 +8,7 @@ mod ldap;
 mod leaving;
 mod oidc;
 mod privileges;
+mod products;
 mod provider;
 mod reports;
 mod site;

@@ -132,6 +132,18 @@ impl Agent {
             ));
         }
 
+        if let Some(former) = status.former_client_id {
+            problems.push(Finding::warning(
+                "users",
+                format!(
+                    "no existing user has signed in since client_id was changed from {former}, and \
+                     some providers, such as Entra ID, give each client other subjects"
+                ),
+                "have an existing user sign in; if that is refused, undo the change, or link each \
+                 user again with the command that the refusal shows",
+            ));
+        }
+
         let has_outdated_links = access
             .realms()
             .users(name)

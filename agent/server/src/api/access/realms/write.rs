@@ -66,6 +66,11 @@ impl Handle<SetRealm> for Agent {
                 edits.push(realm.edit(Some(&before)));
             }
 
+            let realms = tx.access.realms();
+            if realms.users(&realm.name).next().is_some() {
+                edits.extend(realms.status(&realm).client_change_edit(&before, &realm));
+            }
+
             // Neither enabling a realm nor a longer lifetime may revive old sessions.
             if realm.is_in_use() != before.is_in_use()
                 || realm.session_lifetime() > before.session_lifetime()
