@@ -1,18 +1,25 @@
 //! Connections that carry one bulk transfer, such as a VM's memory.
 //!
 //! Each has its own congestion controller and flow control, so the heartbeats on a member's pooled
-//! connection never queue behind it. It uses the same port, keys and hello.
+//! connection never queue behind it. It uses the same port, keys and hello. Its data can move
+//! to TCP (`tcp_upgrade`).
+
+use std::io;
+use std::sync::Arc;
 
 use peerage_cluster::mesh::{DIAL_TIMEOUT, Path};
 use peerage_cluster::wire::{ALPN_BULK, Hello, HelloResponse};
 use peerage_types::address::Address;
 use peerage_types::id::NodeId;
+use quinn::Connection;
 use tokio::time::timeout;
 
 use super::Mesh;
 use super::paths::candidates::DialCandidate;
 use super::paths::dial::{DialError, DialTiming, STAGGER};
 use super::peer::router::BulkConnection;
+use super::pool::Pool;
+use super::tcp_upgrade::{self, TcpUpgrade};
 use super::wire::hello::{HELLO_TIMEOUT, HelloError, send_hello};
 
 /// The paths that a bulk connection may take.
@@ -63,7 +70,30 @@ impl Mesh {
         if let HelloResponse::Refusal(refusal) = response.map_err(|_| HelloError::TooSlow)?? {
             return Err(DialError::Refused(refusal));
         }
-        let _relay = pool.relays.by_address(connection.remote_address());
-        Ok(BulkConnection { peer, connection, _relay })
+        pool.bulk_connection(peer, connection).map_err(|error| DialError::Lost(error.to_string()))
+    }
+}
+
+impl Pool {
+    /// Wraps a connection whose hello was accepted.
+    pub(crate) fn bulk_connection(
+        &self,
+        peer: NodeId,
+        connection: Connection,
+    ) -> io::Result<BulkConnection> {
+        let dialler = &self.dialler;
+        let relay = self.relays.by_address(connection.remote_address());
+        let mut tcp_upgrade = None;
+        // A connection that is relayed at one end is relayed at the other too.
+        if relay.is_none() && tcp_upgrade::is_negotiated(&connection) {
+            tcp_upgrade = Some(Arc::new(TcpUpgrade::new(
+                peer,
+                connection.clone(),
+                dialler.identity.clone(),
+                dialler.endpoint.local_addr()?,
+                dialler.tcp_port_lock.clone(),
+            )));
+        }
+        Ok(BulkConnection { peer, connection, tcp_upgrade, _relay: relay })
     }
 }

@@ -8,9 +8,10 @@
 //! to a relay through a member that reaches both ends. It moves back when a better path recovers.
 //!
 //! The modules, each depending only on earlier ones: `preauth` limits unauthenticated connections;
-//! `wire` is the real or simulated ([`Underlay`]) socket with QUIC, TLS and the hello; `paths`
-//! holds the candidate paths to a node; `peer` is one connection; `pool` owns all connections and
-//! executes the decisions of [`peerage_cluster::mesh`].
+//! `wire` is the real or simulated ([`Underlay`]) socket with QUIC, TLS and the hello;
+//! `tcp_upgrade` moves the data of a large transfer to TCP; `paths` holds the candidate paths to a
+//! node; `peer` is one connection; `pool` owns all connections and executes the decisions of
+//! [`peerage_cluster::mesh`].
 
 mod bulk;
 mod compat;
@@ -20,6 +21,7 @@ mod peer;
 mod pool;
 mod preauth;
 mod rpc;
+mod tcp_upgrade;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -49,6 +51,8 @@ pub use peer::stats::{Event, PeerStatus, Totals};
 pub use peerage_cluster::mesh::{Path, RosterAddrs};
 pub use preauth::PendingJoin;
 pub use rpc::{RpcError, write_response};
+pub use tcp_upgrade::{DataPath, TcpDataStream, TcpError, TcpFallback, TcpUpgrade};
+pub use wire::buffers::SOCKET_BUFFER_BYTES;
 pub use wire::disconnect::DisconnectReason;
 pub use wire::endpoint::{Bind, IDLE_TIMEOUT, Underlay};
 pub use wire::frames::{FrameError, read_frame, write_frame};
@@ -101,7 +105,6 @@ impl Mesh {
         let (endpoint, transport, accepting) =
             endpoint::create_endpoint(underlay, keypair, &identity)?;
         let relay_transport = Arc::new(endpoint::transport_config(false));
-        let bulk_transport = Arc::new(endpoint::bulk_transport_config(mtu_discovery));
         let (events, _) = broadcast::channel(EVENTS_MAX);
         let messages = router.messages(StreamKind::Detour, relay::INBOX_MAX);
         let pool = Arc::new(Pool::new(
@@ -110,7 +113,8 @@ impl Mesh {
                 endpoint,
                 transport,
                 relay_transport,
-                bulk_transport,
+                mtu_discovery,
+                tcp_port_lock: Arc::default(),
                 identity,
                 resolver: names,
             },

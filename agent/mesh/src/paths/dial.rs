@@ -20,6 +20,7 @@ use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig
 use quinn_proto::TransportErrorCode;
 
 use super::candidates::DialCandidate;
+use crate::wire::endpoint::bulk_transport_config;
 use crate::wire::hello::HelloError;
 use crate::wire::ids::initial_bulk_id;
 use crate::wire::mtu::small_mtu_hint;
@@ -194,7 +195,10 @@ pub(crate) struct Dialler {
     pub(crate) transport: Arc<TransportConfig>,
     /// Transport config for relay paths, which carry only minimum-size packets.
     pub(crate) relay_transport: Arc<TransportConfig>,
-    pub(crate) bulk_transport: Arc<TransportConfig>,
+    /// Whether connections probe for larger packets.
+    pub(crate) mtu_discovery: bool,
+    /// Lets one stream at a time listen on this node's TCP port.
+    pub(crate) tcp_port_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) identity: Identity,
     /// Resolves names to IP addresses.
     pub(crate) resolver: Resolver,
@@ -414,9 +418,12 @@ impl Dialler {
         let result = match &candidate {
             DialCandidate::Direct(address, _) => {
                 let at = Path::Direct(canonical(*address));
-                let transport =
-                    if alpn == ALPN_BULK { &self.bulk_transport } else { &self.transport };
-                self.handshake(peer, alpn, *address, at, transport).await
+                let transport = if alpn == ALPN_BULK {
+                    Arc::new(bulk_transport_config(self.mtu_discovery, *address))
+                } else {
+                    self.transport.clone()
+                };
+                self.handshake(peer, alpn, *address, at, &transport).await
             }
             DialCandidate::Named(name, port) => {
                 let found = self.resolver.resolve(name).await;

@@ -23,6 +23,7 @@ use super::limits::PerPeerLimits;
 use super::stats::Counters;
 use crate::paths::relay::RelayPath;
 use crate::preauth::PendingJoin;
+use crate::tcp_upgrade::TcpUpgrade;
 use crate::wire::frames::{FrameError, read_frame};
 
 /// Timeout for receiving a whole message, from its first byte to its last.
@@ -105,6 +106,8 @@ pub struct BulkConnection {
     pub peer: NodeId,
     /// The connection.
     pub connection: Connection,
+    /// Negotiates TCP for the streams with the data. Either both ends have it, or neither has.
+    pub tcp_upgrade: Option<Arc<TcpUpgrade>>,
     /// Keeps the path through a relay open.
     pub(crate) _relay: Option<Arc<RelayPath>>,
 }

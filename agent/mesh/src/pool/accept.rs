@@ -15,14 +15,13 @@ use tokio::time::timeout;
 
 use super::Pool;
 use crate::peer::Peer;
-use crate::peer::router::{BulkConnection, IncomingJoin};
+use crate::peer::router::IncomingJoin;
 use crate::preauth::{PreauthGuard, PreauthLimiter, PreauthPermit};
 use crate::wire::endpoint::{
     AcceptConfig, RECEIVE_WINDOW_BYTES, SESSIONS_PER_PEER_MAX, STREAMS_IN_PER_PEER_MAX,
 };
 use crate::wire::hello::{HELLO_TIMEOUT, HelloError, accept_hello};
-use crate::wire::ids::is_initial_bulk_id;
-use crate::wire::tls;
+use crate::wire::tls::{self, ALPN_BULK_TCP};
 
 /// Maximum total number of connections, including non-members.
 const CONNECTIONS_MAX: usize = 8192;
@@ -53,8 +52,7 @@ pub(crate) async fn accept_connections(pool: Arc<Pool>, accept_config: AcceptCon
         match limiter.admit_handshake(address, is_from_member).filter(|_| has_capacity) {
             Some((permit, guard)) => {
                 pool.counters.handshakes_in.add(1);
-                let settings = accept_config
-                    .for_connection(guard.clone(), is_initial_bulk_id(&incoming.orig_dst_cid()));
+                let settings = accept_config.for_connection(guard.clone(), &incoming);
                 let handshake = complete_inbound_handshake(
                     pool.clone(),
                     limiter.clone(),
@@ -97,7 +95,7 @@ async fn complete_inbound_handshake(
         return connection.close(CloseCode::Protocol.number().into(), b"no key was shown");
     };
     match tls::negotiated_alpn(&connection).as_deref() {
-        Some(ALPN_MEMBER | ALPN_BULK) => {
+        Some(ALPN_MEMBER | ALPN_BULK | ALPN_BULK_TCP) => {
             accept_member(&pool, connection, peer, permit, &guard).await
         }
         Some(ALPN_JOIN) => {
@@ -139,11 +137,13 @@ async fn accept_member(
     if hello_result.is_ok() {
         guard.mark_authenticated();
     }
+    let alpn = tls::negotiated_alpn(&connection);
+    let is_bulk = matches!(alpn.as_deref(), Some(ALPN_BULK | ALPN_BULK_TCP));
     match hello_result {
-        Ok(_) if tls::negotiated_alpn(&connection).as_deref() == Some(ALPN_BULK) => {
-            let _relay = pool.relays.by_address(connection.remote_address());
-            pool.router.enqueue_bulk(BulkConnection { peer, connection, _relay });
-        }
+        Ok(_) if is_bulk => match pool.bulk_connection(peer, connection) {
+            Ok(bulk) => pool.router.enqueue_bulk(bulk),
+            Err(error) => tracing::debug!(%error, "a bulk connection was dropped"),
+        },
         // The remote node connected only to read our hello, and is expected to close the
         // connection.
         Ok(hello_outcome) if hello_outcome.hello.only_looks => {

@@ -272,12 +272,12 @@ async fn relay_cannot_read_the_traffic() {
         let names = underlay.names.clone();
         let (endpoint, transport, _) = create_endpoint(underlay, &keypair, &identity).unwrap();
         let relay_transport = Arc::new(crate::wire::endpoint::transport_config(false));
-        let bulk_transport = transport.clone();
         let dialler = Dialler {
             endpoint,
             transport,
             relay_transport,
-            bulk_transport,
+            mtu_discovery: false,
+            tcp_port_lock: Arc::default(),
             identity,
             resolver: names,
         };

@@ -8,20 +8,23 @@
 use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_base::resolver::Resolver;
 use peerage_types::identity::Keypair;
 use quinn::{
-    AsyncUdpSocket, Endpoint, EndpointConfig, MtuDiscoveryConfig, Runtime, ServerConfig,
+    AsyncUdpSocket, Endpoint, EndpointConfig, Incoming, MtuDiscoveryConfig, Runtime, ServerConfig,
     TransportConfig, VarInt,
 };
 use ring::hmac;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
+use super::buffers::enlarge_buffers;
 use super::congestion_observer::ObservedCubicFactory;
-use super::ids::ConnectionIds;
+use super::ids::{ConnectionIds, is_initial_bulk_id};
+use super::mtu::{JUMBO_PAYLOAD_BYTES, jumbo_payload_bytes};
 use super::socket::{IcmpAwareSocket, Refusals};
 use super::timer::QuicRuntime;
 use super::tls::Identity;
@@ -30,9 +33,6 @@ use crate::preauth::PreauthGuard;
 /// QUIC idle timeout. No keep-alives are needed, because the failure detector probes each connected
 /// member well within this time.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Requested kernel buffer size per direction, enough for a burst from all peers.
-const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 
 /// Maximum number of concurrent inbound sessions per peer. quinn preallocates 17 to 34 bytes for
 /// each allowed session and stream.
@@ -167,10 +167,14 @@ impl AcceptConfig {
     pub(crate) fn for_connection(
         &self,
         guard: Arc<PreauthGuard>,
-        is_bulk: bool,
+        incoming: &Incoming,
     ) -> Arc<ServerConfig> {
-        let config = if is_bulk { bulk_transport_config } else { transport_config };
-        let mut transport = restrict_for_preauth(config(self.mtu_discovery));
+        let transport = if is_initial_bulk_id(&incoming.orig_dst_cid()) {
+            bulk_transport_config(self.mtu_discovery, incoming.remote_address())
+        } else {
+            transport_config(self.mtu_discovery)
+        };
+        let mut transport = restrict_for_preauth(transport);
         transport.congestion_controller_factory(Arc::new(ObservedCubicFactory::with_guard(guard)));
         let mut server = self.server.clone();
         server.transport_config(Arc::new(transport));
@@ -195,6 +199,9 @@ pub(crate) fn create_endpoint(
     let reset_key = hmac::Key::new(hmac::HMAC_SHA256, &derive_secret(keypair, b"peerage reset 1"));
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     config.rng_seed(underlay.rng_seed).min_reset_interval(MIN_RESET_INTERVAL);
+    if mtu_discovery {
+        config.max_udp_payload_size(JUMBO_PAYLOAD_BYTES).map_err(io::Error::other)?;
+    }
     let ids = connection_id_generator(keypair);
     config.cid_generator(move || Box::new(ids.clone()));
     let accept_config = AcceptConfig { server: server.clone(), mtu_discovery };
@@ -237,14 +244,20 @@ pub(crate) fn transport_config(mtu_discovery: bool) -> TransportConfig {
     config
 }
 
-/// Returns the QUIC transport config of a bulk connection.
-pub(crate) fn bulk_transport_config(mtu_discovery: bool) -> TransportConfig {
+/// Returns the QUIC transport config of a bulk connection with `peer`.
+pub(crate) fn bulk_transport_config(mtu_discovery: bool, peer: SocketAddr) -> TransportConfig {
     let mut config = transport_config(mtu_discovery);
     config
         .max_idle_timeout(Some(BULK_IDLE_TIMEOUT.try_into().expect("seconds are in range")))
         .keep_alive_interval(Some(BULK_KEEP_ALIVE))
         .stream_receive_window(BULK_WINDOW_BYTES.into())
         .send_window(BULK_WINDOW_BYTES.into());
+    // QUIC uses a size only after a probe of that size has arrived (RFC 8899).
+    if mtu_discovery && let Some(bytes) = jumbo_payload_bytes(peer) {
+        let mut probing = MtuDiscoveryConfig::default();
+        probing.upper_bound(bytes);
+        config.mtu_discovery_config(Some(probing));
+    }
     config
 }
 
@@ -264,10 +277,8 @@ fn bind_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // Errors are ignored, because a smaller buffer only causes more retransmissions.
-    let _ = sockopt::set_socket_recv_buffer_size(&socket, SOCKET_BUFFER_BYTES);
-    let _ = sockopt::set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES);
     rustix::net::bind(&socket, &address)?;
+    enlarge_buffers(socket.as_fd());
     Ok(socket.into())
 }
 

@@ -1,6 +1,7 @@
 //! The transport layers: the socket, QUIC, TLS, framing and the hello exchange.
 
 mod batching;
+pub(super) mod buffers;
 pub(super) mod congestion_observer;
 pub(super) mod disconnect;
 pub(super) mod endpoint;

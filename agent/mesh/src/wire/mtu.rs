@@ -1,4 +1,4 @@
-//! Diagnoses a path MTU that is too small for QUIC.
+//! Diagnoses a path MTU that is too small for QUIC, and detects routes with jumbo frames.
 //!
 //! QUIC Initial packets carry at least 1,200 bytes of UDP payload and must not be fragmented (RFC
 //! 9000, section 14). A path with a smaller MTU, such as nested tunnels, drops all of them, so the
@@ -18,6 +18,24 @@ const PAYLOAD_BYTES: u32 = 1200;
 const UDP_BYTES: u32 = 8;
 const IPV4_BYTES: u32 = 20;
 const IPV6_BYTES: u32 = 40;
+
+/// The MTU of Ethernet without jumbo frames.
+const ETHERNET_MTU: u32 = 1500;
+
+/// Maximum UDP payload of a bulk connection. quinn sends up to ten packets in one system call,
+/// which Linux rejects beyond 64 KiB.
+pub(crate) const JUMBO_PAYLOAD_BYTES: u16 = 6500;
+
+/// Returns the largest UDP payload to probe for, if the route to `address` has jumbo frames. Sends
+/// no packets.
+pub(super) fn jumbo_payload_bytes(address: SocketAddr) -> Option<u16> {
+    let mtu = path_mtu(canonical(address)).ok()?;
+    if mtu <= ETHERNET_MTU {
+        return None;
+    }
+    let payload = mtu - IPV6_BYTES - UDP_BYTES;
+    u16::try_from(payload.min(JUMBO_PAYLOAD_BYTES.into())).ok()
+}
 
 /// Returns an explanation with advice if the known path MTU to `address` is too small for QUIC.
 /// Sends no packets.

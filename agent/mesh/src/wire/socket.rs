@@ -30,6 +30,7 @@ use tokio::sync::broadcast;
 use tokio::time::{Sleep, sleep};
 
 use super::batching::Batching;
+use super::mtu::JUMBO_PAYLOAD_BYTES;
 use super::send_errors::SendErrorLog;
 
 /// Capacity of the ICMP error channel. On overflow the oldest are dropped.
@@ -225,7 +226,9 @@ impl AsyncUdpSocket for IcmpAwareSocket {
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        // quinn reserves the largest payload for each segment, but a batch has at most 64 KiB.
+        let needed = u16::MAX.div_ceil(JUMBO_PAYLOAD_BYTES);
+        self.state.gro_segments().min(needed.into())
     }
 
     fn may_fragment(&self) -> bool {

@@ -26,6 +26,10 @@ use rustls::{
     PeerIncompatible, SignatureScheme,
 };
 
+/// The ALPN protocol ID of a bulk connection whose data streams begin with the negotiation of TCP.
+/// It is otherwise [`ALPN_BULK`], to which either end falls back.
+pub(crate) const ALPN_BULK_TCP: &[u8] = b"peerage-bulk/2";
+
 /// DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410).
 const SPKI_PREFIX: [u8; 12] =
     [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -74,15 +78,23 @@ impl Identity {
 
     /// Returns a server config for all ALPN protocols that accepts any client that proves its key.
     pub(crate) fn server_config(&self) -> Result<QuicServerConfig, Error> {
+        let mut config = self.tcp_server_config()?;
+        // The server's order decides.
+        config.alpn_protocols =
+            [ALPN_MEMBER, ALPN_JOIN, ALPN_BULK_TCP, ALPN_BULK].map(<[u8]>::to_vec).to_vec();
+        QuicServerConfig::try_from(config).map_err(|e| Error::General(e.to_string()))
+    }
+
+    /// Returns a server config without ALPN that accepts any client that proves its key.
+    pub(crate) fn tcp_server_config(&self) -> Result<rustls::ServerConfig, Error> {
         let verifier = AnyKeyVerifier { provider: self.provider.clone() };
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key.clone())));
-        config.alpn_protocols = vec![ALPN_MEMBER.to_vec(), ALPN_JOIN.to_vec(), ALPN_BULK.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        QuicServerConfig::try_from(config).map_err(|e| Error::General(e.to_string()))
+        Ok(config)
     }
 
     /// Returns a client config pinned to the key of `expected`. Any other key fails the handshake
@@ -93,11 +105,31 @@ impl Identity {
         alpn: &[u8],
     ) -> Result<(QuicClientConfig, Arc<OnceLock<WrongKeyError>>), Error> {
         let key_mismatch = Arc::new(OnceLock::new());
-        let verifier = PinnedKeyVerifier {
-            expected,
-            key_mismatch: key_mismatch.clone(),
-            provider: self.provider.clone(),
-        };
+        let mut config = self.pinned_client_config(expected, key_mismatch.clone())?;
+        config.alpn_protocols = vec![alpn.to_vec()];
+        if alpn == ALPN_BULK {
+            config.alpn_protocols.push(ALPN_BULK_TCP.to_vec());
+        }
+        let config =
+            QuicClientConfig::try_from(config).map_err(|e| Error::General(e.to_string()))?;
+        Ok((config, key_mismatch))
+    }
+
+    /// Returns a client config without ALPN that is pinned to the key of `expected`.
+    pub(crate) fn tcp_client_config(
+        &self,
+        expected: NodeId,
+    ) -> Result<rustls::ClientConfig, Error> {
+        self.pinned_client_config(expected, Arc::default())
+    }
+
+    fn pinned_client_config(
+        &self,
+        expected: NodeId,
+        key_mismatch: Arc<OnceLock<WrongKeyError>>,
+    ) -> Result<rustls::ClientConfig, Error> {
+        let verifier =
+            PinnedKeyVerifier { expected, key_mismatch, provider: self.provider.clone() };
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -105,12 +137,9 @@ impl Identity {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                 self.key.clone(),
             )));
-        config.alpn_protocols = vec![alpn.to_vec()];
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
-        let config =
-            QuicClientConfig::try_from(config).map_err(|e| Error::General(e.to_string()))?;
-        Ok((config, key_mismatch))
+        Ok(config)
     }
 }
 
@@ -118,6 +147,11 @@ impl Identity {
 pub(crate) fn peer_node_id(connection: &quinn::Connection) -> Option<NodeId> {
     let identity = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     node_id_from_spki(identity.first()?)
+}
+
+/// Returns the remote node id of an established TLS session over TCP.
+pub(crate) fn tcp_peer_node_id(session: &rustls::CommonState) -> Option<NodeId> {
+    node_id_from_spki(session.peer_certificates()?.first()?)
 }
 
 /// Returns the ALPN protocol of an established connection.

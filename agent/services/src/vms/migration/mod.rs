@@ -19,6 +19,7 @@ mod sender;
 mod session;
 mod settlement;
 mod tracker;
+mod transfer_thread;
 mod watchdog;
 
 pub use self::candidates::Search;

@@ -3,7 +3,8 @@
 //!
 //! The dialler opens a control stream of JSON frames, which starts with a [`Request`]. In a
 //! migration, the source opens a further stream for each data connection, which starts with a frame
-//! that has its [`DataChannel`](peerage_guest::vm::DataChannel).
+//! that has its [`DataChannel`](peerage_guest::vm::DataChannel). Both ends then
+//! negotiate whether its data goes over TCP, unless one of them has version 0.3.
 
 use std::net::IpAddr;
 use std::time::Duration;

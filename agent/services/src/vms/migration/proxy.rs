@@ -1,4 +1,4 @@
-//! Copies a data connection between a Unix socket and a QUIC stream.
+//! Copies a data connection between a Unix socket and the other node, over TCP or a QUIC stream.
 //!
 //! The data of a migration passes through here, so this is also where its bandwidth is limited.
 
@@ -9,10 +9,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
+use peerage_mesh::{DataPath, TcpDataStream, TcpFallback, TcpUpgrade};
 use peerage_types::token_bucket::{RateLimit, TokenBucket};
 use quinn::{RecvStream, SendStream};
 use rustix::net::sockopt::set_socket_send_buffer_size;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::task::yield_now;
@@ -98,22 +100,85 @@ impl Meter {
     }
 }
 
-/// Copies in both directions, until both have ended or one has failed.
+/// Copies in both directions, until both have ended or one has failed. Calls `on_fallback` if TCP
+/// was tried in vain.
 pub(super) async fn copy(
     socket: OwnedFd,
-    (send, recv): (SendStream, RecvStream),
+    (mut send, mut recv): (SendStream, RecvStream),
+    upgrade: Option<&TcpUpgrade>,
     meter: &Meter,
+    on_fallback: impl FnOnce(TcpFallback),
 ) -> io::Result<()> {
     // A smaller buffer only costs more system calls.
     let _ = set_socket_send_buffer_size(&socket, SOCKET_BUFFER_BYTES);
     let socket = std::os::unix::net::UnixStream::from(socket);
     socket.set_nonblocking(true)?;
     let mut socket = UnixStream::from_std(socket)?;
+
+    if let Some(upgrade) = upgrade {
+        match upgrade.negotiate(&mut send, &mut recv).await? {
+            DataPath::Tcp(stream) => {
+                return tokio::select! {
+                    result = copy_over_tcp(socket, *stream, meter) => result,
+                    error = upgrade.closed() => Err(error),
+                };
+            }
+            DataPath::Quic(Some(fallback)) => on_fallback(fallback),
+            DataPath::Quic(None) => {}
+        }
+    }
     let (reader, writer) = socket.split();
-    tokio::try_join!(send_all(reader, send, meter), receive_all(recv, writer)).map(drop)
+    tokio::try_join!(send_over_quic(reader, send, meter), receive_over_quic(recv, writer)).map(drop)
 }
 
-async fn send_all(
+async fn copy_over_tcp(
+    mut socket: UnixStream,
+    stream: TcpDataStream,
+    meter: &Meter,
+) -> io::Result<()> {
+    let (socket_reader, socket_writer) = socket.split();
+    let (stream_reader, stream_writer) = tokio::io::split(stream);
+    // As with QUIC, only what is sent counts.
+    let uncounted = Meter::unlimited();
+    let send = copy_in_batches(socket_reader, stream_writer, meter);
+    let receive = copy_in_batches(stream_reader, socket_writer, &uncounted);
+    tokio::try_join!(send, receive).map(drop)
+}
+
+/// Copies one direction to its end. Each write has all that could be read without waiting, because
+/// TLS returns one record of 16 KiB at a time, and each write to a socket may wake its reader.
+async fn copy_in_batches(
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    meter: &Meter,
+) -> io::Result<()> {
+    let mut buffer = vec![0; meter.read_size()];
+    loop {
+        let mut length = reader.read(&mut buffer).await?;
+        if length == 0 {
+            return writer.shutdown().await;
+        }
+        let mut failure = None;
+        while length < buffer.len() && failure.is_none() {
+            match reader.read(&mut buffer[length..]).now_or_never() {
+                // The next read sees the end of the stream again.
+                None | Some(Ok(0)) => break,
+                Some(Ok(more)) => length += more,
+                Some(Err(error)) => failure = Some(error),
+            }
+        }
+
+        writer.write_all(&buffer[..length]).await?;
+        writer.flush().await?;
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        meter.throttle(length).await;
+        yield_now().await;
+    }
+}
+
+async fn send_over_quic(
     mut socket: ReadHalf<'_>,
     mut stream: SendStream,
     meter: &Meter,
@@ -132,12 +197,12 @@ async fn send_all(
 
         stream.write_chunk(buffer.split().freeze()).await?;
         meter.throttle(length).await;
-        // The agent has one thread, on which a transfer must not delay the failure detector.
+        // The thread also serves the other direction, and the session's other connections.
         yield_now().await;
     }
 }
 
-async fn receive_all(mut stream: RecvStream, mut socket: WriteHalf<'_>) -> io::Result<()> {
+async fn receive_over_quic(mut stream: RecvStream, mut socket: WriteHalf<'_>) -> io::Result<()> {
     let mut chunks = vec![Bytes::new(); CHUNKS_MAX];
     while let Some(count) = stream.read_chunks(&mut chunks).await? {
         let mut slices: Vec<_> = chunks[..count].iter().map(|chunk| IoSlice::new(chunk)).collect();
@@ -154,6 +219,19 @@ async fn receive_all(mut stream: RecvStream, mut socket: WriteHalf<'_>) -> io::R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn batches_keep_the_order_and_the_end_of_a_stream() {
+        let data: Vec<u8> = (0..3 * READ_BYTES).map(|index| (index % 251) as u8).collect();
+        let (head, tail) = data.split_at(1000);
+        let (writer, mut far_end) = tokio::io::duplex(4096);
+        let meter = Meter::unlimited();
+        let mut received = Vec::new();
+        let copy = copy_in_batches(head.chain(tail), writer, &meter);
+        tokio::try_join!(copy, far_end.read_to_end(&mut received)).unwrap();
+        assert!(received == data);
+        assert_eq!(meter.sent(), data.len() as u64);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn limit_is_shared_by_all_connections_until_it_is_lifted() {

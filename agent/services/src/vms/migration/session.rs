@@ -6,7 +6,7 @@
 //!
 //! A *worker* is the privileged process that sends or receives the VM. The workers' messages travel
 //! as frames on the connection's *control stream*. Disks and memory travel on *data streams*, each
-//! of which is copied to or from a socket that the worker hands over.
+//! of which is copied to or from a socket that the worker hands over, on the session's own thread.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -17,17 +17,17 @@ use std::time::Duration;
 use peerage_guest::vm::{DataChannel, MigrationInput, VmError, VmEvent, VmOutcome};
 use peerage_helper::{VmEvents, VmInput};
 use peerage_jobs::JobContext;
-use peerage_mesh::BulkConnection;
+use peerage_mesh::{BulkConnection, SOCKET_BUFFER_BYTES, TcpFallback};
 use peerage_node::membership::Membership;
 use peerage_types::id::NodeId;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::protocol::{Control, Frame, read, write};
 use super::proxy::{self, Meter};
+use super::transfer_thread::Transfers;
 use super::watchdog::Watchdog;
 
 /// How many messages wait for the worker.
@@ -103,6 +103,8 @@ struct Relay<'a> {
     peer_end: Mutex<PeerEnd>,
     /// On the target, the data streams that wait for a socket from the worker, oldest first.
     accepted: Mutex<VecDeque<(SendStream, RecvStream)>>,
+    /// Where a copy reports that its data cannot go over TCP.
+    fallback: mpsc::Sender<TcpFallback>,
 }
 
 impl Session<'_> {
@@ -114,6 +116,7 @@ impl Session<'_> {
     ) -> SessionEnd {
         let Self { membership, mut control, meter, role } = self;
         let Control { bulk, send, recv } = &mut control;
+        let (fallback, fallbacks) = mpsc::channel(1);
         let relay = Relay {
             membership,
             bulk,
@@ -122,9 +125,10 @@ impl Session<'_> {
             watchdog: Watchdog::default(),
             peer_end: Mutex::new(PeerEnd::Regular),
             accepted: Mutex::new(VecDeque::new()),
+            fallback,
         };
         let (queue_sender, queue_receiver) = mpsc::channel(INPUTS_MAX);
-        let read_peer = relay.handle_peer(recv, queue_sender);
+        let read_peer = relay.handle_peer(recv, queue_sender, fallbacks);
         let write_worker = feed_worker(queue_receiver, worker_input);
         let peer_to_worker = Box::pin(async {
             tokio::join!(read_peer, write_worker);
@@ -154,9 +158,14 @@ async fn run_until_worker_ends(
 
 impl Relay<'_> {
     /// Queues inputs for the worker until the peer's side ends, and records how that side ended.
-    async fn handle_peer(&self, recv: &mut RecvStream, inputs: mpsc::Sender<MigrationInput>) {
+    async fn handle_peer(
+        &self,
+        recv: &mut RecvStream,
+        inputs: mpsc::Sender<MigrationInput>,
+        fallbacks: mpsc::Receiver<TcpFallback>,
+    ) {
         let stall = self.watchdog.wait_for_stall(|| self.meter.sent());
-        // The two `never` branches do not finish. They only work for as long as the others wait.
+        // The `never` branches do not finish. They only work for as long as the others wait.
         let end = tokio::select! {
             end = self.receive_frames(recv, &inputs) => end,
             never = self.accept_streams(&inputs), if !self.role.is_source() => never,
@@ -166,6 +175,7 @@ impl Relay<'_> {
                 PeerEnd::Stalled(timeout)
             }
             never = self.disconnect_on_removal() => never,
+            never = self.report_fallback(fallbacks) => never,
         };
         *lock(&self.peer_end) = end;
         // The worker gets what is queued, and then learns that nothing more will come.
@@ -230,6 +240,34 @@ impl Relay<'_> {
         pending().await
     }
 
+    /// Tells the user why the data does not go over TCP, and what else slows it. Never returns.
+    async fn report_fallback(&self, mut fallbacks: mpsc::Receiver<TcpFallback>) -> PeerEnd {
+        if let Some(job) = self.role.job()
+            && let Some(fallback) = fallbacks.recv().await
+        {
+            let TcpFallback { address, error, .. } = &fallback;
+            job.report(&format!(
+                "the data goes over UDP, which is slower, because TCP to {address} has failed: \
+                 {error}"
+            ));
+            if fallback.are_own_buffers_capped {
+                job.report(&self.describe_capped_buffers(&self.membership.me));
+            }
+            if fallback.are_peer_buffers_capped {
+                job.report(&self.describe_capped_buffers(&self.bulk.peer));
+            }
+        }
+        pending().await
+    }
+
+    fn describe_capped_buffers(&self, node: &NodeId) -> String {
+        let name = self.membership.roster().name_of(node);
+        format!(
+            "the UDP buffers of {name} are small, which slows the transfer: set net.core.rmem_max \
+             and net.core.wmem_max to {SOCKET_BUFFER_BYTES} there, and restart its agent"
+        )
+    }
+
     /// Closes the connection, which frees a QEMU that blocks on a data stream. This is safe at any
     /// time, because a migration must also survive a network partition.
     fn disconnect(&self, reason: &str) {
@@ -245,8 +283,7 @@ impl Relay<'_> {
         send: &mut SendStream,
         observe: &mut impl FnMut(VmEvent),
     ) -> SessionEnd {
-        // Dropping this set aborts the copies that are still running.
-        let mut copies = JoinSet::new();
+        let mut transfers = Transfers::default();
         loop {
             let event = events.next().await;
             self.watchdog.on_event(&event);
@@ -273,7 +310,7 @@ impl Relay<'_> {
                     if let Some(socket) = events.take_socket()
                         && let Some(stream) = stream
                     {
-                        copies.spawn(copy_data(socket, stream, self.meter.clone(), self.bulk.peer));
+                        transfers.spawn(self.copy_data(socket, stream)).await;
                     }
                 }
                 VmEvent::Done(result) => {
@@ -295,19 +332,27 @@ impl Relay<'_> {
         write(&mut send, &kind).await?;
         Some((send, recv))
     }
-}
 
-/// Copies one data connection with `peer`, and logs its error. The worker cannot report that error,
-/// since it sees only a closed socket.
-async fn copy_data(
-    socket: OwnedFd,
-    stream: (SendStream, RecvStream),
-    meter: Arc<Meter>,
-    peer: NodeId,
-) {
-    if let Err(error) = proxy::copy(socket, stream, &meter).await {
-        // This is not a warning, because a cancellation also breaks the data connections.
-        info!(%peer, %error, "a data connection of a migration has ended with an error");
+    /// Returns a future that copies one data connection, and logs its error. The worker cannot
+    /// report that error, since it sees only a closed socket.
+    fn copy_data(
+        &self,
+        socket: OwnedFd,
+        stream: (SendStream, RecvStream),
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let peer = self.bulk.peer;
+        let upgrade = self.bulk.tcp_upgrade.clone();
+        let meter = self.meter.clone();
+        let fallbacks = self.fallback.clone();
+        async move {
+            // A connection falls back once, so the queue has room unless the session has ended.
+            let on_fallback = |fallback| drop(fallbacks.try_send(fallback));
+            let result = proxy::copy(socket, stream, upgrade.as_deref(), &meter, on_fallback).await;
+            if let Err(error) = result {
+                // This is not a warning, because a cancellation also breaks the data connections.
+                info!(%peer, %error, "a data connection of a migration has ended with an error");
+            }
+        }
     }
 }
 
