@@ -113,8 +113,8 @@ fn selinux_old_libvirt_and_old_certificates_are_named() {
         host,
         "chmod +x /usr/sbin/virtqemud; mkdir -p /srv/fs/selinux /run/systemd/system/peerage.service.d
         echo 1 >/srv/fs/selinux/enforce
-        printf '[Service]\\nProtectControlGroups=no\\nBindReadOnlyPaths=/srv/fs:/sys/fs\\n' \\
-            >/run/systemd/system/peerage.service.d/selinux.conf
+        printf '%s\\n' '[Service]' ProtectControlGroups=no ProtectKernelTunables=no \\
+            BindReadOnlyPaths=/srv/fs:/sys/fs >/run/systemd/system/peerage.service.d/selinux.conf
         systemctl daemon-reload; systemctl restart peerage",
     );
     for command in commands {
