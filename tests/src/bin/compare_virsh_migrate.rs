@@ -9,6 +9,7 @@ use std::time::Instant;
 use clap::Parser;
 use peerage_tests::arguments::min_integer_parser;
 use peerage_tests::hosts::{Host, HostKit, Site, counter_guest_disk};
+use peerage_tests::process::cpu_seconds;
 use peerage_tests::stats::quantile;
 use peerage_tests::terminal::TerminalSession;
 use peerage_tests::wait::{LATER, until};
@@ -31,6 +32,64 @@ const RELEASE: &str = "virsh dumpxml theirs | grep -v '<uuid>' >/srv/theirs.xml
     peerage guest remove pve-1/theirs --keep-disks --yes; virsh define /srv/theirs.xml
     virsh detach-disk theirs vdz --config; virsh start theirs";
 
+/// Makes peerage fall back to QUIC.
+const REJECT_TCP: &str = "nft 'add table inet bench
+    add chain inet bench input { type filter hook input priority 0; }
+    add rule inet bench input tcp dport 4747 reject with tcp reset'";
+
+/// Prints the processor time of a whole host, in microseconds, under cgroup v1 or v2.
+const HOST_CPU: &str = "cd /sys/fs/cgroup; [ -e cpu.stat ] || cd unified
+    awk '$1 == \"usage_usec\" { print $2 }' cpu.stat";
+
+/// The figures that both programs have, with their number of decimals.
+const ROWS: [(&str, usize); 4] = [
+    ("Throughput, MiB/s", 0),
+    ("Downtime, ms", 0),
+    ("Whole command, ms", 0),
+    ("CPU of both hosts, s/GiB", 1),
+];
+
+/// The figures of one migration.
+#[derive(Debug)]
+struct Sample {
+    /// One for each of [`ROWS`].
+    figures: [f64; 4],
+    cpu_per_gibibyte: CpuSeconds,
+}
+
+/// Processor time, summed over both hosts.
+#[derive(Debug, Default)]
+struct CpuSeconds {
+    hosts: f64,
+    agents: f64,
+    main_threads: f64,
+}
+
+impl CpuSeconds {
+    fn read(hosts: [&Host; 2]) -> Self {
+        let mut total = Self::default();
+        for host in hosts {
+            let pid = host.agent_pid();
+            let schedstat =
+                fs::read_to_string(format!("/proc/{pid}/task/{pid}/schedstat")).unwrap();
+            let nanoseconds: f64 = schedstat.split(' ').next().unwrap().parse().unwrap();
+            total.main_threads += nanoseconds / 1e9;
+            total.agents += cpu_seconds(pid);
+            total.hosts += host.shell(HOST_CPU).parse::<f64>().unwrap() / 1e6;
+        }
+        total
+    }
+
+    fn per_gibibyte_since(&self, earlier: &Self, mebibytes: f64) -> Self {
+        let gibibytes = mebibytes / 1024.0;
+        Self {
+            hosts: (self.hosts - earlier.hosts) / gibibytes,
+            agents: (self.agents - earlier.agents) / gibibytes,
+            main_threads: (self.main_threads - earlier.main_threads) / gibibytes,
+        }
+    }
+}
+
 /// Compare a live migration with that of libvirt over TLS. Needs root, PEERAGE_DEB and
 /// PEERAGE_ENGINES_IMAGE.
 #[derive(Debug, Parser)]
@@ -44,6 +103,9 @@ struct CompareArgs {
     /// The data on a local disk that is copied too, in MiB; without it the disk is shared
     #[arg(long)]
     disk: Option<u32>,
+    /// Close peerage's TCP port, so that its data goes over QUIC
+    #[arg(long)]
+    quic: bool,
 }
 
 fn main() {
@@ -52,33 +114,46 @@ fn main() {
     let site = Site::with_shared_dir(&kit, 2, "/mnt/san");
     install_certificates(&site);
     site.for_each_parallel(|host| drop(host.shell(HOST_SETUP)));
+    if args.quic {
+        site.for_each_parallel(|host| drop(host.shell(REJECT_TCP)));
+    }
     create_vms(&site[0], &args);
     let mebibytes = f64::from(args.memory + args.disk.unwrap_or(0));
     let run = |number: usize| {
         let (source, target) = (&site[number % 2], &site[1 - number % 2]);
         let ours = format!("peerage guest migrate {}/ours {}", source.name(), target.name());
         let theirs = virsh_command(source, target, args.disk.is_some());
-        let [ours, theirs] = [ours, theirs].map(|it| measure(source, target, &it, mebibytes));
-        eprintln!("{ours:.0?} and {theirs:.0?}");
-        [0, 1, 2].map(|row| [ours[row], theirs[row], ours[row] / theirs[row]])
+        let ours = measure(source, target, &ours, mebibytes);
+        let theirs = measure(source, target, &theirs, mebibytes);
+        eprintln!("{:.1?} and {:.1?}", ours.figures, theirs.figures);
+        (ours, theirs)
     };
     // The first run fills the caches.
     let runs = Vec::from_iter((0..=args.runs).map(run)).split_off(1);
+
     println!("| | peerage | virsh | Ratio |\n| --- | ---: | ---: | ---: |");
-    for (row, label) in
-        ["Throughput, MiB/s", "Downtime, ms", "Whole command, ms"].iter().enumerate()
-    {
-        let cells = [(0, 0), (1, 0), (2, 2)].map(|(column, digits)| {
-            let samples = Vec::from_iter(runs.iter().map(|run| run[row][column]));
-            let [median, min, max] = [0.5, 0.0, 1.0].map(|share| quantile(&samples, share));
-            format!("{median:.digits$} ({min:.digits$} to {max:.digits$})")
-        });
+    for (row, (label, digits)) in ROWS.into_iter().enumerate() {
+        let ours = runs.iter().map(|(ours, _)| ours.figures[row]);
+        let theirs = runs.iter().map(|(_, theirs)| theirs.figures[row]);
+        let ratios = ours.clone().zip(theirs.clone()).map(|(ours, theirs)| ours / theirs);
+        let cells = [summarize(ours, digits), summarize(theirs, digits), summarize(ratios, 2)];
         println!("| {label} | {} |", cells.join(" | "));
     }
+    let agents = runs.iter().map(|(ours, _)| ours.cpu_per_gibibyte.agents);
+    println!("| of that, the agents | {} | | |", summarize(agents, 2));
+    let main_threads = runs.iter().map(|(ours, _)| ours.cpu_per_gibibyte.main_threads);
+    println!("| of that, their main threads | {} | | |", summarize(main_threads, 2));
     for kind in ["suspect", "down"] {
         let events = site.iter().flat_map(Host::events);
         println!("{kind}: {} times", events.filter(|it| it["kind"] == kind).count());
     }
+}
+
+/// Formats the median and the range.
+fn summarize(samples: impl Iterator<Item = f64>, digits: usize) -> String {
+    let samples = Vec::from_iter(samples);
+    let [median, min, max] = [0.5, 0.0, 1.0].map(|share| quantile(&samples, share));
+    format!("{median:.digits$} ({min:.digits$} to {max:.digits$})")
 }
 
 /// Gives each host's QEMU a certificate for the name `peer`.
@@ -137,12 +212,15 @@ fn virsh_command(source: &Host, target: &Host, copies_disk: bool) -> String {
     )
 }
 
-/// Returns the throughput from the first byte to the last, the downtime, and the command's time.
-fn measure(source: &Host, target: &Host, command: &str, mebibytes: f64) -> [f64; 3] {
+/// Runs a migration. Its throughput is from the first byte to the last.
+fn measure(source: &Host, target: &Host, command: &str, mebibytes: f64) -> Sample {
     [source, target].iter().for_each(|host| drop(host.shell(": >/srv/events; sync")));
+    let cpu_before = CpuSeconds::read([source, target]);
     let begun = Instant::now();
     source.shell(command);
     let elapsed = begun.elapsed().as_secs_f64();
+    let cpu = CpuSeconds::read([source, target]).per_gibibyte_since(&cpu_before, mebibytes);
+
     // A line is "event NAME at SECONDS for domain NAME: DETAILS".
     let time = |host: &Host, texts: &[&str]| {
         let find = || {
@@ -155,5 +233,6 @@ fn measure(source: &Host, target: &Host, command: &str, mebibytes: f64) -> [f64;
     let start = time(source, &["event MIGRATION ", "event JOB_STATUS_CHANGE "]);
     let end = time(source, &["\"status\":\"completed\""]);
     let downtime = time(target, &["event RESUME "]) - time(source, &["event STOP "]);
-    [mebibytes / (end - start), downtime * 1e3, elapsed * 1e3]
+    let figures = [mebibytes / (end - start), downtime * 1e3, elapsed * 1e3, cpu.hosts];
+    Sample { figures, cpu_per_gibibyte: cpu }
 }

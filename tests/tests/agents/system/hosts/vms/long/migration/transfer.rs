@@ -1,4 +1,4 @@
-//! Limits, cancellation and convergence.
+//! Limits, cancellation, convergence, and the path of the data.
 
 use serde_json::Value;
 
@@ -41,6 +41,46 @@ fn limited_migration_is_cancelled_or_outlives_the_node_that_started_it() {
     let unlimited = run(first, "peerage guest migrate pve-2/a pve-1 --bwlimit 0");
     assert!(!unlimited.contains("at up to"), "{unlimited}");
     wait_for_counter(&mut serial, 2);
+}
+
+#[test]
+fn data_goes_over_tcp_or_else_over_quic() {
+    let Some(site) = migration_site(2) else { return };
+    let (first, second) = (&site[0], &site[1]);
+    let mut serial = start_counter(first, "pve-1/a", "nas1", "");
+    let filter = |rule: &str| {
+        let chain = "add table inet test; flush table inet test
+            add chain inet test input { type filter hook input priority 0; }";
+        run(second, &format!("nft '{chain}; add rule inet test input {rule}'"));
+    };
+    let transfer_threads =
+        "cat /proc/$(systemctl show -P MainPID peerage)/task/*/comm | grep -c ^transfer || true";
+
+    let task = start_migration(first, "pve-1/a pve-2 --bwlimit 256K");
+    wait_for(first, &format!("peerage task show {task}"), "remain");
+    prints(second, "ss -Htn sport = :4747", "ESTAB");
+    assert_eq!(run(second, transfer_threads), "1");
+    run(first, &format!("peerage task cancel {task}"));
+    let output = wait_for_end(first, &task);
+    assert!(!output.contains("over UDP"), "{output}");
+    wait_until_settled(&site);
+
+    for (rule, reason) in [
+        ("tcp dport 4747 drop", "check the firewalls"),
+        ("tcp dport 4747 meta length gt 1400 drop", "check the MTU"),
+    ] {
+        filter(rule);
+        let output = wait_for_end(first, &start_migration(first, "pve-1/a pve-2"));
+        assert!(output.contains("a was migrated") && output.contains(reason), "{output}");
+        assert_eq!(output.matches("over UDP").count(), 1, "{output}");
+        let output = wait_for_end(second, &start_migration(second, "pve-2/a pve-1"));
+        assert!(output.contains("a was migrated") && !output.contains("over UDP"), "{output}");
+        wait_for_counter(&mut serial, 1);
+    }
+    for host in site.iter() {
+        wait_for(host, transfer_threads, "0");
+        assert_eq!(run(host, "ss -Htln sport = :4747"), "");
+    }
 }
 
 #[test]
