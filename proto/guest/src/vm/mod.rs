@@ -11,6 +11,7 @@ mod checksum;
 mod details;
 mod error;
 pub mod fields;
+pub mod hardware;
 pub mod health;
 mod image_import;
 pub mod mac;
