@@ -11,6 +11,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
@@ -23,6 +24,7 @@ use crate::error::AtPath as _;
 use crate::host_system::{HostSystem as _, LocalSystem};
 use crate::log;
 use crate::migration_journal;
+use crate::native_io;
 use crate::open_files::check_open_files;
 use crate::ownership::reading::Records;
 use crate::seed;
@@ -176,13 +178,15 @@ fn prepare(spec: &VmSpec, domain: &Domain, qemu_user: QemuUser) -> Result<()> {
     }
 
     // libvirt leaves out a CD that does not exist.
-    if let Some(cd) = &spec.cd
-        && domain.sources.contains(&cd.path())
-        && Path::new(&cd.path()).exists()
-    {
-        files::open(cd, OFlags::RDONLY)?;
+    for cd in spec.cd_images() {
+        if domain.sources.contains(&cd.path()) && Path::new(&cd.path()).exists() {
+            files::open(cd, OFlags::RDONLY)?;
+        }
     }
 
+    if spec.platform.revision > FIRST_REVISION {
+        native_io::reserve_contexts();
+    }
     check_bridges(spec, domain)
 }
 

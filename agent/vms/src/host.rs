@@ -3,13 +3,17 @@
 //! The planner in `peerage_vm` does no I/O. It asks about the host through [`PlanHost`], which is
 //! implemented here.
 
+use std::path::Path;
+
+use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ImageFormat, ImageRef, StorageUse, VmHost, VmId};
-use peerage_vm::capabilities::{Capabilities, Limits};
+use peerage_vm::capabilities::{Capabilities, Limits, flag_probe_xml};
 use peerage_vm::plan::{Bridge, ImageFile, PlanHost};
 use peerage_vm::spec::{Disk, FileRef, VmSpec, Volume};
 use peerage_vm::storage::VolumeId;
-use peerage_vm::{Result, fail};
+use peerage_vm::{Result, fail, fail_at};
 use rustix::fs::OFlags;
+use tracing::warn;
 
 use crate::bridges::HostBridge;
 use crate::memory::{free_memory, total_memory};
@@ -36,12 +40,15 @@ impl<'w> Host<'w> {
     pub(crate) fn new(worker: &'w Worker) -> Result<Self> {
         let xml = worker.hypervisor.capabilities()?;
         let domain_capabilities = |kind: &str| worker.hypervisor.domain_capabilities(kind);
-        Ok(Self {
-            worker,
-            replaced: Vec::new(),
-            name_series: 0,
-            capabilities: Capabilities::parse(&xml, domain_capabilities)?,
-        })
+        let mut capabilities = Capabilities::parse(&xml, domain_capabilities)?;
+        if let Some(cpu_xml) = &capabilities.host_model_xml {
+            // Without the flags, only the levels of x86-64 and moving the host's CPU are refused.
+            match worker.hypervisor.expand_cpu(domain_type(&capabilities), cpu_xml) {
+                Ok(expanded) => capabilities.add_cpu_flags(&expanded)?,
+                Err(error) => warn!(%error, "cannot list the flags of the processor"),
+            }
+        }
+        Ok(Self { worker, replaced: Vec::new(), name_series: 0, capabilities })
     }
 
     /// Makes new volumes avoid the names of the volumes of `current`.
@@ -70,6 +77,7 @@ impl<'w> Host<'w> {
             max_memory: self.limits().memory,
             max_cores: self.limits().cores,
             cpus: self.capabilities.cpus.clone(),
+            machines: self.capabilities.versioned_machines().cloned().collect(),
             storages: self.disk_storages(),
             networks,
         })
@@ -150,6 +158,19 @@ impl PlanHost for Host<'_> {
         self.worker.system.nvram_dir()
     }
 
+    fn has_file(&self, path: &str) -> bool {
+        Path::new(path).is_file()
+    }
+
+    fn check_cpu_flags(&self, flags: &CpuFlags) -> Result<()> {
+        let probe = flag_probe_xml(flags.iter().map(|(name, _)| name));
+        if let Err(why) = self.worker.hypervisor.expand_cpu(domain_type(&self.capabilities), &probe)
+        {
+            fail_at!("cpu_flags", Invalid, "libvirt refuses the CPU flags: {why}");
+        }
+        Ok(())
+    }
+
     fn bridge(&self, name: &str) -> Result<Bridge> {
         let bridge = self.worker.system.find_bridge(name)?;
         self.check_bridge(&bridge)?;
@@ -200,4 +221,8 @@ impl PlanHost for Host<'_> {
         }
         chain::fingerprint(&files::open(file, OFlags::RDONLY)?, &file.path(), format)
     }
+}
+
+fn domain_type(capabilities: &Capabilities) -> &'static str {
+    if capabilities.kvm { "kvm" } else { "qemu" }
 }

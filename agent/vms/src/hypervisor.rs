@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use peerage_engines::{DomainState, MigrationParameters, RunState};
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::Result;
 use peerage_vm::domain::Domain;
 use peerage_vm::storage::DiskSource;
@@ -32,6 +32,9 @@ pub(crate) trait Hypervisor {
     /// Returns the XML of what a q35 machine of this domain type can have.
     fn domain_capabilities(&self, kind: &str) -> Result<String>;
 
+    /// Returns a `<cpu>` with all of its features listed, as a domain of this type would get it.
+    fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String>;
+
     /// Returns the UUID and the name of each domain.
     fn list(&self) -> Result<Vec<(VmId, String)>>;
 
@@ -55,6 +58,9 @@ pub(crate) trait Hypervisor {
 
     /// Sets the size of a running domain's disk. libvirt does not refuse a smaller size.
     fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()>;
+
+    /// Asks a running domain's guest to use only this much of its memory.
+    fn set_balloon(&self, id: &VmId, size: ByteSize) -> Result<()>;
 
     /// Returns the XML of each snapshot of a domain.
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>>;
@@ -129,6 +135,9 @@ pub(crate) trait BackupJobs {
 /// Prepare, Perform, Finish and Confirm. A *cookie* is opaque data that one phase passes to the
 /// next.
 pub(crate) trait LiveMigration {
+    /// Checks that a running domain can be migrated to a QEMU with this definition.
+    fn check_migration(&self, id: &VmId, xml: &str) -> Result<()>;
+
     /// Begins a migration on its source, and returns the cookie for Prepare.
     fn begin_migration(&self, parameters: &MigrationParameters) -> Result<String>;
 
@@ -170,5 +179,5 @@ pub(crate) trait LiveMigration {
 pub(crate) fn parse_live_domain(state: Option<&DomainState>) -> Result<Option<Domain>> {
     let Some(state) = state else { return Ok(None) };
     let Some(xml) = &state.live_xml else { return Ok(None) };
-    Domain::parse(xml).map(Some)
+    Domain::parse_running(xml, state.migratable_xml.as_ref().unwrap_or(xml)).map(Some)
 }

@@ -25,6 +25,7 @@ mod log;
 mod memory;
 mod migration;
 mod migration_journal;
+mod native_io;
 mod observer;
 mod open_files;
 mod operations;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use peerage_engines::{
     DomainState, EngineError, EngineSite, LibvirtAdmin, MigrationParameters, RunState,
 };
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{ByteSize, VmId};
 use peerage_model::guests::{Engine, Health, Source};
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
@@ -135,6 +135,10 @@ impl Hypervisor for Libvirt {
         self.call(async |admin| admin.state(id).await)
     }
 
+    fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String> {
+        self.call(async |admin| admin.expand_cpu(kind, cpu_xml).await)
+    }
+
     fn define(&self, xml: &str) -> Result<()> {
         self.call(async |admin| admin.define(xml).await)
     }
@@ -157,6 +161,10 @@ impl Hypervisor for Libvirt {
 
     fn resize_disk(&self, id: &VmId, source: &DiskSource, bytes: u64) -> Result<()> {
         self.call(async |admin| admin.resize_disk(id, &source.name(), bytes).await)
+    }
+
+    fn set_balloon(&self, id: &VmId, size: ByteSize) -> Result<()> {
+        self.call(async |admin| admin.set_balloon(id, size.0 / 1024).await)
     }
 
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>> {
@@ -259,6 +267,10 @@ impl BackupJobs for Libvirt {
 }
 
 impl LiveMigration for Libvirt {
+    fn check_migration(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.check_migration(id, xml).await)
+    }
+
     fn begin_migration(&self, parameters: &MigrationParameters) -> Result<String> {
         self.call(async |admin| admin.begin_migration(parameters).await)
     }

@@ -98,7 +98,7 @@ fn find_extra_file(
 
 /// Returns the paths of the VM's files that are on a storage: disks, base images and the CD.
 fn paths_on_storages(spec: &VmSpec) -> BTreeSet<String> {
-    let mut files: Vec<FileRef> = spec.bases().chain(&spec.cd).cloned().collect();
+    let mut files: Vec<FileRef> = spec.bases().chain(spec.cd_images()).cloned().collect();
     for disk in &spec.disks {
         match disk.source() {
             DiskSource::File(file) => files.push(file),

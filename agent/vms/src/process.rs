@@ -20,7 +20,7 @@ use crate::libvirt::Libvirt;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
 use crate::operations::{
-    adopt, change, create, images, observe, recover, remove, snapshot, upload, usage,
+    adopt, ballooning, change, create, images, observe, recover, remove, snapshot, upload, usage,
 };
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
@@ -104,6 +104,9 @@ pub(crate) fn dispatch(
     match request {
         VmRequest::DescribeHost => Ok(VmOutcome::Host(Host::new(worker)?.describe()?)),
         VmRequest::ObserveHost => observe::observe_host(worker).map(VmOutcome::Observed),
+        VmRequest::AdjustBalloons => {
+            Ok(VmOutcome::Balloons { is_at_rest: ballooning::adjust_balloons(worker)? })
+        }
         VmRequest::CheckDisks(location) => {
             observe::check_disks(worker, &location).map(VmOutcome::DiskFaults)
         }

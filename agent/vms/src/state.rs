@@ -310,7 +310,11 @@ mod tests {
 
     #[test]
     fn record_of_each_format_is_read_whole() {
-        for text in [include_str!("golden/record-1.json"), include_str!("golden/record-2.json")] {
+        for text in [
+            include_str!("golden/record-1.json"),
+            include_str!("golden/record-2.json"),
+            include_str!("golden/record-3.json"),
+        ] {
             let golden: serde_json::Value = serde_json::from_str(text).unwrap();
             let record = Record::deserialize(&golden).unwrap();
             assert_eq!(serde_json::to_value(WithFormat::new(&record)).unwrap(), golden);

@@ -264,6 +264,12 @@ fn apply_spec(
         warn!(vm = %id, %error, "cannot update the owner record yet");
     }
     delete_garbage(worker, discarded, Some(&spec))?;
+    // A change of the firmware leaves its variables behind.
+    if let Some(nvram) = &discarded.platform.nvram
+        && spec.platform.nvram.as_ref().is_none_or(|kept| kept.path != nvram.path)
+    {
+        durable::unlink(&nvram.path)?;
+    }
 
     // An interrupted growth may have left the data of deleted volumes in a disk's new space.
     for disk in volumes::unzeroed(&spec, discarded) {

@@ -3,7 +3,7 @@
 //! The *spec* is peerage's own description of the VM, from which libvirt's *definition* is
 //! generated. Root can edit the definition with virsh, so operations first compare the two.
 
-use peerage_guest::vm::{VmDetails, VmId};
+use peerage_guest::vm::{HardwareItem, VmDetails, VmId};
 use peerage_vm::domain::Domain;
 use peerage_vm::plan::{EMULATION_WARNING, Plan};
 use peerage_vm::relocation::Relocation;
@@ -256,7 +256,12 @@ impl Vm {
         }
         let Some(domain) = &self.defined else { return Ok(None) };
 
-        let differences = domain.differences(&self.spec)?;
+        // A revert to a snapshot with memory brings its definition back, with its generation ID.
+        let mut differences = domain.differences(&self.spec)?;
+        differences.retain(|change| {
+            let is_other_id = change.current.is_some() && change.next.is_some();
+            change.item != HardwareItem::GenerationId || !is_other_id
+        });
         let mut items: Vec<String> =
             differences.into_iter().map(|change| change.item.to_string()).collect();
         let unsupported_elements = &domain.obstacles;

@@ -1,10 +1,10 @@
 //! The API operations that create, change, clone and remove the VMs that peerage manages.
 
 pub use peerage_guest::vm::{
-    ByteSize, CloneOptions, CloudInitDetails, CloudInitOptions, CloudInitSetting, DiskDetails,
-    DiskGrowth, DiskOptions, Firmware, HardwareItem, ImageRef, NicChange, NicDetails, NicOptions,
-    OsType, PendingChange, TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions,
-    VmResult, fields, ssh_keys,
+    ByteSize, CdChange, CdDetails, CdOptions, CloneOptions, CloudInitDetails, CloudInitOptions,
+    CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskOptions, Firmware, HardwareItem,
+    ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange, TEMPLATE_STATUS, VmChanges,
+    VmDetails, VmHost, VmId, VmName, VmOptions, VmResult, fields, hardware, ssh_keys,
 };
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;

@@ -43,6 +43,8 @@ pub enum Feature {
     CloudInitChanges,
     /// Observes the addresses of VMs in their traffic.
     VmAddresses,
+    /// Takes the hardware options that 0.3 lacks, such as sockets and the bus of a disk.
+    VmHardware,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -67,6 +69,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::VmHealth,
     Feature::CloudInitChanges,
     Feature::VmAddresses,
+    Feature::VmHardware,
 ];
 
 impl Feature {
@@ -90,6 +93,7 @@ impl Feature {
             Self::VmHealth => "health",
             Self::CloudInitChanges => "seed",
             Self::VmAddresses => "ips",
+            Self::VmHardware => "hw",
         }
     }
 }

@@ -1,11 +1,15 @@
 //! What libvirt can run on a host (libvirt's `formatcaps.rst` and `formatdomaincaps.rst`).
 
+use std::collections::BTreeSet;
+
 use peerage_guest::vm::ByteSize;
+use peerage_guest::vm::hardware::{DisplayModel, Enlightenment};
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
-use crate::models::CpuModel;
-use crate::xml::{parse, select, value};
+use crate::models::{CpuLevel, CpuModel, LEVEL_BASE_MODEL};
+use crate::render::enlightenment_name;
+use crate::xml::{element, find, parse, select, text, value};
 use crate::{Result, fail};
 
 /// The abilities of a host.
@@ -17,6 +21,8 @@ pub struct Capabilities {
     pub qemu_user: QemuUser,
     /// The newest version of the q35 machine.
     pub machine: String,
+    /// The newest version of the i440fx machine.
+    pub i440fx: Option<String>,
     /// All machine types.
     pub machines: Vec<String>,
     /// The CPU models that it can run.
@@ -25,6 +31,41 @@ pub struct Capabilities {
     pub uefi: bool,
     /// Whether swtpm is installed.
     pub tpm: bool,
+    /// Whether QEMU has SPICE.
+    pub spice: bool,
+    /// QEMU's graphics cards. Empty if libvirt does not say.
+    pub displays: Vec<String>,
+    /// The enlightenments that KVM has. Empty if libvirt does not say.
+    pub enlightenments: Vec<String>,
+    /// The processor, as far as a guest can see it.
+    pub processor: Processor,
+    /// The `<cpu>` that is closest to the host's, from which libvirt can list its flags.
+    pub host_model_xml: Option<String>,
+}
+
+/// A host's processor. An empty field is unknown.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Processor {
+    /// Its vendor, such as `Intel`.
+    pub vendor: String,
+    /// Its family and model, as in CPUID.
+    pub signature: String,
+    /// The flags that the host can give to a guest.
+    pub flags: BTreeSet<String>,
+}
+
+impl Processor {
+    /// Returns whether a flag is known to be missing.
+    pub(crate) fn lacks(&self, flag: &str) -> bool {
+        !self.flags.is_empty() && !self.flags.contains(flag)
+    }
+}
+
+/// Returns a `<cpu>` that turns these flags off. libvirt refuses it if it does not know them all.
+pub fn flag_probe_xml<'f>(flags: impl Iterator<Item = &'f str>) -> String {
+    let features = flags.map(|name| element("feature").set("policy", "disable").set("name", name));
+    element("cpu").child(element("model").text(LEVEL_BASE_MODEL)).children(features).to_string()
 }
 
 /// The user and group that run QEMU. They are stored as `[uid, gid]`. The default is root.
@@ -92,22 +133,109 @@ impl Capabilities {
         if kvm {
             cpus.push("host".to_owned());
         }
+        let host_model = find(domain, "cpu/mode", "name", "host-model")
+            .filter(|mode| mode.attribute("supported") == Some("yes"));
+        if host_model.is_some() {
+            cpus.push(CpuModel::HostModel.to_string());
+        }
         cpus.sort();
+
+        // Emulation lists only the enlightenments that need no support from KVM.
+        let enlightenments =
+            if kvm { texts(domain, "features/hyperv/enum/value") } else { Vec::new() };
+        let i440fx = machines.iter().find(|machine| machine.text() == Some("pc"));
 
         Ok(Self {
             kvm,
             qemu_user: qemu_user.unwrap_or_default(),
             machine: value(domain, "machine").unwrap_or("q35").to_owned(),
+            i440fx: i440fx.and_then(|alias| text(*alias, "@canonical")),
             machines: machines.iter().filter_map(Node::text).map(str::to_owned).collect(),
             cpus,
             uefi: has_text(domain, "os/enum/value", "efi"),
             tpm: has_text(domain, "devices/tpm/enum/value", "emulator"),
+            spice: has_text(domain, "devices/graphics/enum/value", "spice"),
+            displays: texts(domain, "devices/video/enum/value"),
+            enlightenments,
+            processor: parse_processor(host.root_element()),
+            host_model_xml: host_model.map(host_model_xml),
         })
+    }
+
+    /// Reads the processor's flags from [`host_model_xml`](Self::host_model_xml) as libvirt has
+    /// expanded it, and adds the levels of x86-64 that they allow.
+    ///
+    /// # Errors
+    /// It is not well-formed.
+    pub fn add_cpu_flags(&mut self, expanded_xml: &str) -> Result<()> {
+        let document = parse(expanded_xml)?;
+        for feature in select(document.root_element(), "feature") {
+            if feature.attribute("policy") == Some("require") {
+                self.processor.flags.extend(text(feature, "@name"));
+            }
+        }
+        for level in CpuLevel::ALL {
+            if level.flags().all(|flag| self.processor.flags.contains(flag)) {
+                self.cpus.push(level.as_str().to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the machine types of q35 and i440fx, without the aliases for their newest versions.
+    pub fn versioned_machines(&self) -> impl Iterator<Item = &String> {
+        self.machines.iter().filter(|machine| machine.starts_with("pc-"))
+    }
+
+    pub(crate) fn newest_machine(&self, is_q35: bool) -> Option<&String> {
+        if is_q35 { Some(&self.machine) } else { self.i440fx.as_ref() }
+    }
+
+    pub(crate) fn has_display(&self, model: DisplayModel) -> bool {
+        self.displays.is_empty() || self.displays.contains(&model.to_string())
+    }
+
+    /// Returns false only if libvirt lists the enlightenments, and lacks this one. Every KVM has
+    /// `relaxed`, so a list without it means that libvirt could not find out.
+    pub(crate) fn has_enlightenment(&self, enlightenment: Enlightenment) -> bool {
+        let is_listed = |name: &str| self.enlightenments.iter().any(|listed| listed == name);
+        !is_listed("relaxed") || enlightenment_name(enlightenment).is_none_or(is_listed)
     }
 
     pub(crate) fn can_run(&self, cpu: &CpuModel) -> bool {
         self.cpus.iter().any(|usable| usable == cpu.as_str())
     }
+}
+
+fn parse_processor(capabilities: Node<'_, '_>) -> Processor {
+    let family = value(capabilities, "host/cpu/signature@family");
+    let model = value(capabilities, "host/cpu/signature@model");
+    Processor {
+        vendor: text(capabilities, "host/cpu/vendor").unwrap_or_default(),
+        signature: family
+            .zip(model)
+            .map(|(family, model)| format!("{family}/{model}"))
+            .unwrap_or_default(),
+        flags: BTreeSet::new(),
+    }
+}
+
+/// Returns the `<mode>` of host-model as a `<cpu>`.
+fn host_model_xml(mode: Node<'_, '_>) -> String {
+    let features = select(mode, "feature").into_iter().map(|feature| {
+        element("feature")
+            .set_some("policy", feature.attribute("policy"))
+            .set_some("name", feature.attribute("name"))
+    });
+    element("cpu")
+        .children(value(mode, "model").map(|model| element("model").text(model)))
+        .children(value(mode, "vendor").map(|vendor| element("vendor").text(vendor)))
+        .children(features)
+        .to_string()
+}
+
+fn texts(from: Node<'_, '_>, path: &str) -> Vec<String> {
+    select(from, path).iter().filter_map(Node::text).map(str::to_owned).collect()
 }
 
 /// Parses a security label of the form `UID:GID`.

@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::{HardwareItem, PendingChange};
+use peerage_guest::vm::hardware::CacheMode;
+use peerage_guest::vm::{ByteSize, HardwareItem, PendingChange};
 use roxmltree::Node;
 
 use crate::Result;
 pub use crate::hardware::disk::Drive;
 use crate::hardware::disk::source;
+use crate::models::DiskBus;
 use crate::obstacles::find_obstacles;
 use crate::render::{SEED_ALIAS, domain_xml};
-use crate::spec::{CDROM, Disk, Nic, Platform, VmSpec};
+use crate::spec::{CdDrive, Disk, FileRef, Nic, Platform, VmSpec, cd_name};
 use crate::xml::{number, parse, select, text, value};
 
 /// The definition of a domain, or its state while it runs.
@@ -27,12 +29,14 @@ pub struct Domain {
     pub description: Option<String>,
     /// Its memory, processor and firmware.
     pub platform: Platform,
+    /// The memory that its balloon leaves to the guest.
+    pub current_memory: ByteSize,
     /// Its disks, without that of cloud-init.
     pub disks: Vec<Drive>,
     /// Whether it has a cloud-init disk.
     pub has_seed: bool,
-    /// Its first CD drive.
-    pub cd: Option<Drive>,
+    /// Its CD drives, by their index in a spec.
+    pub cds: BTreeMap<u8, Drive>,
     /// Its network cards.
     pub ports: Vec<Port>,
     /// The paths of all disks, media and backing files.
@@ -74,20 +78,35 @@ impl Domain {
         let root = document.root_element();
         let disk_nodes = select(root, "devices/disk");
         let boot_nodes = select(root, "os/boot");
+        let platform = Platform::parse(root);
+        let current_kib: Option<u64> = number(root, "currentMemory");
         Ok(Self {
             name: text(root, "name").unwrap_or_default(),
             title: text(root, "title"),
             description: text(root, "description"),
-            platform: Platform::parse(root),
+            current_memory: current_kib
+                .map_or(platform.memory, |kib| ByteSize(kib.saturating_mul(1024))),
+            platform,
             disks: parse_drives(&disk_nodes, "disk"),
             has_seed: disk_nodes.iter().copied().any(is_seed),
-            cd: parse_drives(&disk_nodes, "cdrom").into_iter().next(),
+            cds: index_cd_drives(parse_drives(&disk_nodes, "cdrom")),
             ports: parse_ports(root),
             sources: source_paths(&disk_nodes),
             obstacles: find_obstacles(root),
             is_incoming: !select(root, "metadata/incoming").is_empty(),
             boot_kinds: boot_nodes.iter().filter_map(|node| text(*node, "@dev")).collect(),
         })
+    }
+
+    /// Parses the XML of a running domain. libvirt lists there every flag that QEMU has added to the
+    /// CPU, while `migratable_xml` has the CPU as it was requested.
+    ///
+    /// # Errors
+    /// A document is not well-formed.
+    pub fn parse_running(xml: &str, migratable_xml: &str) -> Result<Self> {
+        let mut domain = Self::parse(xml)?;
+        domain.platform.use_cpu_of(parse(migratable_xml)?.root_element());
+        Ok(domain)
     }
 
     /// Returns whether it has a disk's volume, in a drive or as a backing file.
@@ -122,12 +141,8 @@ impl Domain {
                 order: disk.boot_order,
             });
         }
-        if let Some(cd) = &self.cd {
-            devices.push(BootDevice {
-                name: CDROM.to_owned(),
-                kind: "cdrom",
-                order: cd.boot_order,
-            });
+        for (index, cd) in &self.cds {
+            devices.push(BootDevice { name: cd_name(*index), kind: "cdrom", order: cd.boot_order });
         }
         for port in &self.ports {
             devices.push(BootDevice {
@@ -174,19 +189,77 @@ impl Domain {
         let mut disks = spec.disks.clone();
         for disk in &mut disks {
             disk.is_detached = !self.uses(disk);
+            if let Some(drive) = self.disks.iter().find(|drive| drive.path == disk.source().name())
+            {
+                disk.is_direct |= matches!(drive.cache(), CacheMode::None | CacheMode::Directsync);
+                drive.copy_to(disk);
+                disk.set_cache(drive.cache());
+            }
         }
-        let cd = match &spec.cd {
-            Some(image) if self.sources.contains(&image.path()) => Some(image.clone()),
-            _ => None,
+
+        // The firmware cannot change while a VM runs.
+        let configured = &spec.platform;
+        let platform = Platform {
+            firmware: configured.firmware,
+            nvram: configured.nvram.clone(),
+            loader: configured.loader.clone(),
+            nvram_template: configured.nvram_template.clone(),
+            ..self.platform.clone()
         };
-        VmSpec {
-            platform: spec.platform.without_pending_changes(&self.platform),
+        let mut running = VmSpec {
+            platform,
             disks,
             nics: self.ports.iter().map(|port| port.nic.clone()).collect(),
-            cd,
             boot: self.boot(spec),
             cloud_init: spec.cloud_init.clone().filter(|_| self.has_seed),
             ..spec.clone()
+        };
+        let find_image = |path: &str| spec.cd_images().find(|image| image.path() == path).cloned();
+        self.copy_cd_drives(&mut running, find_image);
+        self.complete_from(&mut running, spec);
+        running
+    }
+
+    /// Gives `spec` this domain's CD drives, with the images that `find_image` has for their paths.
+    /// A spec always has a first drive, which gets a free port if the domain lacks it.
+    pub fn copy_cd_drives(&self, spec: &mut VmSpec, find_image: impl Fn(&str) -> Option<FileRef>) {
+        spec.cd = None;
+        spec.cd_port = None;
+        spec.further_cds.clear();
+
+        let mut has_first_drive = false;
+        for (&index, drive) in &self.cds {
+            let Some(port) = drive.port() else { continue };
+            spec.set_cd_drive(CdDrive { index, image: find_image(&drive.path), port });
+            has_first_drive |= index == 0;
+        }
+        let mut port = spec.platform.default_cd_port();
+        // If the bus is full, the check of the spec reports the conflict.
+        if !has_first_drive && let Ok(free) = spec.unused_port(&cd_name(0), &port.bus, port.port) {
+            port.port = free;
+            spec.set_cd_drive(CdDrive { index: 0, image: None, port });
+        }
+    }
+
+    /// Completes a spec that was `derived` from this domain with what XML does not show of the VM's
+    /// `configured` spec.
+    pub fn complete_from(&self, derived: &mut VmSpec, configured: &VmSpec) {
+        derived.platform.complete_from(&configured.platform);
+
+        // With only port 0 in use, both kinds of SCSI controller have the same XML.
+        let mut ports = self.disks.iter().chain(self.cds.values()).filter_map(Drive::port);
+        let settings = &mut derived.platform.settings;
+        if !ports.any(|place| place.bus == DiskBus::Scsi && place.port > 0) {
+            settings.scsi_controller = configured.platform.settings.scsi_controller;
+        }
+
+        // libvirt places the built-in devices of a VM of 0.3 alike on every host. Their addresses
+        // would only keep it from the nodes of that version.
+        let controllers = std::mem::take(&mut settings.pci_controllers);
+        let addresses = std::mem::take(&mut settings.pci_addresses);
+        if configured.has_new_hardware() || derived.has_new_hardware() {
+            derived.platform.settings.pci_controllers = controllers;
+            derived.platform.settings.pci_addresses = addresses;
         }
     }
 
@@ -194,19 +267,44 @@ impl Domain {
     fn summary(&self, spec: &VmSpec) -> BTreeMap<HardwareItem, String> {
         let mut items = self.platform.summary(&spec.platform);
         items.insert(HardwareItem::Boot, self.boot(spec).join(","));
-        if let Some(cd) = &self.cd
-            && !cd.path.is_empty()
-        {
-            items.insert(HardwareItem::Cdrom, cd.path.clone());
+        for (&index, cd) in &self.cds {
+            let mut parts = vec![cd.path.clone()];
+            if index > 0 || cd.port() != Some(self.platform.default_cd_port()) {
+                parts.push(cd.connection());
+            }
+            parts.retain(|part| !part.is_empty());
+            if !parts.is_empty() {
+                items.insert(cd_item(index), parts.join(","));
+            }
         }
         for disk in &self.disks {
-            items.insert(HardwareItem::Named(disk_name(spec, disk)), disk.summary());
+            let summary = disk.summary(spec.disk_with_source(&disk.path));
+            items.insert(HardwareItem::Named(disk_name(spec, disk)), summary);
         }
-        for port in &self.ports {
-            items.insert(HardwareItem::Named(port.nic.name()), port.nic.summary());
+        for Port { nic, .. } in &self.ports {
+            let configured = spec.nics.iter().find(|other| other.index == nic.index);
+            items.insert(HardwareItem::Named(nic.name()), nic.summary(configured));
         }
         items
     }
+}
+
+/// Returns the item by which a pending change names the CD drive with this index.
+pub fn cd_item(index: u8) -> HardwareItem {
+    if index == 0 { HardwareItem::Cdrom } else { HardwareItem::Named(cd_name(index)) }
+}
+
+/// Returns the CD drives by index. A drive whose alias has none gets the lowest free one.
+fn index_cd_drives(mut drives: Vec<Drive>) -> BTreeMap<u8, Drive> {
+    drives.sort_by_key(|drive| drive.cd_index.is_none());
+    let mut indexed = BTreeMap::new();
+    for drive in drives {
+        let mut candidates = drive.cd_index.into_iter().chain(0..=u8::MAX);
+        if let Some(index) = candidates.find(|index| !indexed.contains_key(index)) {
+            indexed.insert(index, drive);
+        }
+    }
+    indexed
 }
 
 /// Returns the name of a drive in `spec`, or its name in libvirt if the spec lacks the drive.

@@ -5,7 +5,11 @@
 //! gets a new format exactly when an earlier release would lose something by reading it. All other
 //! values keep the old number, and stay usable on nodes that are not upgraded yet.
 
+use peerage_guest::vm::hardware::FIRST_REVISION;
+
 use crate::cloud_init::CloudInit;
+use crate::models::{CpuModel, DiskBus};
+use crate::settings::is_default;
 use crate::spec::{Disk, VmSpec, Volume};
 
 /// The format that release 0.3 reads and writes.
@@ -14,8 +18,11 @@ pub const FIRST_FORMAT: u32 = 1;
 /// The format that adds the history of changes to the cloud-init settings.
 pub const CLOUD_INIT_HISTORY_FORMAT: u32 = 2;
 
+/// The format that adds hardware revisions, and all hardware that 0.3 could not describe.
+pub const HARDWARE_FORMAT: u32 = 3;
+
 /// The newest format that this version reads.
-pub const NEWEST_FORMAT: u32 = 2;
+pub const NEWEST_FORMAT: u32 = 3;
 
 /// A value that is stored with a format number.
 pub trait Stored {
@@ -25,7 +32,24 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
+        if self.has_new_hardware() {
+            return HARDWARE_FORMAT;
+        }
         lowest_format_of(&self.disks).max(lowest_format_of(&self.cloud_init))
+    }
+}
+
+impl VmSpec {
+    /// Returns whether it has hardware that release 0.3 cannot describe.
+    pub(crate) fn has_new_hardware(&self) -> bool {
+        let platform = &self.platform;
+        platform.revision != FIRST_REVISION
+            || !is_default(&platform.settings)
+            || matches!(platform.cpu, CpuModel::Level(_))
+            || self.cd_port.is_some()
+            || !self.further_cds.is_empty()
+            || self.nics.iter().any(|nic| nic.queues.is_some())
+            || lowest_format_of(&self.disks) >= HARDWARE_FORMAT
     }
 }
 
@@ -37,6 +61,9 @@ impl Stored for CloudInit {
 
 impl Stored for Disk {
     fn lowest_format(&self) -> u32 {
+        if self.bus == DiskBus::Ide || !is_default(&self.settings) {
+            return HARDWARE_FORMAT;
+        }
         match self.chain.volume {
             Volume::File(_) | Volume::Logical(_) => FIRST_FORMAT,
         }

@@ -6,8 +6,10 @@
 
 pub mod addresses;
 pub mod backup;
+pub mod ballooning;
 pub mod capabilities;
 pub mod cloud_init;
+mod details;
 pub mod domain;
 pub mod format;
 mod hardware;
@@ -23,6 +25,7 @@ mod paths;
 pub mod plan;
 pub mod relocation;
 pub mod render;
+pub mod settings;
 pub mod snapshot;
 pub mod spec;
 pub mod storage;

@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use peerage_guest::vm::hardware::{Bus, CardModel};
 use serde::{Deserialize, Serialize};
 
 /// The CPU that a guest sees.
@@ -14,9 +15,61 @@ pub enum CpuModel {
     Host,
     /// The model that is closest to the host's CPU. libvirt chooses it at each start.
     HostModel,
+    /// A level of x86-64, which runs on the processors of any vendor that have it.
+    #[serde(untagged)]
+    Level(CpuLevel),
     /// A model of libvirt, such as `Westmere`.
     #[serde(untagged)]
     Named(String),
+}
+
+/// A microarchitecture level of the x86-64 psABI. As in Proxmox VE, it is `qemu64` with more flags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CpuLevel {
+    /// SSE 4.2, which current Linux distributions need.
+    #[serde(rename = "x86-64-v2")]
+    V2,
+    /// That, with AES.
+    #[serde(rename = "x86-64-v2-AES")]
+    V2Aes,
+    /// AVX2, which RHEL 10 needs.
+    #[serde(rename = "x86-64-v3")]
+    V3,
+    /// AVX-512.
+    #[serde(rename = "x86-64-v4")]
+    V4,
+}
+
+/// The model to which a level adds its flags.
+pub(crate) const LEVEL_BASE_MODEL: &str = "qemu64";
+
+impl CpuLevel {
+    /// All levels, from the lowest up.
+    pub(crate) const ALL: [Self; 4] = [Self::V2, Self::V2Aes, Self::V3, Self::V4];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::V2 => "x86-64-v2",
+            Self::V2Aes => "x86-64-v2-AES",
+            Self::V3 => "x86-64-v3",
+            Self::V4 => "x86-64-v4",
+        }
+    }
+
+    /// Returns its flags, including those of the lower levels, by their names in libvirt.
+    pub(crate) fn flags(self) -> impl Iterator<Item = &'static str> {
+        let levels = Self::ALL.into_iter().filter(move |level| *level <= self);
+        levels.flat_map(Self::added_flags).copied()
+    }
+
+    fn added_flags(self) -> &'static [&'static str] {
+        match self {
+            Self::V2 => &["popcnt", "pni", "sse4.1", "sse4.2", "ssse3"],
+            Self::V2Aes => &["aes"],
+            Self::V3 => &["avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave"],
+            Self::V4 => &["avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"],
+        }
+    }
 }
 
 impl CpuModel {
@@ -30,6 +83,7 @@ impl CpuModel {
         match self {
             Self::Host => "host",
             Self::HostModel => "host-model",
+            Self::Level(level) => level.as_str(),
             Self::Named(name) => name,
         }
     }
@@ -40,7 +94,10 @@ impl From<&str> for CpuModel {
         match name {
             "host" => Self::Host,
             "host-model" => Self::HostModel,
-            _ => Self::Named(name.to_owned()),
+            _ => match CpuLevel::ALL.into_iter().find(|level| level.as_str() == name) {
+                Some(level) => Self::Level(level),
+                None => Self::Named(name.to_owned()),
+            },
         }
     }
 }
@@ -61,12 +118,19 @@ pub enum DiskBus {
     Sata,
     /// VirtIO SCSI.
     Scsi,
-    /// A bus that peerage does not support for disks, such as `ide`.
+    /// IDE, which only i440fx has.
+    Ide,
+    /// A bus that peerage does not support, such as `usb`.
     #[serde(untagged)]
     Other(String),
 }
 
 impl DiskBus {
+    /// Returns whether its drives have ports. A VirtIO disk has a PCI address instead.
+    pub(crate) fn has_ports(&self) -> bool {
+        matches!(self, Self::Sata | Self::Scsi | Self::Ide)
+    }
+
     /// Returns whether a disk can be on it.
     pub(crate) fn is_supported(&self) -> bool {
         !matches!(self, Self::Other(_))
@@ -78,6 +142,7 @@ impl DiskBus {
             Self::Virtio => "virtio",
             Self::Sata => "sata",
             Self::Scsi => "scsi",
+            Self::Ide => "ide",
             Self::Other(name) => name,
         }
     }
@@ -89,8 +154,15 @@ impl From<&str> for DiskBus {
             "virtio" => Self::Virtio,
             "sata" => Self::Sata,
             "scsi" => Self::Scsi,
+            "ide" => Self::Ide,
             _ => Self::Other(name.to_owned()),
         }
+    }
+}
+
+impl From<Bus> for DiskBus {
+    fn from(bus: Bus) -> Self {
+        bus.to_string().as_str().into()
     }
 }
 
@@ -131,6 +203,12 @@ impl From<&str> for NicModel {
             "e1000e" => Self::E1000e,
             _ => Self::Other(name.to_owned()),
         }
+    }
+}
+
+impl From<CardModel> for NicModel {
+    fn from(model: CardModel) -> Self {
+        model.to_string().as_str().into()
     }
 }
 

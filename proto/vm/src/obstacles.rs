@@ -4,40 +4,56 @@
 //! be lost that way, such as a passed-through device in a VM that peerage is asked to adopt. The
 //! tables list what is accepted, as comma-separated words.
 
+use peerage_guest::vm::hardware::{HyperV, SMBIOS_STRINGS, Smbios};
 use roxmltree::Node;
 
 use crate::models::DiskBus;
 use crate::render::SEED_ALIAS;
-use crate::xml::{select, value};
+use crate::spec::CDS_MAX;
+use crate::xml::{number, select, value};
 
 /// The children that an element may have. An element that is not listed may have no children.
 const CHILDREN: &[(&str, &str)] = &[
     (
         "domain",
-        "name,uuid,title,description,metadata,memory,currentMemory,vcpu,resource,os,features,\
-         cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel",
+        "name,uuid,genid,title,description,metadata,memory,currentMemory,vcpu,iothreads,resource,\
+         sysinfo,os,features,cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel",
     ),
     ("metadata", "libosinfo,template"),
-    ("os", "type,firmware,loader,nvram,boot,bootmenu"),
-    ("features", "acpi,apic,pae,vmport,smm,hyperv"),
-    ("cpu", "model,topology"),
+    ("sysinfo", "bios,system,baseBoard,chassis"),
+    ("bios", "entry"),
+    ("system", "entry"),
+    ("baseBoard", "entry"),
+    ("chassis", "entry"),
+    ("os", "type,firmware,loader,nvram,boot,bootmenu,smbios"),
+    ("features", "acpi,apic,pae,vmport,smm,hyperv,kvm"),
+    (
+        "hyperv",
+        "relaxed,vapic,spinlocks,vpindex,runtime,synic,stimer,reset,vendor_id,frequencies,\
+         reenlightenment,tlbflush,ipi,evmcs,avic,emsr_bitmap,xmm_input",
+    ),
+    ("stimer", "direct"),
+    ("kvm", "hidden"),
+    ("cpu", "model,vendor,topology,feature,numa,maxphysaddr"),
+    ("numa", "cell"),
     (
         "devices",
-        "emulator,disk,controller,interface,serial,console,channel,input,tpm,graphics,audio,\
-         video,watchdog,memballoon,rng",
+        "emulator,disk,controller,interface,serial,console,channel,input,tpm,graphics,sound,audio,\
+         video,redirdev,watchdog,memballoon,rng",
     ),
-    ("disk", "driver,source,backingStore,target,readonly,boot,alias,address"),
+    ("disk", "driver,source,backingStore,target,readonly,serial,boot,alias,address"),
+    ("driver", "metadata_cache"),
     ("backingStore", "format,source,backingStore"),
     ("source", "seclabel"),
-    ("interface", "mac,source,model,mtu,boot,alias,address"),
+    ("interface", "mac,source,model,driver,mtu,boot,alias,address"),
     ("tpm", "backend,alias"),
     ("backend", "profile"),
 ];
 
 /// The elements whose children are not checked. peerage replaces them with its own defaults, and
 /// the VM loses no function by that.
-const REPLACEABLE: &str = "libosinfo,resource,firmware,hyperv,clock,pm,controller,serial,console,\
-    channel,input,graphics,video,watchdog,memballoon,rng";
+const REPLACEABLE: &str = "libosinfo,resource,firmware,clock,pm,controller,serial,console,channel,\
+    input,graphics,sound,video,redirdev,watchdog,memballoon,rng,metadata_cache";
 
 /// The values that a text or an attribute may have, if it is present.
 struct ValueRule {
@@ -59,6 +75,12 @@ const VALUES: &[ValueRule] = &[
     ValueRule { element: "vcpu", path: "@cpuset", allowed: NO_VALUE },
     ValueRule { element: "vcpu", path: "@current", allowed: NO_VALUE },
     ValueRule { element: "cpu", path: "@mode", allowed: "custom,host-model,host-passthrough" },
+    ValueRule { element: "feature", path: "@policy", allowed: "require,force,disable,forbid" },
+    ValueRule { element: "topology", path: "@dies", allowed: "1" },
+    ValueRule { element: "cell", path: "@memAccess", allowed: NO_VALUE },
+    ValueRule { element: "hyperv", path: "@mode", allowed: "custom" },
+    ValueRule { element: "sysinfo", path: "@type", allowed: "smbios" },
+    ValueRule { element: "smbios", path: "@mode", allowed: "sysinfo,emulate" },
     ValueRule { element: "clock", path: "@offset", allowed: "utc,localtime" },
     ValueRule { element: "on_poweroff", path: OWN_TEXT, allowed: "destroy" },
     ValueRule { element: "on_reboot", path: OWN_TEXT, allowed: "restart" },
@@ -76,13 +98,19 @@ const VALUES: &[ValueRule] = &[
     ValueRule { element: "serial", path: "@type", allowed: "pty" },
     ValueRule { element: "serial", path: "target@port", allowed: "0" },
     ValueRule { element: "console", path: "target@type", allowed: "serial" },
-    ValueRule { element: "channel", path: "target@name", allowed: "org.qemu.guest_agent.0" },
+    ValueRule {
+        element: "channel",
+        path: "target@name",
+        allowed: "org.qemu.guest_agent.0,com.redhat.spice.0",
+    },
     ValueRule { element: "input", path: "@type", allowed: "tablet,mouse,keyboard" },
     ValueRule { element: "tpm", path: "backend@type", allowed: "emulator" },
     ValueRule { element: "tpm", path: "backend@version", allowed: "2.0" },
-    ValueRule { element: "graphics", path: "@type", allowed: "vnc" },
-    ValueRule { element: "audio", path: "@type", allowed: "none" },
-    ValueRule { element: "watchdog", path: "@model", allowed: "itco" },
+    ValueRule { element: "graphics", path: "@type", allowed: "vnc,spice" },
+    ValueRule { element: "sound", path: "@model", allowed: "ich9,ich6,ac97" },
+    ValueRule { element: "audio", path: "@type", allowed: "none,spice" },
+    ValueRule { element: "redirdev", path: "@type", allowed: "spicevmc" },
+    ValueRule { element: "watchdog", path: "@model", allowed: "itco,i6300esb" },
 ];
 
 /// Returns the obstacles, each as an element's name with the value that is in the way.
@@ -90,15 +118,8 @@ pub(crate) fn find_obstacles(root: Node<'_, '_>) -> Vec<String> {
     let mut obstacles = Vec::new();
     collect_element_obstacles(root, &mut obstacles);
     collect_drive_obstacles(root, &mut obstacles);
-
-    for controller in select(root, "devices/controller") {
-        if controller.attribute("type") == Some("scsi")
-            && let Some(model) = controller.attribute("model")
-            && model != "virtio-scsi"
-        {
-            obstacles.push(format!("<controller>[{model}]"));
-        }
-    }
+    collect_controller_obstacles(root, &mut obstacles);
+    collect_setting_obstacles(root, &mut obstacles);
 
     let current_memory = value(root, "currentMemory");
     if current_memory.is_some() && current_memory != value(root, "memory") {
@@ -140,29 +161,97 @@ fn is_allowed_child(parent: &str, child: &str) -> bool {
     CHILDREN.iter().any(|&(element, children)| element == parent && list_contains(children, child))
 }
 
-/// Reports the disks that are read-only or on an unsupported bus, and each CD drive but the first.
-fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
-    let (disks, cd_drives): (Vec<_>, Vec<_>) = select(root, "devices/disk")
-        .into_iter()
-        .partition(|node| node.attribute("device") == Some("disk"));
-    let name = |node| value(node, "target@dev").unwrap_or_default();
-
-    for disk in disks {
-        let is_cloud_init_disk = value(disk, "alias@name") == Some(SEED_ALIAS);
-        if is_cloud_init_disk {
-            continue;
-        }
-        if let Some(bus) = value(disk, "target@bus")
-            && !DiskBus::from(bus).is_supported()
+fn collect_controller_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
+    const PCI_MODELS: &str = "pci-root,pcie-root,pcie-root-port,pcie-to-pci-bridge,\
+        dmi-to-pci-bridge,pci-bridge,pcie-switch-upstream-port,pcie-switch-downstream-port";
+    for controller in select(root, "devices/controller") {
+        let allowed = match controller.attribute("type") {
+            Some("scsi") => "virtio-scsi",
+            Some("pci") => PCI_MODELS,
+            _ => continue,
+        };
+        if let Some(model) = controller.attribute("model")
+            && !list_contains(allowed, model)
         {
-            obstacles.push(format!("<disk>[{},bus={bus}]", name(disk)));
-        }
-        if !select(disk, "readonly").is_empty() {
-            obstacles.push(format!("<disk>[{},readonly]", name(disk)));
+            obstacles.push(format!("<controller>[{model}]"));
         }
     }
-    for drive in cd_drives.into_iter().skip(1) {
-        obstacles.push(format!("<disk>[{},cdrom]", name(drive)));
+}
+
+/// Reports the values that the settings of a spec cannot hold, although they have such an element.
+fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
+    // A spec is copied to storages, so it cannot keep a password, and the port would be open.
+    for graphics in select(root, "devices/graphics") {
+        if graphics.attribute("type") == Some("spice") && graphics.has_attribute("passwd") {
+            obstacles.push("<graphics>[passwd]".to_owned());
+        }
+    }
+    for watchdog in select(root, "devices/watchdog") {
+        if watchdog.attribute("model") == Some("i6300esb")
+            && let Some(action) = watchdog.attribute("action")
+            && !list_contains("reset,poweroff,shutdown,pause", action)
+        {
+            obstacles.push(format!("<watchdog>[{action}]"));
+        }
+    }
+
+    let numa_nodes = select(root, "cpu/numa/cell").len();
+    let sockets = number(root, "cpu/topology@sockets").or_else(|| number(root, "vcpu"));
+    if numa_nodes > 0 && sockets != Some(numa_nodes) {
+        obstacles.push("<cpu><numa>".to_owned());
+    }
+
+    let vendor = value(root, "features/hyperv/vendor_id@value");
+    if vendor.is_some_and(|vendor| HyperV::default().set_vendor_id(vendor).is_err()) {
+        obstacles.push("<hyperv><vendor_id>".to_owned());
+    }
+    for block in ["bios", "system", "baseBoard", "chassis"] {
+        let entries = select(root, &format!("sysinfo/{block}/entry"));
+        let is_refused = |text| Smbios::default().set(&SMBIOS_STRINGS[0], text).is_err();
+        if entries.iter().filter_map(Node::text).any(is_refused) {
+            obstacles.push(format!("<sysinfo><{block}>"));
+        }
+    }
+}
+
+/// Reports the drives in a place that a spec cannot describe, the disks that are read-only, and the
+/// CD drives beyond the limit.
+fn collect_drive_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
+    let mut drives = select(root, "devices/disk");
+    drives.retain(|drive| value(*drive, "alias@name") != Some(SEED_ALIAS));
+    let scsi_part = |drive: Node<'_, '_>, path| {
+        let is_scsi = value(drive, "target@bus") == Some("scsi");
+        number::<u32>(drive, path).filter(|_| is_scsi).unwrap_or(0)
+    };
+    let has_several_controllers =
+        drives.iter().any(|drive| scsi_part(*drive, "address@controller") > 0);
+
+    let mut cd_count = 0;
+    for drive in drives {
+        let name = value(drive, "target@dev").unwrap_or_default();
+        let is_disk = drive.attribute("device") == Some("disk");
+        if let Some(bus) = value(drive, "target@bus")
+            && !DiskBus::from(bus).is_supported()
+        {
+            obstacles.push(format!("<disk>[{name},bus={bus}]"));
+        }
+        if is_disk && !select(drive, "readonly").is_empty() {
+            obstacles.push(format!("<disk>[{name},readonly]"));
+        }
+
+        // All SCSI drives share a controller, or each has the one with the number of its unit.
+        let unit = scsi_part(drive, "address@unit");
+        let controller = if has_several_controllers { unit } else { 0 };
+        if scsi_part(drive, "address@controller") != controller
+            || scsi_part(drive, "address@target") != 0
+        {
+            obstacles.push(format!("<disk>[{name},address]"));
+        }
+
+        cd_count += usize::from(!is_disk);
+        if !is_disk && cd_count > CDS_MAX.into() {
+            obstacles.push(format!("<disk>[{name},cdrom]"));
+        }
     }
 }
 

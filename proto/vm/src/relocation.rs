@@ -60,10 +60,10 @@ impl Relocation {
                 }
             }
         }
-        if let Some(cd) = &mut spec.cd
-            && cd.dir.storage == dir.storage
-        {
-            relocate(cd, FileRole::Cd);
+        for cd in spec.cd_contents().flatten() {
+            if cd.dir.storage == dir.storage {
+                relocate(cd, FileRole::Cd);
+            }
         }
         Self { spec, files }
     }

@@ -78,12 +78,16 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
     let mut disks = Vec::new();
     for disk in &current.disks {
         match saved.disk_on(&disk.volume_id()) {
-            Some(saved_disk) => disks.push(saved_disk.clone()),
+            Some(saved_disk) => {
+                let mut restored = saved_disk.clone();
+                restored.settings.backup = disk.settings.backup;
+                disks.push(restored);
+            }
             None => disks.push(Disk { is_detached: true, ..disk.clone() }),
         }
     }
-    let VmSpec { platform, nics, cd, boot, .. } = saved.clone();
-    Ok(VmSpec { platform, nics, cd, boot, disks, ..current.clone() })
+    let VmSpec { platform, nics, cd, cd_port, further_cds, boot, .. } = saved.clone();
+    Ok(VmSpec { platform, nics, cd, cd_port, further_cds, boot, disks, ..current.clone() })
 }
 
 /// Checks that the VM still has each saved disk, with the same volume, index and backing files.

@@ -3,16 +3,29 @@
 //! The worker, a root process on the VM's host, stores the spec and renders libvirt's XML from it.
 //! An *adopted* VM was defined outside peerage, and its spec was derived from its XML.
 
-use peerage_guest::vm::{
-    ByteSize, DiskDetails, Firmware, ImageFormat, NicDetails, OsType, VmDetails, VmId,
-};
+use peerage_guest::vm::hardware::FIRST_REVISION;
+use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
+use crate::settings::{DiskSettings, MachineSettings, is_default};
 
-/// The name of the CD drive in a boot order.
+/// The name of the first CD drive.
 pub const CDROM: &str = "cdrom";
+
+/// Maximum number of disks of a VM.
+pub const DISKS_MAX: u8 = 10;
+/// Maximum number of network cards of a VM.
+pub const NICS_MAX: u8 = 8;
+/// Maximum number of CD drives of a VM.
+pub const CDS_MAX: u8 = 4;
+/// Maximum number of ports of the USB controller.
+pub(crate) const USB_PORTS_MAX: u8 = 15;
+
+/// The default address of the cloud-init disk. It comes after every other disk, so that adding a
+/// disk renames none.
+pub(crate) const SEED_ADDRESS: PciAddress = [0, 0x1c, 0];
 
 /// The formats that a firmware file can have.
 const FIRMWARE_FORMATS: [&str; 2] = ["raw", "qcow2"];
@@ -37,8 +50,14 @@ pub struct VmSpec {
     pub disks: Vec<Disk>,
     /// Its network cards, by index.
     pub nics: Vec<Nic>,
-    /// The image in its CD drive.
+    /// The image in its first CD drive.
     pub cd: Option<FileRef>,
+    /// Where that drive is, unless it is in the chipset's usual place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cd_port: Option<DrivePort>,
+    /// Its other CD drives, by index.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_cds: Vec<CdDrive>,
     /// The names of the devices that it boots from.
     pub boot: Vec<String>,
     /// Whether libvirt starts it at boot.
@@ -56,7 +75,7 @@ pub struct VmSpec {
 pub struct Platform {
     /// The memory.
     pub memory: ByteSize,
-    /// The number of cores.
+    /// The number of cores, in all sockets together.
     pub cores: u32,
     /// The CPU model.
     pub cpu: CpuModel,
@@ -76,6 +95,20 @@ pub struct Platform {
     pub nvram_template: Option<String>,
     /// Whether it has a TPM 2.0.
     pub tpm: bool,
+    /// The hardware revision. It decides how the disks are tuned, and what a later upgrade adds.
+    #[serde(default = "first_revision", skip_serializing_if = "is_first_revision")]
+    pub revision: u32,
+    /// All that release 0.3 could not set.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: MachineSettings,
+}
+
+fn first_revision() -> u32 {
+    FIRST_REVISION
+}
+
+fn is_first_revision(revision: &u32) -> bool {
+    *revision == FIRST_REVISION
 }
 
 /// A file with the code or the variables of a UEFI firmware.
@@ -172,6 +205,29 @@ pub struct Disk {
     pub is_direct: bool,
     /// Whether the VM starts without it.
     pub is_detached: bool,
+    /// All that release 0.3 could not set.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: DiskSettings,
+}
+
+/// Where a disk or a CD drive is connected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrivePort {
+    /// The bus, which is SCSI, SATA or IDE.
+    pub bus: DiskBus,
+    /// The number on that bus.
+    pub port: u8,
+}
+
+/// A CD drive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CdDrive {
+    /// The number in its name.
+    pub index: u8,
+    /// The image in it.
+    pub image: Option<FileRef>,
+    /// Where it is connected.
+    pub port: DrivePort,
 }
 
 /// A network card.
@@ -193,12 +249,20 @@ pub struct Nic {
     pub model: NicModel,
     /// Its address, from which Linux derives the name of the interface.
     pub address: Option<PciAddress>,
+    /// The number of its queues, if it has more than one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queues: Option<u8>,
 }
 
 /// The bus, slot and function of a PCI device.
 pub type PciAddress = [u8; 3];
 
 impl Platform {
+    /// Returns whether its chipset is q35. Otherwise it is i440fx.
+    pub fn is_q35(&self) -> bool {
+        self.machine.contains("q35")
+    }
+
     /// Keeps the firmware that libvirt has chosen, so that an upgrade of OVMF cannot select a build
     /// that the variables do not fit.
     pub fn pin_firmware(&mut self, chosen: &Self) {
@@ -325,17 +389,42 @@ impl Disk {
         format!("disk{}", self.index)
     }
 
-    /// Returns its name in libvirt, such as `vda`. SATA and SCSI disks start at `sdb`, because the
-    /// CD drive is `sda`.
+    /// Returns its name in libvirt, such as `vda`. The first CD drive is `sda` or `hdc`.
     pub fn target(&self) -> String {
-        let (prefix, first_letter) =
-            if self.bus == DiskBus::Virtio { ("vd", b'a') } else { ("sd", b'b') };
-        format!("{prefix}{}", char::from(first_letter + self.index))
+        let (prefix, first_letter) = match self.bus {
+            DiskBus::Virtio => ("vd", b'a'),
+            DiskBus::Ide => ("hd", b'd'),
+            _ => ("sd", b'b'),
+        };
+        format!("{prefix}{}", char::from(first_letter.saturating_add(self.index)))
     }
 
     /// Returns the path of its volume, for users to read.
     pub fn path(&self) -> String {
         self.chain.volume.path()
+    }
+}
+
+/// Returns the name of the CD drive with this index: `cdrom`, `cdrom1` and so on.
+pub(crate) fn cd_name(index: u8) -> String {
+    if index == 0 { CDROM.to_owned() } else { format!("{CDROM}{index}") }
+}
+
+impl CdDrive {
+    /// Returns its name, such as `cdrom1`.
+    pub fn name(&self) -> String {
+        cd_name(self.index)
+    }
+
+    /// Returns its name in libvirt. The letters of further drives follow those of the disks.
+    pub(crate) fn target(&self) -> String {
+        let is_ide = self.port.bus == DiskBus::Ide;
+        let letter = match self.index {
+            0 if is_ide => b'c',
+            0 => b'a',
+            index => b'o'.saturating_add(index),
+        };
+        format!("{}{}", if is_ide { "hd" } else { "sd" }, char::from(letter))
     }
 }
 
@@ -367,51 +456,6 @@ impl VmSpec {
         Self {
             cloud_init: self.cloud_init.as_ref().map(CloudInit::without_secrets),
             ..self.clone()
-        }
-    }
-
-    /// Returns what users see of it while it is stopped.
-    pub fn to_details(&self) -> VmDetails {
-        let Platform { memory, cores, cpu, machine, kvm, os, firmware, tpm, .. } =
-            self.platform.clone();
-        let disks = self.disks.iter().map(|disk| DiskDetails {
-            name: disk.name(),
-            storage: disk.chain.volume.storage().map(str::to_owned),
-            path: disk.path(),
-            size: disk.chain.size,
-            base: disk.chain.bases.first().map(|base| base.file.path()),
-            detached: disk.is_detached,
-        });
-        let nets = self.nics.iter().map(|nic| NicDetails {
-            name: nic.name(),
-            network: nic.network.clone(),
-            tag: nic.tag,
-            mac: nic.mac.clone(),
-            mtu: nic.mtu,
-        });
-        VmDetails {
-            id: self.id.clone(),
-            name: self.name.clone(),
-            running: false,
-            memory,
-            cores,
-            cpu: cpu.to_string(),
-            machine,
-            kvm,
-            os,
-            firmware,
-            tpm,
-            disks: disks.collect(),
-            nets: nets.collect(),
-            iso: self.cd.as_ref().map(FileRef::label),
-            boot: self.boot.clone(),
-            onboot: self.onboot,
-            protection: self.protection,
-            store_secrets: false,
-            template: self.template,
-            cloud_init: self.cloud_init.as_ref().map(CloudInit::to_details),
-            pending: Vec::new(),
-            warnings: Vec::new(),
         }
     }
 }

@@ -23,6 +23,16 @@ pub(crate) fn select<'a, 'x>(from: Node<'a, 'x>, path: &str) -> Vec<Node<'a, 'x>
     nodes
 }
 
+/// Returns the first element at a path whose `attribute` has this value.
+pub(crate) fn find<'a, 'x>(
+    from: Node<'a, 'x>,
+    path: &str,
+    attribute: &str,
+    wanted: &str,
+) -> Option<Node<'a, 'x>> {
+    select(from, path).into_iter().find(|node| node.attribute(attribute) == Some(wanted))
+}
+
 /// Returns the first text at a path such as `os/type`, or the first attribute at a path such as
 /// `os/type@arch`. The empty path is `from` itself.
 pub(crate) fn value<'a>(from: Node<'a, '_>, path: &str) -> Option<&'a str> {
@@ -37,7 +47,7 @@ pub(crate) fn text(node: Node<'_, '_>, path: &str) -> Option<String> {
     value(node, path).map(str::to_owned)
 }
 
-/// Parses the [`value`] at a path. Returns `None` if it is missing or is not a number.
+/// Parses the [`value`] at a path. Returns `None` if it is missing or is not a `T`.
 pub(crate) fn number<T: std::str::FromStr>(node: Node<'_, '_>, path: &str) -> Option<T> {
     value(node, path)?.parse().ok()
 }

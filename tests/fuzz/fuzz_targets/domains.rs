@@ -26,7 +26,7 @@ fn check(data: &[u8]) {
     let Ok(domain) = Domain::parse(xml) else { return };
 
     // A file that is missing from the sources would count as unused.
-    for drive in domain.disks.iter().chain(&domain.cd) {
+    for drive in domain.disks.iter().chain(domain.cds.values()) {
         assert!(drive.path.is_empty() || domain.sources.contains(&drive.path));
     }
 

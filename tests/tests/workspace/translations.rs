@@ -53,8 +53,10 @@ const SKIPPED: &[&str] = &[
     "agent/host/src/log",
     "agent/web/src/i18n",
     "agent/web/src/icons.rs",
+    "proto/guest/src/vm/fields/devices.rs",
+    "proto/guest/src/vm/fields/settings.rs",
     "proto/guest/src/vm/fields/table.rs",
-    "proto/vm/src/render.rs",
+    "proto/vm/src/render",
 ];
 
 /// The flag of an entry that needs no translation, such as a command line.

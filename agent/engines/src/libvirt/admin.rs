@@ -16,10 +16,19 @@ const IS_PERSISTENT: u32 = 151;
 const UPDATE_DEVICE: u32 = 174;
 const HAS_MANAGED_SAVE: u32 = 183;
 const COUNT_SNAPSHOTS: u32 = 187;
+const SET_MEMORY: u32 = 204;
 const UNDEFINE: u32 = 231;
 const BLOCK_RESIZE: u32 = 251;
 const GET_DOMAIN_CAPABILITIES: u32 = 342;
 const DEFINE: u32 = 350;
+const BASELINE_HYPERVISOR_CPU: u32 = 394;
+
+/// Bits of `virDomainXMLFlags`: with passwords, and as a migration would send the domain.
+const XML_SECURE: u32 = 1;
+const XML_MIGRATABLE: u32 = 1 << 3;
+
+/// The flag that lists all features of a CPU, including those of its model.
+const EXPAND_FEATURES: u32 = 1;
 
 /// `VIR_ERR_NO_DOMAIN`.
 const NO_DOMAIN: u32 = 42;
@@ -31,6 +40,9 @@ const UNDEFINE_ALL: u32 = 1 | 2 | 4 | 16;
 /// The flags that change the running domain, even if its guest has locked the tray.
 const UPDATE_LIVE_FORCED: u32 = 1 | 4;
 
+/// The flag that changes only the running domain.
+const AFFECT_LIVE: u32 = 1;
+
 /// The flag for a size in bytes.
 const RESIZE_BYTES: u32 = 1;
 
@@ -40,10 +52,12 @@ pub struct LibvirtAdmin(pub(super) LibvirtRpc);
 /// What libvirt knows of a domain.
 #[derive(Debug, Clone)]
 pub struct DomainState {
-    /// Its definition.
+    /// Its definition, which may hold the password of a display.
     pub xml: String,
     /// Its state while it runs.
     pub live_xml: Option<String>,
+    /// The same as a migration compares it, with the CPU that it was started with.
+    pub migratable_xml: Option<String>,
     /// Whether it starts at boot.
     pub autostart: bool,
     /// Whether its definition outlasts its process.
@@ -80,6 +94,16 @@ impl LibvirtAdmin {
             .into_iter()
             .fold(no_emulator, |to, argument| to.put_u32(1).put_string(argument));
         self.call(GET_DOMAIN_CAPABILITIES, arguments.put_u32(0)).await?.read_string()
+    }
+
+    /// Returns a `<cpu>` with all of its features listed, as a domain of this type would get it.
+    pub async fn expand_cpu(&mut self, kind: &str, cpu_xml: &str) -> Result<String> {
+        let no_emulator = XdrWriter::default().put_u32(0);
+        let machine = ["x86_64", "q35", kind]
+            .into_iter()
+            .fold(no_emulator, |to, argument| to.put_u32(1).put_string(argument));
+        let arguments = machine.put_u32(1).put_string(cpu_xml).put_u32(EXPAND_FEATURES);
+        self.call(BASELINE_HYPERVISOR_CPU, arguments).await?.read_string()
     }
 
     /// Returns the UUID and the name of each domain.
@@ -137,6 +161,12 @@ impl LibvirtAdmin {
         self.call(BLOCK_RESIZE, arguments.put_u32(RESIZE_BYTES)).await.map(drop)
     }
 
+    /// Sets the target of a running domain's balloon.
+    pub async fn set_balloon(&mut self, id: &VmId, kibibytes: u64) -> Result<()> {
+        let arguments = domain(id).put_opaque(&kibibytes.to_be_bytes());
+        self.call(SET_MEMORY, arguments.put_u32(AFFECT_LIVE)).await.map(drop)
+    }
+
     async fn read_state(&mut self, id: &VmId) -> Result<DomainState> {
         let uuid = XdrWriter::default().put_opaque(&id.to_bits().to_be_bytes());
         let mut found = self.call(LOOKUP_BY_UUID, uuid).await?;
@@ -145,10 +175,14 @@ impl LibvirtAdmin {
         let number = found.read_u32()?;
         let with_flags = |flags| domain(id).put_u32(flags);
         Ok(DomainState {
-            xml: self.call(GET_XML, with_flags(INACTIVE)).await?.read_string()?,
+            xml: self.call(GET_XML, with_flags(INACTIVE | XML_SECURE)).await?.read_string()?,
             live_xml: match number {
                 u32::MAX => None,
                 _ => Some(self.call(GET_XML, with_flags(0)).await?.read_string()?),
+            },
+            migratable_xml: match number {
+                u32::MAX => None,
+                _ => Some(self.call(GET_XML, with_flags(XML_MIGRATABLE)).await?.read_string()?),
             },
             autostart: self.call(GET_AUTOSTART, domain(id)).await?.read_u32()? != 0,
             is_persistent: self.call(IS_PERSISTENT, domain(id)).await?.read_u32()? != 0,

@@ -140,6 +140,14 @@ impl LibvirtAdmin {
         read_cookie(reply)
     }
 
+    /// Makes the checks of Begin, above all that a running domain has the hardware that `xml`
+    /// describes. Without change protection, libvirt keeps no job afterwards.
+    pub async fn check_migration(&mut self, id: &VmId, xml: &str) -> Result<()> {
+        let parameter = domain(id).put_u32(1).put_string("destination_xml").put_u32(TYPE_STRING);
+        let arguments = parameter.put_string(xml).put_u32(MIGRATE_LIVE | MIGRATE_UNSAFE);
+        self.call(BEGIN, arguments).await.map(drop)
+    }
+
     /// Starts the target's QEMU, and returns the cookie for Perform.
     pub async fn prepare_migration(
         &mut self,

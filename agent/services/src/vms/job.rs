@@ -109,6 +109,10 @@ impl Vms {
             job.report(&format!("the record of restored copies cannot be updated: {error}"));
         }
 
+        if vm.hardware.min_memory.is_some_and(|minimum| minimum.0 > 0) {
+            self.0.health.request_check();
+        }
+
         let key = guest_key(&vm.id);
         let is_removal =
             matches!(request, VmRequest::Remove(..) | VmRequest::RemoveKeepingDisks(..));

@@ -46,7 +46,8 @@ impl QueryLimits {
             VmRequest::ImportImage(order) => order.storage.clone(),
             VmRequest::Create(_, options) => {
                 let disks = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
-                let images = options.image.iter().chain(&options.iso).map(|image| image.storage());
+                let images =
+                    options.image.iter().chain(options.cd_images()).map(|image| image.storage());
                 let storages: Vec<_> = disks.chain(images).collect();
                 storages.join(",")
             }

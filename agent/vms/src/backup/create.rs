@@ -13,10 +13,10 @@ use std::thread;
 use std::time::Duration;
 
 use peerage_guest::vm::{BackupName, BackupOrder, BackupOrigin, BackupReport};
-use peerage_vm::Result;
 use peerage_vm::backup::{Catalog, Manifest, backup_name};
 use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::spec::VmSpec;
+use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
 use super::bitmaps::{BaseBackup, DiskBitmaps};
@@ -115,7 +115,7 @@ fn back_up(
     storage: &StorageThread,
     catalog: &Catalog,
 ) -> Result<BackupName> {
-    let spec = vm.used_spec(worker)?;
+    let spec = spec_to_back_up(worker, vm)?;
     warn_of_omissions(worker, vm, &spec)?;
     let time_ms = wait_for_unused_time(worker, storage)?;
     let name = backup_name(&worker.context.cluster, time_ms)?;
@@ -155,6 +155,22 @@ fn back_up(
     Ok(name)
 }
 
+/// Returns the VM's spec with only the disks that go into a backup.
+fn spec_to_back_up(worker: &Worker, vm: &Vm) -> Result<VmSpec> {
+    let mut spec = vm.used_spec(worker)?;
+    let has_disks = !spec.disks.is_empty();
+    spec.disks.retain(|disk| disk.settings.backup);
+    if has_disks && spec.disks.is_empty() {
+        fail!(
+            Refused,
+            "all disks of {name} are excluded from backups: include one with `peerage guest set \
+             --set-disk DISK,backup=true`",
+            name = spec.name
+        );
+    }
+    Ok(spec)
+}
+
 fn base_or_report_why_not<'c>(
     worker: &Worker,
     possible_base: Result<BaseBackup<'c>>,
@@ -189,9 +205,12 @@ fn describe_origin(
 /// Warns of the parts of a VM that are not in `spec`, and so not in the backup.
 fn warn_of_omissions(worker: &Worker, vm: &Vm, spec: &VmSpec) -> Result<()> {
     for disk in vm.spec.disks.iter().filter(|disk| spec.disk_on(&disk.volume_id()).is_none()) {
-        worker
-            .channel
-            .warn(format_args!("{} is detached, so it is not in the backup", disk.name()));
+        let name = disk.name();
+        if disk.settings.backup {
+            worker.channel.warn(format_args!("{} is detached, so it is not in the backup", name));
+        } else {
+            worker.channel.report(format_args!("{name} is excluded from backups"));
+        }
     }
     if let Some(edits) = vm.edits()? {
         worker.channel.warn(format_args!(

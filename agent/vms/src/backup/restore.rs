@@ -4,7 +4,6 @@
 //! restore in place deletes the VM's old volumes only after the commit.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::mpsc::Receiver;
 
 use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind};
@@ -90,8 +89,7 @@ fn restore_with(
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
-    let source =
-        RestoreSource { spec: &spec, chains: &chains, has_file: &|path| Path::new(path).is_file() };
+    let source = RestoreSource { spec: &spec, chains: &chains };
     let mut plan = plan_restore(&host, &source, current, options)?;
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {

@@ -114,10 +114,8 @@ impl Side<'_> {
         shared_spec.disks.retain(|disk| {
             is_shared(disk.chain.volume.storage()) && !copied_indexes.contains(&disk.index)
         });
-        if let Some(cd) = &spec.cd
-            && !is_shared(cd.dir.storage.as_deref())
-        {
-            shared_spec.cd = None;
+        for cd in shared_spec.cd_contents() {
+            cd.take_if(|image| !is_shared(image.dir.storage.as_deref()));
         }
         shared_spec
     }

@@ -13,7 +13,7 @@ use peerage_guest::vm::{
     MigrationState, VmError, VmEvent, VmId,
 };
 use peerage_vm::Result;
-use peerage_vm::format::{FIRST_FORMAT, Stored as _};
+use peerage_vm::format::FIRST_FORMAT;
 use peerage_vm::migration::{Offer, advance};
 use rustix::fs::OFlags;
 use tracing::warn;
@@ -191,27 +191,30 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
 
     let run_state = worker.hypervisor.run_state(&spec.id)?;
     let mut cd_sizes = BTreeMap::new();
-    if let Some(cd) = &spec.cd
-        && let Ok(file) = files::open(cd, OFlags::RDONLY)
-        && let Ok(metadata) = file.metadata()
-    {
-        cd_sizes.insert(cd.label(), ByteSize(metadata.len()));
+    let running = vm.live.as_ref().map(|live| live.running_spec(&spec));
+    for cd in spec.cd_images() {
+        if let Ok(file) = files::open(cd, OFlags::RDONLY)
+            && let Ok(metadata) = file.metadata()
+        {
+            cd_sizes.insert(cd.label(), ByteSize(metadata.len()));
+        }
     }
-    let qemu_user = Host::new(worker)?.capabilities.qemu_user.uid;
+    let capabilities = Host::new(worker)?.capabilities;
 
     let local = LocalOwnership::read(&worker.state, &spec.id)?;
     Ok(Offer {
         id: VmId::from_random(rand::random()),
-        running: vm.live.as_ref().map(|live| live.running_spec(&spec)),
         is_paused: run_state != RunState::Running,
         storage: departure.storage.clone(),
         allocated,
         cd_sizes,
-        qemu_user,
+        qemu_user: capabilities.qemu_user.uid,
         qemu_version: worker.hypervisor.migration().qemu_version()?,
-        format: spec.lowest_format(),
+        format: Offer::format_of(&spec, running.as_ref()),
         generation: local.generation.try_into().unwrap_or(u32::MAX),
         stores_secrets: local.stores_secrets,
+        processor: capabilities.processor,
+        running,
         spec,
     })
 }

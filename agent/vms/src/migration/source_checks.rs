@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use peerage_engines::RunState;
-use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind};
+use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind, VmId};
+use peerage_vm::render::{incoming_xml, with_running_cpu};
 use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
 use crate::libvirt::qemu_pid;
 use crate::ownership;
+use crate::state::SEED;
 use crate::storage::dependents;
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
@@ -54,6 +56,41 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
         );
     }
 
+    let check = check_run_state(worker, spec)?;
+    // libvirt refuses snapshots too, which have a check of their own.
+    if !vm.has_snapshots {
+        check_with_libvirt(worker, &running_spec)?;
+    }
+    Ok(check)
+}
+
+/// Has libvirt compare the running domain with the XML that the target will start. It knows more of
+/// a guest's ABI than a spec does.
+fn check_with_libvirt(worker: &Worker, running_spec: &VmSpec) -> Result<()> {
+    let id = &running_spec.id;
+    let xml = incoming_xml(running_spec, &worker.state.path(id, SEED));
+    let xml = xml_for_source(worker, id, &xml)?;
+    if let Err(why) = worker.hypervisor.migration().check_migration(id, &xml) {
+        fail!(
+            Refused,
+            "libvirt cannot migrate {name} as it runs now ({why}): stop and start it, or migrate \
+             it while it is stopped",
+            name = running_spec.name
+        );
+    }
+    Ok(())
+}
+
+/// Returns the target's `xml` as the source's libvirt must see it, with the CPU of its own domain.
+pub(super) fn xml_for_source(worker: &Worker, id: &VmId, xml: &str) -> Result<String> {
+    match worker.hypervisor.state(id)?.and_then(|state| state.migratable_xml) {
+        Some(migratable_xml) => with_running_cpu(xml, &migratable_xml),
+        None => Ok(xml.to_owned()),
+    }
+}
+
+fn check_run_state(worker: &Worker, spec: &VmSpec) -> Result<MigrationCheck> {
+    let name = &spec.name;
     match worker.hypervisor.run_state(&spec.id)? {
         RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
         RunState::PausedByUser | RunState::PausedByMigration => {

@@ -19,6 +19,7 @@ use super::handover::REPORT_TIMEOUT;
 use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
 use super::side::Side;
+use super::source_checks::xml_for_source;
 use crate::error::AtPath as _;
 use crate::host::Host;
 use crate::sockets::Sockets;
@@ -75,8 +76,9 @@ impl Transfer<'_> {
         let mut cookie = None;
         let mut paused_at = None;
         if let Some(running_spec) = running_spec {
-            let parameters =
+            let mut parameters =
                 self.sockets.migration_parameters(&self.worker.state, running_spec, &disks_to_copy);
+            parameters.xml = xml_for_source(self.worker, &spec.id, &parameters.xml)?;
             self.listen_for_qemu()?;
             let outcome = self.migrate_live(&parameters)?;
             cookie = Some(outcome.cookie);

@@ -194,7 +194,7 @@ fn start_link(
 /// marker that the source has just written to each of them.
 fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
     let disk_storages = spec.disks.iter().filter_map(|disk| disk.chain.volume.storage());
-    let cd_storage = spec.cd.iter().filter_map(|cd| cd.dir.storage.as_deref());
+    let cd_storage = spec.cd_images().filter_map(|cd| cd.dir.storage.as_deref());
     let storages = disk_storages.chain(cd_storage);
     storages.filter(|storage| host.sees_probe(storage)).map(str::to_owned).collect()
 }

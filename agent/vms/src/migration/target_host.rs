@@ -2,8 +2,6 @@
 //!
 //! The checks are in `peerage_vm::migration`, which does no I/O and asks through `ArrivalHost`.
 
-use std::path::Path;
-
 use peerage_guest::vm::{ByteSize, MigrationPhase, StorageUse, VmId};
 use peerage_vm::Result;
 use peerage_vm::capabilities::QemuUser;
@@ -104,10 +102,6 @@ impl ArrivalHost for TargetHost<'_> {
     fn capacity(&self, volume: &Volume) -> Result<Capacity> {
         let driver = self.worker.driver(volume);
         Ok(Capacity { free: driver.free_bytes()?, granularity: driver.granularity()? })
-    }
-
-    fn has_file(&self, path: &str) -> bool {
-        Path::new(path).is_file()
     }
 
     fn has_uplink(&self, bridge: &str) -> bool {

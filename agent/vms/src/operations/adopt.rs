@@ -58,8 +58,8 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     let old = old_record.as_ref().and_then(|record| record.spec.as_ref());
     let spec = derive_spec(worker, id, &state, old)?;
     let warning = format!(
-        "from its next start, the VM has peerage's screen without a VNC port, and its defaults \
-         for USB, clocks and disk caches; its former definition is kept in {}",
+        "from its next start, the VM has no VNC port, and has peerage's USB controller, serial \
+         console and guest agent channel; its former definition is kept in {}",
         worker.state.path(id, ORIGINAL_XML)
     );
     if worker.context.is_dry_run {

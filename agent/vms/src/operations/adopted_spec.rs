@@ -30,10 +30,10 @@ pub(super) fn derive_spec(
     for (port, index) in domain.ports.iter_mut().zip(0..) {
         port.nic.index = index;
     }
-    let cd = match &domain.cd {
-        Some(drive) if !drive.path.is_empty() => Some(adopt_cd(worker, &drive.path)?),
-        _ => None,
-    };
+    let mut cd_images = Vec::new();
+    for drive in domain.cds.values().filter(|drive| !drive.path.is_empty()) {
+        cd_images.push(adopt_cd(worker, &drive.path)?);
+    }
     let has_cloud_init_disk = domain.sources.contains(&worker.state.path(id, SEED));
     let cloud_init = match old {
         Some(old) if has_cloud_init_disk => old.cloud_init.clone(),
@@ -48,13 +48,24 @@ pub(super) fn derive_spec(
         platform: domain.platform.clone(),
         disks,
         nics: domain.ports.iter().map(|port| port.nic.clone()).collect(),
-        cd,
+        cd: None,
+        cd_port: None,
+        further_cds: Vec::new(),
         boot: Vec::new(),
         onboot: state.autostart,
         protection: old.is_some_and(|old| old.protection),
         template: old.is_some_and(|old| old.template),
         cloud_init,
     };
+    let find_image = |path: &str| cd_images.iter().find(|image| image.path() == path).cloned();
+    domain.copy_cd_drives(&mut spec, find_image);
+    if let Some(old) = old {
+        domain.complete_from(&mut spec, old);
+    }
+    if let Err(why) = spec.check_hardware() {
+        fail!(Refused, "{} cannot be adopted: {}", domain.name, why);
+    }
+
     spec.boot = domain.boot(&spec);
     if spec.boot.is_empty() {
         spec.boot.push(CDROM.to_owned());
@@ -139,11 +150,15 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
         None => Some(rand::random()),
     };
 
+    let is_backed_up = old_disk.as_ref().is_none_or(|disk| disk.settings.backup);
+
     let chain = inspect_chain(worker, id, drive, old_disk)?;
     worker.driver(&chain.volume).check_locks()?;
 
     let is_direct = direct_io::is_safe(worker, &chain);
-    disks.push(Disk { instance, is_direct, ..drive.to_disk(index, chain) });
+    let mut disk = Disk { instance, ..drive.to_disk(index, chain, is_direct) };
+    disk.settings.backup = is_backed_up;
+    disks.push(disk);
     Ok(())
 }
 

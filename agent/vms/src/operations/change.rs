@@ -3,11 +3,11 @@
 //! The *spec* is peerage's description of the VM, and a *plan* has the new spec with warnings for
 //! the user. `live` is the hardware of the running VM, and is `None` while the VM is stopped.
 
-use peerage_guest::vm::{HardwareItem, VmChanges, VmDetails, VmId};
-use peerage_vm::domain::{Domain, Drive};
+use peerage_guest::vm::{VmChanges, VmDetails, VmId};
+use peerage_vm::domain::{Domain, Drive, cd_item};
 use peerage_vm::plan::{Plan, plan_change};
 use peerage_vm::render::medium_xml;
-use peerage_vm::spec::{Disk, FileRef, VmSpec};
+use peerage_vm::spec::{CDROM, CdDrive, Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
 use tracing::warn;
@@ -69,9 +69,11 @@ fn preview(
 ) -> Result<VmDetails> {
     let mut details = plan_details(plan, live)?;
     details.pending.extend(seed::pending_change(&worker.state, &plan.spec, live)?);
-    if changes_cd(changes) {
-        // The CD changes at once, so it does not wait for the next start.
-        details.pending.retain(|pending| pending.item != HardwareItem::Cdrom);
+    // A CD changes at once, so it does not wait for the next start.
+    for (cd, drive) in changed_media(&plan.spec, live, changes) {
+        if drive.port().as_ref() == Some(&cd.port) {
+            details.pending.retain(|pending| pending.item != cd_item(cd.index));
+        }
     }
     Ok(details)
 }
@@ -90,11 +92,19 @@ fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChan
     // Growing a disk cannot be undone, so it is the last step before the commit.
     let new = transaction.run(|new| grow_disks(worker, vm, new))?;
 
-    if changes_cd(changes)
-        && let Some(live) = &vm.live
-    {
-        let result = change_medium(worker, &new, live);
+    if let Some(live) = &vm.live {
+        let result = change_media(worker, &new, live, changes);
         warn_if_not_applied(worker, &old.id, result);
+
+        // Without a minimum, nothing would ever give the VM its memory back.
+        let had_minimum = old.platform.settings.min_memory.is_some();
+        if had_minimum
+            && new.platform.settings.min_memory.is_none()
+            && live.platform.settings.balloon
+        {
+            let result = worker.hypervisor.set_balloon(&old.id, live.platform.memory);
+            warn_if_not_applied(worker, &old.id, result);
+        }
     }
     announce_growth(worker, vm, &new);
 
@@ -105,8 +115,31 @@ fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChan
     Ok(())
 }
 
-fn changes_cd(changes: &VmChanges) -> bool {
-    changes.iso.is_some() || changes.eject
+/// Returns the CD drives whose medium the user has changed, each with its drive in the running VM.
+fn changed_media<'d>(
+    spec: &VmSpec,
+    live: Option<&'d Domain>,
+    changes: &VmChanges,
+) -> Vec<(CdDrive, &'d Drive)> {
+    let mut names = Vec::new();
+    if changes.iso.is_some() || changes.eject {
+        names.push(CDROM);
+    }
+    for change in &changes.set_cds {
+        if change.to.iso.is_some() || change.to.eject {
+            names.push(&change.cd);
+        }
+    }
+
+    let mut media = Vec::new();
+    for cd in spec.cd_drives() {
+        if names.contains(&cd.name().as_str())
+            && let Some(drive) = live.and_then(|live| live.cds.get(&cd.index))
+        {
+            media.push((cd, drive));
+        }
+    }
+    media
 }
 
 /// Updates `old` with the actual size of each disk that is to grow.
@@ -236,18 +269,20 @@ fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
     worker.hypervisor.resize_disk(id, &disk.source(), disk.chain.size.0)
 }
 
-/// Gives the running VM the spec's CD. Ejects it again if QEMU has opened an unexpected file.
-fn change_medium(worker: &Worker, spec: &VmSpec, live: &Domain) -> Result<()> {
-    let Some(drive) = &live.cd else { return Ok(()) };
-    set_medium(worker, &spec.id, drive, spec.cd.as_ref())?;
-
+/// Gives the running VM the changed CDs. Ejects one again if QEMU has opened an unexpected file.
+fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChanges) -> Result<()> {
     let mut expected = live.clone();
-    if let Some(cd) = &spec.cd {
-        expected.sources.insert(cd.path());
+    let media = changed_media(spec, Some(live), changes);
+    for (_, drive) in &media {
+        expected.sources.remove(&drive.path);
     }
-    if let Err(error) = check_open_files(worker.system.as_ref(), spec, &expected) {
-        set_medium(worker, &spec.id, drive, None)?;
-        return Err(error);
+    for (cd, drive) in media {
+        set_medium(worker, &spec.id, drive, cd.image.as_ref())?;
+        expected.sources.extend(cd.image.map(|image| image.path()));
+        if let Err(error) = check_open_files(worker.system.as_ref(), spec, &expected) {
+            set_medium(worker, &spec.id, drive, None)?;
+            return Err(error);
+        }
     }
     Ok(())
 }

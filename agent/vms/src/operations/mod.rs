@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt;
 mod adopted_spec;
+pub(crate) mod ballooning;
 pub(crate) mod change;
 pub(crate) mod create;
 pub(crate) mod images;

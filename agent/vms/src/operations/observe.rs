@@ -29,6 +29,7 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
             Ok(record) => {
                 let Some(spec) = record.and_then(|record| record.spec) else { continue };
                 vm.locations = spec.attached_disks().map(location_of).collect();
+                vm.has_min_memory = spec.platform.settings.min_memory.is_some();
                 vm.obstacle = find_missing_network(worker, &spec, &bridges);
                 vm.warnings = direct_io::find_on_zfs(worker.system.as_ref(), &mount_table, &spec);
                 for warning in &mut vm.warnings {

@@ -233,6 +233,10 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
             new_spec.name
         );
     }
+    if snapshot.memory {
+        let (resumed, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+        intent::keep_running_generation_id(worker, &resumed)?;
+    }
     Vm::load(worker, id)?.details(worker)
 }
 

@@ -66,7 +66,7 @@ fn spec_volumes(worker: &Worker, spec: &VmSpec) -> Vec<VolumeUsage> {
             },
         });
     }
-    if let Some(cd) = &spec.cd {
+    for cd in spec.cd_images() {
         volumes.push(VolumeUsage { is_cd: true, ..file_usage(worker, cd) });
     }
     volumes

@@ -107,7 +107,8 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     let id = &vm.spec.id;
     info!(vm = %id, snapshot = name, "rolling back to the snapshot");
     let saved = SavedVm::read(worker, id, name)?;
-    let new_spec = rolled_back_spec(&vm.spec, &saved.spec)?;
+    let mut new_spec = rolled_back_spec(&vm.spec, &saved.spec)?;
+    new_spec.platform.renew_generation_id(rand::random());
     if vm.live.is_some() {
         power_off(worker, id)?;
     }
@@ -121,6 +122,19 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
 
     replace_spec(worker, &vm.spec, new_spec)?;
     mark_as_current(worker, id, name)
+}
+
+/// Stores the generation ID that libvirt has made up when it resumed a snapshot's memory, so that
+/// the guest does not see another change at its next start. The caller holds the VM's lock.
+pub(crate) fn keep_running_generation_id(worker: &Worker, vm: &Vm) -> Result<()> {
+    let Some(live) = &vm.live else { return Ok(()) };
+    let running_id = &live.platform.settings.generation_id;
+    if running_id.is_none() || vm.spec.platform.settings.generation_id.is_none() {
+        return Ok(());
+    }
+    let mut new = vm.spec.clone();
+    new.platform.settings.generation_id.clone_from(running_id);
+    replace_spec(worker, &vm.spec, new)
 }
 
 /// Closes the VM's serial console, and stops the VM without a shutdown.

@@ -128,7 +128,8 @@ fn describe_user(file: &FileRef, claim: &Claim) -> String {
 /// not the storage's ID, because two storages can have the same directory.
 fn used_files<'s>(specs: &[&'s VmSpec]) -> BTreeMap<&'s str, UsedFiles<'s>> {
     let mut by_root = BTreeMap::new();
-    for FileRef { dir, file } in specs.iter().flat_map(|spec| spec.bases().chain(&spec.cd)) {
+    for FileRef { dir, file } in specs.iter().flat_map(|spec| spec.bases().chain(spec.cd_images()))
+    {
         let is_on_storage = dir.storage.is_some();
         if !is_on_storage {
             continue;

@@ -22,13 +22,13 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Creates a probe on the storage of each disk and of the CD, and removes the stale probes
+    /// Creates a probe on the storage of each disk and of each CD, and removes the stale probes
     /// there. A storage that cannot be written gets no probe, and so counts as not shared.
     pub(crate) fn write(worker: &Worker, spec: &VmSpec, migration: &MigrationId) -> Self {
         let name = probe_name(&spec.id, migration);
-        let cd = spec.cd.clone().map(Volume::File);
+        let cds: Vec<Volume> = spec.cd_images().cloned().map(Volume::File).collect();
         let mut storages = Vec::new();
-        for volume in spec.disks.iter().map(|disk| &disk.chain.volume).chain(&cd) {
+        for volume in spec.disks.iter().map(|disk| &disk.chain.volume).chain(&cds) {
             let Some(markers) = worker.driver(volume).markers() else { continue };
             remove_stale(markers.as_ref());
             match markers.create(&name) {

@@ -19,7 +19,8 @@ const ROOTS: &str = "Claim FreezeMark Intent Journal Manifest Record SavedVm Sta
 
 /// The containers, and the types that are stored as plain strings or numbers.
 const LEAVES: &str = "BTreeMap BTreeSet Option Vec \
-    BackupName ByteSize IpAddr MigrationId PciAddress String VmId";
+    BackupName ByteSize IpAddr MigrationId PciAddress String VmId \
+    CpuFlags HyperV PciAddresses PciControllers Smbios";
 
 /// The files that declare all other stored types.
 const SOURCES: &[&str] = &[
@@ -32,6 +33,7 @@ const SOURCES: &[&str] = &[
     include_str!("../storage/claims.rs"),
     include_str!("../../../../proto/guest/src/vm/backup.rs"),
     include_str!("../../../../proto/guest/src/vm/details.rs"),
+    include_str!("../../../../proto/guest/src/vm/hardware/choices.rs"),
     include_str!("../../../../proto/guest/src/vm/migration.rs"),
     include_str!("../../../../proto/guest/src/vm/options.rs"),
     include_str!("../../../../proto/vm/src/backup/manifest.rs"),
@@ -39,6 +41,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/models.rs"),
+    include_str!("../../../../proto/vm/src/settings.rs"),
     include_str!("../../../../proto/vm/src/spec.rs"),
 ];
 

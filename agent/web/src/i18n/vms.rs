@@ -101,6 +101,20 @@ texts! {
         may_be_pending: "What cannot change while the VM runs waits for its next start.", "執行中無法變更的項目，會在下次啟動時生效。";
         is_removed: "Removed", "移除";
         add_disk: "Add hard disk", "新增硬碟";
+        add_cd: "Add CD drive", "新增光碟機";
+        remove_cd_means: "The image stays on its storage.", "映像檔會留在儲存上。";
+        drivers: "VirtIO drivers for Windows", "Windows 的 VirtIO 驅動程式";
+        drivers_help: "The ISO goes into a second CD drive, and the disk and the network device \
+            default to VirtIO. Load the driver from it in the installer.",
+            "此 ISO 會放入第二個光碟機，硬碟與網路裝置預設使用 VirtIO。請在安裝程式中從該光碟載入驅動程式。";
+        more_hardware: "More hardware", "更多硬體設定";
+        upgrade: "Upgrade", "升級";
+        upgrade_means: "From its next start, the VM has I/O threads, native I/O, free page \
+            reporting and a generation ID, and Windows has Hyper-V's timers. Its disks and network \
+            devices keep their places.",
+            "下次啟動起，虛擬機會有 I/O 執行緒、原生 I/O、閒置分頁回報與世代 ID，Windows 還會有 Hyper-V 計時器。硬碟與網路裝置的位置不變。";
+        upgrade_limit: "Nodes of version 0.3 can then neither run it nor restore its new backups.",
+            "之後 0.3 版的節點無法執行此虛擬機，也無法還原其新的備份。";
         add_card: "Add network device", "新增網路裝置";
         grow: "Grow", "擴大";
         new_size: "New size", "新的大小";

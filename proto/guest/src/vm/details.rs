@@ -1,11 +1,12 @@
 //! What users are shown of VMs, images and their hosts. None of it is secret.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::hardware::{CacheMode, HardwareSettings, PciLocation};
+use super::hardware_item::HardwareItem;
 use super::names::{ImageName, VmId};
 use super::options::{Firmware, OsType};
 use super::size::ByteSize;
@@ -24,7 +25,7 @@ pub struct VmDetails {
     pub running: bool,
     /// Its memory.
     pub memory: ByteSize,
-    /// The number of its cores.
+    /// The number of its cores, in all sockets together.
     pub cores: u32,
     /// Its CPU model.
     pub cpu: String,
@@ -38,12 +39,24 @@ pub struct VmDetails {
     pub firmware: Firmware,
     /// Whether it has a TPM.
     pub tpm: bool,
+    /// Its hardware revision. Null if its node has version 0.3, whose VMs have revision 1.
+    #[serde(default)]
+    pub hardware_revision: Option<u32>,
+    /// The other settings of its machine. A node of version 0.3 reports none.
+    #[serde(default, deserialize_with = "HardwareSettings::deserialize_known")]
+    pub hardware: HardwareSettings,
+    /// Where SPICE listens, if root has adopted it with a port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spice_port: Option<String>,
     /// Its disks. Removing the VM deletes exactly these.
     pub disks: Vec<DiskDetails>,
     /// Its network cards.
     pub nets: Vec<NicDetails>,
     /// The image in its CD drive.
     pub iso: Option<String>,
+    /// Its CD drives, of which the first has `iso`. A node of version 0.3 reports none.
+    #[serde(default)]
+    pub cds: Vec<CdDetails>,
     /// The devices that it boots from, in order.
     pub boot: Vec<String>,
     /// Whether it starts when its host boots.
@@ -63,7 +76,28 @@ pub struct VmDetails {
     pub warnings: Vec<String>,
 }
 
-/// A disk of a VM.
+impl VmDetails {
+    /// Returns the images in all of its CD drives.
+    pub fn cd_images(&self) -> impl Iterator<Item = &str> {
+        let further = self.cds.iter().skip(1).filter_map(|cd| cd.iso.as_deref());
+        self.iso.as_deref().into_iter().chain(further)
+    }
+}
+
+/// A CD drive of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CdDetails {
+    /// Its name: `cdrom`, `cdrom1` and so on.
+    pub name: String,
+    /// The image in it.
+    pub iso: Option<String>,
+    /// Its bus.
+    pub bus: String,
+    /// Its port on that bus.
+    pub port: u8,
+}
+
+/// A disk of a VM. A node of version 0.3 reports nothing from `bus` on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskDetails {
     /// Its name, such as `disk0`.
@@ -78,6 +112,30 @@ pub struct DiskDetails {
     pub base: Option<String>,
     /// Whether the VM starts without it. Its data is kept until it is removed again.
     pub detached: bool,
+    /// Its bus.
+    #[serde(default)]
+    pub bus: Option<String>,
+    /// Its port, unless the bus is VirtIO.
+    #[serde(default)]
+    pub port: Option<u8>,
+    /// Its PCI address, if the bus is VirtIO.
+    #[serde(default)]
+    pub address: Option<PciLocation>,
+    /// Its serial number, if it has one of its own.
+    #[serde(default)]
+    pub serial: Option<String>,
+    /// How the host caches it.
+    #[serde(default)]
+    pub cache: Option<CacheMode>,
+    /// Whether the guest can free its space.
+    #[serde(default)]
+    pub discard: Option<bool>,
+    /// Whether the guest sees it as an SSD.
+    #[serde(default)]
+    pub ssd: Option<bool>,
+    /// Whether backups include it.
+    #[serde(default)]
+    pub backup: Option<bool>,
 }
 
 /// A network card of a VM.
@@ -93,6 +151,15 @@ pub struct NicDetails {
     pub mac: String,
     /// The MTU that the card advertises to the guest.
     pub mtu: Option<u32>,
+    /// Its model. A node of version 0.3 reports nothing from here on.
+    #[serde(default)]
+    pub model: Option<String>,
+    /// The number of its queues.
+    #[serde(default)]
+    pub queues: Option<u8>,
+    /// Its PCI address.
+    #[serde(default)]
+    pub address: Option<PciLocation>,
 }
 
 /// The cloud-init settings of a VM, without their secrets.
@@ -119,79 +186,6 @@ pub struct CloudInitDetails {
     /// The public SSH keys, as lines of authorized_keys.
     #[serde(default)]
     pub public_keys: Vec<String>,
-}
-
-/// A part or an option of a VM.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum HardwareItem {
-    /// The memory.
-    Memory,
-    /// The number of cores.
-    Cores,
-    /// The CPU model.
-    Cpu,
-    /// The machine type.
-    Machine,
-    /// Whether it uses KVM.
-    Kvm,
-    /// The operating system.
-    Os,
-    /// The firmware.
-    Firmware,
-    /// Whether the firmware is UEFI.
-    Uefi,
-    /// Whether it has a TPM.
-    Tpm,
-    /// Whether its clock shows local time.
-    Localtime,
-    /// The image in the CD drive.
-    Cdrom,
-    /// The boot order.
-    Boot,
-    /// Whether it starts when its host boots.
-    Onboot,
-    /// Whether it is protected from removal.
-    Protection,
-    /// Whether its secrets are kept beside its disks.
-    Secrets,
-    /// The cloud-init settings.
-    #[serde(rename = "cloud-init")]
-    CloudInit,
-    /// Any other item, such as the device `disk1`, or a field of a newer version.
-    #[serde(untagged)]
-    Named(String),
-}
-
-impl HardwareItem {
-    /// Returns its name in JSON, in tables and in forms.
-    pub fn as_str(&self) -> &str {
-        match self {
-            Self::Memory => "memory",
-            Self::Cores => "cores",
-            Self::Cpu => "cpu",
-            Self::Machine => "machine",
-            Self::Kvm => "kvm",
-            Self::Os => "os",
-            Self::Firmware => "firmware",
-            Self::Uefi => "uefi",
-            Self::Tpm => "tpm",
-            Self::Localtime => "localtime",
-            Self::Cdrom => "cdrom",
-            Self::Boot => "boot",
-            Self::Onboot => "onboot",
-            Self::Protection => "protection",
-            Self::Secrets => "secrets",
-            Self::CloudInit => "cloud-init",
-            Self::Named(name) => name,
-        }
-    }
-}
-
-impl fmt::Display for HardwareItem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
 }
 
 /// A difference between a running VM and its next start.
@@ -239,6 +233,9 @@ pub struct VmHost {
     pub max_cores: u32,
     /// The CPU models that it can run.
     pub cpus: Vec<String>,
+    /// The machine types that it has. A node of version 0.3 reports none.
+    #[serde(default)]
+    pub machines: Vec<String>,
     /// The storages that can hold disks.
     pub storages: Vec<String>,
     /// The vnets and bridges.

@@ -172,6 +172,7 @@ impl CheckKind {
             message: message.to_string(),
             temporary: false,
             any_target: false,
+            manual_only: false,
         }
     }
 
@@ -226,6 +227,9 @@ pub struct MigrationCheck {
     /// Whether it would fail for any target, because the cause is the guest or its own node.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub any_target: bool,
+    /// Whether the migration is a risk that only a user may take, by naming this target.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub manual_only: bool,
 }
 
 impl MigrationCheck {
@@ -256,6 +260,13 @@ impl MigrationChecks {
             .map(|check| check.message.as_str())
             .collect();
         if messages.is_empty() { None } else { Some(messages.join("; ")) }
+    }
+
+    /// Turns each risk that only a user may take into a failure, for an automatic choice.
+    pub fn refuse_risks(&mut self) {
+        for check in self.checks.iter_mut().filter(|check| check.manual_only) {
+            check.result = CheckResult::Failed;
+        }
     }
 
     /// Returns whether no other target would pass the checks either.

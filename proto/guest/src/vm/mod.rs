@@ -9,9 +9,11 @@ mod backup;
 pub mod catalog;
 mod checksum;
 mod details;
+mod devices;
 mod error;
 pub mod fields;
 pub mod hardware;
+mod hardware_item;
 pub mod health;
 mod image_import;
 pub mod mac;
@@ -32,10 +34,14 @@ pub use backup::{
 };
 pub use checksum::{CHECKSUM_FILE_BYTES_MAX, Checksum, ChecksumError};
 pub use details::{
-    CloudInitDetails, DiskDetails, HardwareItem, Image, ImageFormat, NicDetails, PendingChange,
+    CdDetails, CloudInitDetails, DiskDetails, Image, ImageFormat, NicDetails, PendingChange,
     TEMPLATE_STATUS, VmDetails, VmHost, VmResult,
 };
+pub use devices::{
+    CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, NicChange, NicOptions,
+};
 pub use error::{VmError, VmErrorKind};
+pub use hardware_item::HardwareItem;
 pub use image_import::{FileName, ImageImport};
 pub use migration::{
     CheckKind, CheckResult, DataChannel, Departure, HandoverInput, MigrationCheck, MigrationChecks,
@@ -43,8 +49,7 @@ pub use migration::{
 };
 pub use names::{BackupName, ImageName, ImageRef, NameError, SnapshotName, VmId, VmName};
 pub use options::{
-    CloneOptions, CloudInitOptions, CloudInitSetting, DiskGrowth, DiskOptions, Firmware, NicChange,
-    NicOptions, OsType, VmChanges, VmOptions,
+    CloneOptions, CloudInitOptions, CloudInitSetting, Firmware, OsType, VmChanges, VmOptions,
 };
 pub use ownership::{
     OwnerFinding, OwnerFindingKind, OwnerReport, OwnershipRequest, StoredVm, Takeover,

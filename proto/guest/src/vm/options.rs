@@ -7,6 +7,10 @@ use std::ops::RangeInclusive;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::devices::{
+    CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, NicChange, NicOptions,
+};
+use super::hardware::{HardwareSettings, Smbios};
 use super::names::{ImageRef, VmName};
 use super::size::ByteSize;
 
@@ -24,26 +28,58 @@ pub struct VmOptions {
     pub linked: bool,
     /// The image in the CD drive.
     pub iso: Option<ImageRef>,
+    /// The CD with the VirtIO drivers for Windows. It gets a second drive, and the disks and
+    /// network cards then default to VirtIO SCSI and VirtIO.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drivers: Option<ImageRef>,
+    /// Further CD drives.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cds: Vec<CdOptions>,
     /// The disks. If there are none, the VM gets one with the defaults.
     pub disks: Vec<DiskOptions>,
     /// The network cards. If null, the VM gets one, preferably on a network that gives an address.
     pub nets: Option<Vec<NicOptions>>,
     /// The memory. The default is 2 GiB, or 4 GiB for Windows.
     pub memory: Option<ByteSize>,
-    /// The number of cores. The default is 1, or 2 for Windows.
+    /// The number of cores, in all sockets together. The default is 1, or 2 for Windows.
     pub cores: Option<u32>,
-    /// A CPU model of libvirt, or `host`. The default is Westmere, which is x86-64-v2 with AES.
+    /// A CPU model of libvirt, a level such as `x86-64-v3`, `host-model` or `host`. The default is
+    /// Westmere.
     pub cpu: Option<String>,
     /// The operating system, which selects the devices.
     pub os: OsType,
     /// The firmware. The default is BIOS, or UEFI with Secure Boot for Windows.
     pub firmware: Option<Firmware>,
+    /// The hardware revision. The default is the newest. Nodes of version 0.3 can hold only 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hardware_revision: Option<u32>,
+    /// The other settings of its machine.
+    #[serde(skip_serializing_if = "HardwareSettings::is_empty")]
+    pub hardware: HardwareSettings,
     /// What cloud-init sets up. A VM from a disk image always gets its host name and DHCP.
     pub cloud_init: CloudInitOptions,
     /// Whether it starts when its host boots.
     pub onboot: bool,
     /// Whether to start it now.
     pub start: bool,
+}
+
+impl VmOptions {
+    /// Returns the images for all of its CD drives.
+    pub fn cd_images(&self) -> impl Iterator<Item = &ImageRef> {
+        let further = self.cds.iter().filter_map(|cd| cd.iso.as_ref());
+        self.iso.iter().chain(&self.drivers).chain(further)
+    }
+
+    /// Returns whether it has hardware options that version 0.3 does not know.
+    pub fn has_new_hardware(&self) -> bool {
+        !self.hardware.is_empty()
+            || self.hardware_revision.is_some()
+            || self.drivers.is_some()
+            || !self.cds.is_empty()
+            || self.disks.iter().any(DiskOptions::has_settings)
+            || self.nets.iter().flatten().any(NicOptions::has_settings)
+    }
 }
 
 /// The operating system of a VM.
@@ -77,31 +113,6 @@ pub enum Firmware {
     Uefi,
     /// OVMF with Secure Boot and Microsoft's keys.
     UefiSecure,
-}
-
-/// A new disk.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct DiskOptions {
-    /// The ID of its storage. The default is that of the image or of the VM's first disk, or else
-    /// the one with the most free space.
-    pub storage: Option<String>,
-    /// Its size. The default is 32 GiB, 64 GiB for Windows, or the size of a larger image.
-    pub size: Option<ByteSize>,
-}
-
-/// A network card.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NicOptions {
-    /// The name of a vnet or a bridge.
-    pub network: String,
-    /// The VLAN, on a VLAN-aware bridge.
-    #[serde(default)]
-    pub tag: Option<u16>,
-    /// The MAC address. By default a new card gets a random one, and a changed card keeps its own.
-    #[serde(default)]
-    pub mac: Option<String>,
 }
 
 /// What cloud-init sets up.
@@ -177,12 +188,24 @@ impl fmt::Debug for CloudInitOptions {
 pub struct VmChanges {
     /// The memory.
     pub memory: Option<ByteSize>,
-    /// The number of cores.
+    /// The number of cores, in all sockets together.
     pub cores: Option<u32>,
-    /// A CPU model of libvirt, or `host`.
+    /// A CPU model of libvirt, a level such as `x86-64-v3`, `host-model` or `host`.
     pub cpu: Option<String>,
+    /// The firmware. A change resets the UEFI variables, and needs a stopped VM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firmware: Option<Firmware>,
+    /// The other settings of its machine.
+    #[serde(skip_serializing_if = "HardwareSettings::is_empty")]
+    pub hardware: HardwareSettings,
+    /// Whether it gets the newest hardware revision, before the other changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub upgrade_hardware: bool,
     /// The disks to add.
     pub add_disks: Vec<DiskOptions>,
+    /// The disks whose settings change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_disks: Vec<DiskChange>,
     /// The disks to grow.
     pub grow_disks: Vec<DiskGrowth>,
     /// The disks to delete. One that the running VM uses is only detached, at the next start.
@@ -201,6 +224,15 @@ pub struct VmChanges {
     pub iso: Option<ImageRef>,
     /// Whether to empty the CD drive.
     pub eject: bool,
+    /// The CD drives to add.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub add_cds: Vec<CdOptions>,
+    /// The CD drives to change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_cds: Vec<CdChange>,
+    /// The CD drives to remove. The first one, `cdrom`, always stays.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remove_cds: Vec<String>,
     /// The devices to boot from, in order.
     pub boot: Option<Vec<String>>,
     /// Whether it starts when its host boots.
@@ -225,6 +257,26 @@ pub struct VmChanges {
 }
 
 impl VmChanges {
+    /// Returns the images that it puts into CD drives.
+    pub fn cd_images(&self) -> impl Iterator<Item = &ImageRef> {
+        let drives = self.add_cds.iter().chain(self.set_cds.iter().map(|change| &change.to));
+        self.iso.iter().chain(drives.filter_map(|cd| cd.iso.as_ref()))
+    }
+
+    /// Returns whether it has hardware options that version 0.3 does not know.
+    pub fn has_new_hardware(&self) -> bool {
+        let mut nics = self.add_nets.iter().chain(self.set_nets.iter().map(|change| &change.to));
+        !self.hardware.is_empty()
+            || self.firmware.is_some()
+            || self.upgrade_hardware
+            || !self.set_disks.is_empty()
+            || !self.add_cds.is_empty()
+            || !self.set_cds.is_empty()
+            || !self.remove_cds.is_empty()
+            || self.add_disks.iter().any(DiskOptions::has_settings)
+            || nics.any(NicOptions::has_settings)
+    }
+
     /// Returns whether it sets or clears any cloud-init setting.
     pub fn changes_cloud_init(&self) -> bool {
         !self.cloud_init.is_default() || !self.clear_cloud_init.is_empty()
@@ -236,31 +288,9 @@ impl VmChanges {
         let mut cleared = self.clear_cloud_init.iter();
         self.cloud_init.has_account()
             || self.cloud_init.user_data.is_some()
+            || self.hardware.smbios.as_ref().is_some_and(Smbios::selects_datasource)
             || cleared.any(|setting| matches!(setting, User | SshKeys | Password | UserData))
     }
-}
-
-/// The new size of a disk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct DiskGrowth {
-    /// The disk, such as `disk0`.
-    pub disk: String,
-    /// The size.
-    pub size: ByteSize,
-    /// Whether `size` is added to the current size.
-    #[serde(default)]
-    pub relative: bool,
-}
-
-/// The new settings of a network card.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NicChange {
-    /// The card, such as `net0`.
-    pub net: String,
-    /// Its network and VLAN.
-    pub to: NicOptions,
 }
 
 /// How a clone differs from its source.

@@ -72,6 +72,8 @@ pub enum VmRequest {
     DescribeHost,
     /// Returns [`VmOutcome::Observed`]. It touches no storage.
     ObserveHost,
+    /// Takes one step of automatic ballooning, and returns [`VmOutcome::Balloons`].
+    AdjustBalloons,
     /// Returns [`VmOutcome::DiskFaults`] for a location that `ObserveHost` has named. The string
     /// only selects among the disks in the records.
     CheckDisks(String),
@@ -165,6 +167,16 @@ impl VmRequest {
         }
     }
 
+    /// Returns whether it has hardware options that version 0.3 does not know.
+    pub fn has_new_hardware(&self) -> bool {
+        match self {
+            Self::Create(_, options) => options.has_new_hardware(),
+            Self::Change(_, changes) => changes.has_new_hardware(),
+            Self::AdjustBalloons => true,
+            _ => false,
+        }
+    }
+
     /// Returns whether it changes nothing.
     pub fn is_read_only(&self) -> bool {
         matches!(
@@ -192,6 +204,11 @@ pub enum VmOutcome {
     Host(VmHost),
     /// The VMs of the host.
     Observed(HostObservation),
+    /// The state of automatic ballooning.
+    Balloons {
+        /// Whether every VM has its full memory, and keeps it.
+        is_at_rest: bool,
+    },
     /// The disks that are missing or unavailable.
     DiskFaults(Vec<DiskFault>),
     /// The VM as it is now, or as it was before its removal.

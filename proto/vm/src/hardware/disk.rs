@@ -1,12 +1,16 @@
 //! Creates and checks a [`Disk`], which is peerage's stored description of a disk, and parses a
-//! [`Drive`], which is a disk as it appears in libvirt's XML.
+//! [`Drive`], which is a disk or a CD drive as it appears in libvirt's XML.
 
-use peerage_guest::vm::{DiskOptions, ImageFormat, OsType};
+use peerage_guest::vm::hardware::{CacheMode, PciLocation};
+use peerage_guest::vm::{ImageFormat, OsType};
 use roxmltree::Node;
 
-use super::address::parse_pci_address;
+use super::pci_xml::parse_pci_address;
+use super::ports::DriveAddress;
 use crate::models::DiskBus;
-use crate::spec::{Chain, Disk, PciAddress, VmSpec};
+use crate::render::CD_ALIAS_PREFIX;
+use crate::settings::DiskSettings;
+use crate::spec::{Chain, Disk, DrivePort, PciAddress, VmSpec};
 use crate::xml::{number, text, value};
 
 /// A disk or a CD drive.
@@ -24,14 +28,18 @@ pub struct Drive {
     pub address: Option<PciAddress>,
     /// Its place in the boot order.
     pub boot_order: Option<u32>,
+    /// The index of a CD drive in a spec.
+    pub cd_index: Option<u8>,
+    /// Its port and its other settings, as far as the XML states them.
+    settings: DiskSettings,
+    /// The index of its SCSI controller.
+    controller: u8,
 }
 
 impl Disk {
     /// Returns a new disk for `vm`, with its data in `chain`. The caller assigns its `instance`
-    /// number and its PCI address.
-    pub(crate) fn new(vm: &VmSpec, index: u8, options: &DiskOptions, chain: Chain) -> Self {
-        // `chain` already reflects these options. The pattern makes sure that no new one is missed.
-        let DiskOptions { storage: _, size: _ } = options;
+    /// number, and its port or PCI address.
+    pub(crate) fn new(vm: &VmSpec, index: u8, chain: Chain) -> Self {
         let bus = match vm.disks.first() {
             // The guest has a driver for the bus of its first disk.
             Some(first_disk) => first_disk.bus.clone(),
@@ -46,13 +54,46 @@ impl Disk {
             address: None,
             is_direct: true,
             is_detached: false,
+            settings: DiskSettings::default(),
         }
     }
 
-    /// Returns whether the disk's settings are supported. A restore and a migration check this,
-    /// because they get the disk from outside, where it could have been forged.
+    /// Returns whether the disk's bus is supported. A restore and a migration check this, because
+    /// they get the disk from outside, where it could have been forged.
     pub(crate) fn has_valid_settings(&self) -> bool {
         self.bus.is_supported()
+    }
+
+    /// Returns the port that follows from its index. Port 0 of SATA is the CD drive's.
+    pub(crate) fn default_port(&self) -> u8 {
+        if self.bus == DiskBus::Sata { self.index.saturating_add(1) } else { self.index }
+    }
+
+    /// Returns its port, unless it is a VirtIO disk.
+    pub(crate) fn port(&self) -> Option<DrivePort> {
+        let port = self.settings.port.unwrap_or(self.default_port());
+        self.bus.has_ports().then(|| DrivePort { bus: self.bus.clone(), port })
+    }
+
+    pub(crate) fn set_port(&mut self, port: Option<u8>) {
+        self.settings.port = port.filter(|port| *port != self.default_port());
+    }
+
+    /// Returns the cache mode in effect. Direct I/O gives way where the storage does not allow it.
+    pub fn cache(&self) -> CacheMode {
+        match self.settings.cache.unwrap_or(CacheMode::None) {
+            CacheMode::None if !self.is_direct => CacheMode::Writeback,
+            CacheMode::Directsync if !self.is_direct => CacheMode::Writethrough,
+            mode => mode,
+        }
+    }
+
+    /// Sets the cache mode, unless it is the one that the disk has by default.
+    pub(crate) fn set_cache(&mut self, mode: CacheMode) {
+        self.settings.cache = None;
+        if mode != CacheMode::None && mode != self.cache() {
+            self.settings.cache = Some(mode);
+        }
     }
 }
 
@@ -60,33 +101,123 @@ impl Drive {
     /// Reads a `<disk>`.
     pub(crate) fn parse(node: Node<'_, '_>) -> Self {
         let is_qcow2 = value(node, "driver@type") == Some("qcow2");
+        let bus: DiskBus = value(node, "target@bus").unwrap_or_default().into();
+        let target = text(node, "target@dev").unwrap_or_default();
+        let address = parse_drive_address(node);
+        let port = match &address {
+            Some(address) => bus.port_at(address),
+            None => port_of_target(&target).filter(|_| bus.has_ports()),
+        };
+        let alias = value(node, "alias@name").unwrap_or_default();
+
         Self {
             path: source(node).unwrap_or_default(),
             format: if is_qcow2 { ImageFormat::Qcow2 } else { ImageFormat::Raw },
-            target: text(node, "target@dev").unwrap_or_default(),
-            bus: value(node, "target@bus").unwrap_or_default().into(),
+            target,
+            bus,
             address: parse_pci_address(node),
             boot_order: number(node, "boot@order"),
+            cd_index: alias.strip_prefix(CD_ALIAS_PREFIX).and_then(|index| index.parse().ok()),
+            settings: DiskSettings {
+                port,
+                serial: text(node, "serial"),
+                cache: number(node, "driver@cache"),
+                discard: value(node, "driver@discard") == Some("unmap"),
+                ssd: value(node, "target@rotation_rate") == Some("1"),
+                backup: true,
+            },
+            controller: address.map_or(0, |address| address.controller),
         }
     }
 
-    /// Returns its settings as text. Comparing the text for libvirt's domain with that for the spec
-    /// reveals pending changes, and edits with virsh.
-    pub(crate) fn summary(&self) -> String {
-        format!("{},bus={}", self.path, self.bus)
+    /// Returns its port, if it is on a bus that has ports.
+    pub fn port(&self) -> Option<DrivePort> {
+        Some(DrivePort { bus: self.bus.clone(), port: self.settings.port? })
+    }
+
+    /// Returns the cache mode in effect.
+    pub(crate) fn cache(&self) -> CacheMode {
+        self.settings.cache.unwrap_or(CacheMode::Writeback)
+    }
+
+    /// Returns where it is connected, as text.
+    pub(crate) fn connection(&self) -> String {
+        let mut text = format!("bus={}", self.bus);
+        if let Some(port) = self.settings.port {
+            text += &format!(",port={port}");
+        }
+        if self.bus == DiskBus::Scsi && self.controller != 0 {
+            text += &format!(",controller={}", self.controller);
+        }
+        text
+    }
+
+    /// Returns a disk's settings as text. Comparing the text for libvirt's domain with that for the
+    /// spec reveals pending changes, and edits with virsh. libvirt chooses the address of a disk
+    /// whose `configured` description has none.
+    pub(crate) fn summary(&self, configured: Option<&Disk>) -> String {
+        let mut parts = vec![self.path.clone(), self.connection()];
+        if let Some(address) = self.address
+            && configured.is_some_and(|disk| disk.address.is_some())
+        {
+            parts.push(format!("address={}", PciLocation(address)));
+        }
+        parts.extend(self.settings.serial.iter().map(|serial| format!("serial={serial}")));
+        if self.cache() != CacheMode::None {
+            parts.push(format!("cache={}", self.cache()));
+        }
+        if !self.settings.discard {
+            parts.push("discard=false".to_owned());
+        }
+        if self.settings.ssd {
+            parts.push("ssd=true".to_owned());
+        }
+        parts.join(",")
+    }
+
+    /// Gives a disk this drive's place and settings. Without a cache mode, it gets the default.
+    pub(crate) fn copy_to(&self, disk: &mut Disk) {
+        disk.bus = self.bus.clone();
+        disk.address = self.address;
+        disk.settings = DiskSettings { backup: disk.settings.backup, ..self.settings.clone() };
+        disk.set_port(self.settings.port);
+        disk.set_cache(self.settings.cache.unwrap_or(CacheMode::None));
     }
 
     /// Returns the disk for the spec when peerage adopts a VM that was defined outside it.
-    pub fn to_disk(&self, index: u8, chain: Chain) -> Disk {
-        Disk {
+    pub fn to_disk(&self, index: u8, chain: Chain, is_direct: bool) -> Disk {
+        let mut disk = Disk {
             index,
             instance: None,
             chain,
             bus: self.bus.clone(),
-            address: self.address,
-            is_direct: false,
+            address: None,
+            is_direct,
             is_detached: false,
-        }
+            settings: DiskSettings::default(),
+        };
+        self.copy_to(&mut disk);
+        disk
+    }
+}
+
+fn parse_drive_address(node: Node<'_, '_>) -> Option<DriveAddress> {
+    if value(node, "address@type") != Some("drive") {
+        return None;
+    }
+    let part = |path| number(node, path).unwrap_or(0);
+    Some(DriveAddress {
+        controller: part("address@controller"),
+        channel: part("address@bus"),
+        unit: part("address@unit"),
+    })
+}
+
+/// Returns the port that libvirt gives to a drive without an address: 0 for `sda`, and so on.
+fn port_of_target(target: &str) -> Option<u8> {
+    match target.as_bytes() {
+        [_, b'd', letter] => letter.checked_sub(b'a'),
+        _ => None,
     }
 }
 

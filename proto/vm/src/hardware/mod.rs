@@ -4,7 +4,15 @@
 //! disk or a card as a whole. So a new field survives a clone, a restore, a rollback and a
 //! migration unless a function here changes it.
 
-mod address;
+mod cd;
+mod cpu;
 pub(crate) mod disk;
+mod firmware;
+mod machine;
 pub(crate) mod nic;
-mod platform;
+mod pci;
+mod pci_xml;
+pub(crate) mod platform;
+mod platform_xml;
+mod ports;
+mod validation;

@@ -1,12 +1,13 @@
 //! Creates, changes and checks a network card, and reads one from libvirt's XML.
 
+use peerage_guest::vm::hardware::PciLocation;
 use peerage_guest::vm::mac::is_usable_prefix;
 use peerage_guest::vm::options::VLAN_TAGS;
 use peerage_guest::vm::{NicOptions, OsType};
 use peerage_model::guests::mac as normalize_mac;
 use roxmltree::Node;
 
-use super::address::parse_pci_address;
+use super::pci_xml::parse_pci_address;
 use crate::models::NicModel;
 use crate::paths::is_plain_path;
 use crate::render::VLAN_MARK;
@@ -30,16 +31,27 @@ impl Nic {
             mtu: None,
             model,
             address,
+            queues: None,
         }
     }
 
     /// Applies the options. A clone and a restore give only the network and the tag, so any other
     /// field must keep its value if it is not given. The caller runs [`check_tag`] first.
     pub(crate) fn change(&mut self, options: &NicOptions) -> Result<()> {
-        let NicOptions { network, tag, mac } = options;
+        let NicOptions { network, tag, mac, model, queues, address } = options;
         self.network.clone_from(network);
         self.is_libvirt_network = false;
         self.tag = *tag;
+        if let Some(model) = *model {
+            self.model = model.into();
+            self.queues = self.queues.filter(|_| self.model == NicModel::Virtio);
+        }
+        if let Some(queues) = *queues {
+            self.queues = (queues != 1).then_some(queues);
+        }
+        if let Some(address) = address {
+            self.address = Some(address.0);
+        }
 
         let text = mac.as_ref().unwrap_or(&self.mac);
         self.mac = match normalize_mac(text) {
@@ -80,15 +92,25 @@ impl Nic {
             mtu: number(node, "mtu@size"),
             model: value(node, "model@type").unwrap_or_default().into(),
             address: parse_pci_address(node),
+            queues: number(node, "driver@queues").filter(|queues| *queues > 1),
         }
     }
 
     /// Returns its settings as text. Comparing the text for libvirt's domain with that for the spec
-    /// reveals pending changes, and edits with virsh.
-    pub(crate) fn summary(&self) -> String {
-        let tag = self.tag.map(|tag| format!(",tag={tag}")).unwrap_or_default();
-        let mtu = self.mtu.map(|mtu| format!(",mtu={mtu}")).unwrap_or_default();
-        format!("{}{tag}{mtu},{}={}", self.network, self.model, self.mac)
+    /// reveals pending changes, and edits with virsh. libvirt chooses the address of a card whose
+    /// `configured` description has none.
+    pub(crate) fn summary(&self, configured: Option<&Self>) -> String {
+        let mut parts = vec![self.network.clone()];
+        parts.extend(self.tag.map(|tag| format!("tag={tag}")));
+        parts.extend(self.mtu.map(|mtu| format!("mtu={mtu}")));
+        parts.push(format!("{}={}", self.model, self.mac));
+        parts.extend(self.queues.map(|queues| format!("queues={queues}")));
+        if let Some(address) = self.address
+            && configured.is_some_and(|nic| nic.address.is_some())
+        {
+            parts.push(format!("address={}", PciLocation(address)));
+        }
+        parts.join(",")
     }
 }
 

@@ -1,22 +1,20 @@
-//! Builds, changes and checks a [`Platform`], and reads one from libvirt's XML.
+//! Builds and changes a [`Platform`], and fits one to another host.
 //!
-//! A platform is a VM's memory, processor, machine type and firmware. The plans call these
-//! functions with the capabilities and the limits of the host on which the VM will run.
+//! A platform is a VM's memory, processor, machine type, firmware and built-in devices. The plans
+//! call these functions with the capabilities and the limits of the host on which the VM will run.
 
-use std::collections::BTreeMap;
-
+use peerage_guest::vm::hardware::{
+    FIRST_REVISION, HardwareSettings, NEWEST_REVISION, PciAddresses, PciControllers,
+};
 use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType, VmChanges, VmOptions};
-use roxmltree::Node;
 
+use super::cpu::default_cpu;
+use super::machine::Unsupported;
 use crate::capabilities::{Capabilities, Limits};
 use crate::models::CpuModel;
-use crate::spec::{FirmwareFile, Platform};
-use crate::xml::{number, select, text, value};
+use crate::settings::MachineSettings;
+use crate::spec::Platform;
 use crate::{Result, fail, fail_at};
-
-/// The default CPU models, of which the first usable one is taken. They run on Intel and on AMD, so
-/// a VM can move between hosts, and they have the x86-64-v2 level that current guests need.
-const DEFAULT_CPUS: [&str; 2] = ["Westmere", "Nehalem"];
 
 const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 
@@ -44,71 +42,143 @@ impl Preset {
     }
 }
 
+/// What a platform is checked against.
+#[derive(Clone, Copy)]
+pub(crate) struct HostFacts<'h> {
+    pub(crate) capabilities: &'h Capabilities,
+    pub(crate) limits: Limits,
+    /// The bits for a new generation ID.
+    pub(crate) random: u128,
+}
+
 impl Platform {
     /// Returns the platform of a new VM.
-    pub(crate) fn new(
-        options: &VmOptions,
-        capabilities: &Capabilities,
-        limits: Limits,
-    ) -> Result<Self> {
+    pub(crate) fn new(options: &VmOptions, host: HostFacts<'_>) -> Result<Self> {
+        let HostFacts { capabilities, limits, random } = host;
         let preset = Preset::for_os(options.os);
-        let firmware = options.firmware.unwrap_or(preset.firmware);
-        if firmware != Firmware::Bios && !capabilities.uefi {
-            fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
-        }
-        if preset.tpm && !capabilities.tpm {
-            fail!(
-                Refused,
-                "this node cannot emulate a TPM: install the package swtpm-tools, and restart \
-                 libvirt"
-            );
-        }
-
         let mut platform = Self {
             memory: preset.memory.min(limits.memory),
-            cores: preset.cores.min(limits.cores),
+            cores: 1,
             cpu: default_cpu(capabilities),
             machine: capabilities.machine.clone(),
             kvm: capabilities.kvm,
             os: options.os,
-            firmware,
+            firmware: options.firmware.unwrap_or(preset.firmware),
             nvram: None,
             loader: None,
             nvram_template: None,
             tpm: preset.tpm,
+            revision: options.hardware_revision.unwrap_or(NEWEST_REVISION),
+            settings: MachineSettings::default(),
         };
-        platform.set_memory(options.memory.unwrap_or(platform.memory), limits)?;
-        platform.set_cores(options.cores.unwrap_or(platform.cores), limits)?;
-        if let Some(cpu) = &options.cpu {
-            platform.set_cpu(cpu, capabilities)?;
+        if platform.revision == NEWEST_REVISION {
+            platform.upgrade(capabilities, random);
+            platform.use_newest_controllers();
         }
+
+        // By default, each socket gets at least one core.
+        let requested = &options.hardware;
+        let group = requested.sockets.unwrap_or(1).saturating_mul(requested.threads.unwrap_or(1));
+        let default_cores = preset.cores.min(limits.cores).next_multiple_of(group.max(1));
+        let changes = VmChanges {
+            memory: Some(options.memory.unwrap_or(platform.memory)),
+            cores: Some(options.cores.unwrap_or(default_cores)),
+            cpu: options.cpu.clone(),
+            firmware: Some(platform.firmware),
+            hardware: requested.clone(),
+            ..VmChanges::default()
+        };
+        platform.change(&changes, host)?;
+        platform.check_tpm(capabilities)?;
         Ok(platform)
     }
 
-    /// Applies a user's changes.
-    pub(crate) fn change(
-        &mut self,
-        changes: &VmChanges,
-        capabilities: &Capabilities,
-        limits: Limits,
-    ) -> Result<()> {
+    /// Applies a user's changes. The caller provides the files of a new firmware.
+    pub(crate) fn change(&mut self, changes: &VmChanges, host: HostFacts<'_>) -> Result<()> {
+        let HostFacts { capabilities, limits, random } = host;
+        let requested = &changes.hardware;
+        if changes.upgrade_hardware && self.revision == FIRST_REVISION {
+            self.upgrade(capabilities, random);
+        }
+
         if let Some(memory) = changes.memory {
             self.set_memory(memory, limits)?;
         }
+        let old_cores = self.cores;
         if let Some(cores) = changes.cores {
             self.set_cores(cores, limits)?;
         }
+        self.set_topology(requested, old_cores);
+
+        // The CPU model depends on KVM, and the firmware on the machine type.
+        self.kvm = requested.kvm.unwrap_or(self.kvm);
         if let Some(cpu) = &changes.cpu {
             self.set_cpu(cpu, capabilities)?;
+        }
+        if requested.kvm.is_some() {
+            self.check_kvm(capabilities)?;
+        }
+        if let Some(machine) = &requested.machine {
+            self.set_machine(machine, capabilities)?;
+        }
+        self.firmware = changes.firmware.unwrap_or(self.firmware);
+        if changes.firmware.is_some() || requested.machine.is_some() {
+            self.check_firmware(capabilities)?;
+        }
+
+        self.apply_settings(requested, random);
+        if requested.tpm.is_some() {
+            self.check_tpm(capabilities)?;
+        }
+        self.check_settings()?;
+        self.check_requested_settings(requested, capabilities)
+    }
+
+    /// Checks that the host has what the user has just asked for. A setting that was already there
+    /// must not block the repair of another.
+    fn check_requested_settings(
+        &self,
+        requested: &HardwareSettings,
+        capabilities: &Capabilities,
+    ) -> Result<()> {
+        for Unsupported { item, value } in self.clone().remove_unsupported(capabilities) {
+            match item {
+                HardwareItem::CpuFlags if requested.cpu_flags.is_some() => fail_at!(
+                    "cpu_flags",
+                    Refused,
+                    "this node cannot give a VM the CPU flags {value}: check their names, or \
+                     leave them out"
+                ),
+                HardwareItem::Hyperv if requested.hyperv.is_some() => fail_at!(
+                    "hyperv",
+                    Refused,
+                    "this node's KVM lacks Hyper-V's {value}: leave that out"
+                ),
+                HardwareItem::Spice if requested.spice.is_some() => fail_at!(
+                    "spice",
+                    Refused,
+                    "this node's QEMU has no SPICE: on Debian, install the package \
+                     qemu-system-modules-spice"
+                ),
+                HardwareItem::Display if requested.display.is_some() => fail_at!(
+                    "display",
+                    Refused,
+                    "this node's QEMU lacks the display {value}: choose another, or install its \
+                     module (for qxl on Debian, the package qemu-system-modules-spice)"
+                ),
+                _ => {}
+            }
         }
         Ok(())
     }
 
     /// Checks a clone's copy of a platform against the limits for new VMs, by passing its
     /// values through the setters again. That also rounds the memory up to whole mebibytes.
-    pub(crate) fn prepare_clone(&mut self, limits: Limits) -> Result<()> {
-        self.set_memory(self.memory, limits)?;
-        self.set_cores(self.cores, limits)
+    pub(crate) fn prepare_clone(&mut self, host: HostFacts<'_>) -> Result<()> {
+        self.renew_generation_id(host.random);
+        self.settings.spice_port = None;
+        self.set_memory(self.memory, host.limits)?;
+        self.set_cores(self.cores, host.limits)
     }
 
     /// Reduces or replaces the hardware of a backup that this host cannot provide. Returns a
@@ -119,16 +189,15 @@ impl Platform {
         limits: Limits,
     ) -> Result<Vec<String>> {
         let saved = self.clone();
-        if saved.tpm && !capabilities.tpm {
-            fail!(
-                Refused,
-                "this node cannot emulate a TPM: install the package swtpm-tools, and restart \
-                 libvirt"
-            );
-        }
+        self.check_tpm(capabilities)?;
 
         self.set_memory(saved.memory.min(limits.memory), limits)?;
+        self.settings.min_memory = saved.settings.min_memory.map(|least| least.min(self.memory));
         self.set_cores(saved.cores.min(limits.cores), limits)?;
+        if !self.has_valid_topology() {
+            self.settings.sockets = 1;
+            self.settings.threads = 1;
+        }
         self.kvm = saved.kvm && capabilities.kvm;
 
         let can_run_cpu = saved.cpu == CpuModel::HostModel || capabilities.can_run(&saved.cpu);
@@ -136,26 +205,25 @@ impl Platform {
             self.cpu = default_cpu(capabilities);
         }
         if !capabilities.machines.contains(&saved.machine) {
-            // The host's default machine has the q35 chipset. It can replace only another version
-            // of q35, because the PCI addresses of the devices depend on the chipset.
-            if !saved.machine.contains("q35") {
-                fail!(
-                    Refused,
-                    "the target's QEMU does not have the machine type {machine}: upgrade it",
-                    machine = saved.machine
-                );
-            }
-            self.machine.clone_from(&capabilities.machine);
+            // Only another version of the same chipset has the same PCI addresses.
+            let chipset = if saved.is_q35() { "q35" } else { "i440fx" };
+            self.set_machine(chipset, capabilities)?;
         }
 
-        Ok(self.replacement_warnings(saved))
+        let mut warnings = self.replacement_warnings(saved);
+        for Unsupported { item, value } in self.remove_unsupported(capabilities) {
+            warnings.push(format!("this node cannot provide {item}={value}, so the VM loses that"));
+        }
+        Ok(warnings)
     }
 
     /// Returns a warning for each item that differs from the platform in the backup.
     fn replacement_warnings(&self, saved: Self) -> Vec<String> {
+        let sockets = |platform: &Self| platform.settings.sockets.to_string();
         let items = [
             (HardwareItem::Memory, saved.memory.aligned().to_string(), self.memory.to_string()),
             (HardwareItem::Cores, saved.cores.to_string(), self.cores.to_string()),
+            (HardwareItem::Sockets, sockets(&saved), sockets(self)),
             (HardwareItem::Kvm, saved.kvm.to_string(), self.kvm.to_string()),
             (HardwareItem::Cpu, saved.cpu.to_string(), self.cpu.to_string()),
             (HardwareItem::Machine, saved.machine, self.machine.clone()),
@@ -175,72 +243,27 @@ impl Platform {
     pub(crate) fn check_migration_target(&self, capabilities: &Capabilities) -> Result<()> {
         let machine = &self.machine;
         if !capabilities.machines.contains(machine) {
+            let newest =
+                capabilities.newest_machine(self.is_q35()).unwrap_or(&capabilities.machine);
             fail!(
                 Refused,
-                "the target's QEMU does not have the machine type {machine}: upgrade it"
+                "the target's QEMU does not have the machine type {machine}: upgrade it, or run \
+                 `peerage guest set --machine {newest}` and then stop the VM"
             );
         }
         if self.tpm && !capabilities.tpm {
             fail!(Refused, "the target cannot emulate a TPM: install the package swtpm-tools");
         }
+        if let Some(Unsupported { item, value }) =
+            self.clone().remove_unsupported(capabilities).pop()
+        {
+            fail!(
+                Refused,
+                "the target cannot provide {item}={value}: choose another node, or change that \
+                 with `peerage guest set` and then stop the VM"
+            );
+        }
         Ok(())
-    }
-
-    /// Reads the platform of a `<domain>`.
-    pub(crate) fn parse(root: Node<'_, '_>) -> Self {
-        let loader = parse_firmware_file(root, "os/loader");
-        let firmware = parse_firmware_kind(root, loader.as_ref());
-
-        // Only Windows gets a clock in local time, so the clock identifies the operating system.
-        let has_local_time = value(root, "clock@offset") == Some("localtime");
-        let memory_kib: u64 = number(root, "memory").unwrap_or(0);
-        let cpu = match value(root, "cpu@mode") {
-            Some("host-passthrough") => CpuModel::Host,
-            Some("host-model") => CpuModel::HostModel,
-            _ => value(root, "cpu/model").unwrap_or("qemu64").into(),
-        };
-        Self {
-            memory: ByteSize(memory_kib.saturating_mul(1024)),
-            cores: number(root, "vcpu").unwrap_or(1),
-            cpu,
-            machine: text(root, "os/type@machine").unwrap_or_default(),
-            kvm: value(root, "@type") == Some("kvm"),
-            os: if has_local_time { OsType::Windows } else { OsType::Linux },
-            firmware,
-            nvram: parse_firmware_file(root, "os/nvram"),
-            loader,
-            nvram_template: text(root, "os/nvram@template"),
-            tpm: !select(root, "devices/tpm").is_empty(),
-        }
-    }
-
-    /// Returns each setting as text. Comparing two summaries reveals the changes that await a
-    /// restart, and edits with virsh. `configured` is the platform that peerage has stored.
-    pub(crate) fn summary(&self, configured: &Self) -> BTreeMap<HardwareItem, String> {
-        let mut items = BTreeMap::from([
-            (HardwareItem::Memory, self.memory.aligned().to_string()),
-            (HardwareItem::Cores, self.cores.to_string()),
-            (HardwareItem::Machine, self.machine.clone()),
-            (HardwareItem::Kvm, self.kvm.to_string()),
-            (HardwareItem::Uefi, (self.firmware != Firmware::Bios).to_string()),
-            (HardwareItem::Tpm, self.tpm.to_string()),
-            (HardwareItem::Localtime, (self.os == OsType::Windows).to_string()),
-        ]);
-        // libvirt replaces host-model with a concrete model when the VM starts, which would look
-        // like a change.
-        if configured.cpu != CpuModel::HostModel {
-            items.insert(HardwareItem::Cpu, self.cpu.to_string());
-        }
-        items
-    }
-
-    /// Returns the platform that a live migration must reproduce. Each field that a user can
-    /// change comes from the `running` domain.
-    pub(crate) fn without_pending_changes(&self, running: &Self) -> Self {
-        // host-model is kept. In the running VM, libvirt has expanded it into a model and a list of
-        // features, and a platform cannot hold that list.
-        let cpu = if self.cpu == CpuModel::HostModel { &self.cpu } else { &running.cpu };
-        Self { memory: running.memory, cores: running.cores, cpu: cpu.clone(), ..self.clone() }
     }
 
     fn set_memory(&mut self, memory: ByteSize, limits: Limits) -> Result<()> {
@@ -270,54 +293,71 @@ impl Platform {
         Ok(())
     }
 
-    /// Sets the CPU model. Also accepts Proxmox VE's names for the levels of x86-64.
-    fn set_cpu(&mut self, name: &str, capabilities: &Capabilities) -> Result<()> {
-        let model = match name.to_ascii_lowercase().as_str() {
-            "x86-64-v2" => "Nehalem",
-            "x86-64-v2-aes" => "Westmere",
-            _ => name,
+    /// Sets the machine type. A name without a version stands for the newest one, which is stored,
+    /// so that an upgrade of QEMU changes nothing.
+    fn set_machine(&mut self, name: &str, capabilities: &Capabilities) -> Result<()> {
+        // Proxmox VE appends its own patch level, as in `pc-q35-9.2+pve1`.
+        let (name, _patch_level) = name.split_once("+pve").unwrap_or((name, ""));
+        let machine = match name {
+            "q35" => capabilities.newest_machine(true),
+            "i440fx" | "pc" => capabilities.newest_machine(false),
+            _ => capabilities.versioned_machines().find(|machine| *machine == name),
         };
-        if model == "host" && !self.kvm {
-            fail_at!("cpu", Invalid, "the CPU model host needs KVM, and this VM is emulated");
-        }
-        let usable = &capabilities.cpus;
-        let Some(model) = usable.iter().find(|cpu| cpu.eq_ignore_ascii_case(model)) else {
+        let Some(machine) = machine else {
+            let known: Vec<&str> = capabilities.versioned_machines().map(String::as_str).collect();
             fail_at!(
-                "cpu",
+                "machine",
                 Invalid,
-                "this node cannot run the CPU model {name:?}; it can run: {}",
-                usable.join(", ")
+                "this node does not have the machine type {name:?}; it has: {}",
+                known.join(", ")
             );
         };
-        self.cpu = model.as_str().into();
+
+        let was_q35 = self.is_q35();
+        self.machine.clone_from(machine);
+        if self.is_q35() != was_q35 {
+            self.settings.pci_controllers = PciControllers::default();
+            self.settings.pci_addresses = PciAddresses::default();
+        }
         Ok(())
     }
-}
 
-fn default_cpu(capabilities: &Capabilities) -> CpuModel {
-    for model in DEFAULT_CPUS.map(CpuModel::from) {
-        if capabilities.can_run(&model) {
-            return model;
+    fn check_kvm(&self, capabilities: &Capabilities) -> Result<()> {
+        if self.kvm && !capabilities.kvm {
+            fail_at!(
+                "kvm",
+                Refused,
+                "this node has no KVM: enable virtualization in its firmware, and reboot it"
+            );
         }
-    }
-    CpuModel::from("qemu64")
-}
-
-/// Reads the kind of firmware. A UEFI domain names its `loader`, or lets libvirt select one.
-fn parse_firmware_kind(root: Node<'_, '_>, loader: Option<&FirmwareFile>) -> Firmware {
-    let is_uefi = value(root, "os@firmware") == Some("efi") || loader.is_some();
-    if !is_uefi {
-        return Firmware::Bios;
+        if !self.kvm && self.cpu == CpuModel::Host {
+            fail_at!("cpu", Invalid, "the CPU model host needs KVM, and this VM is emulated");
+        }
+        Ok(())
     }
 
-    let has_secure_loader = value(root, "os/loader@secure") == Some("yes");
-    // libvirt selects a firmware with Secure Boot, unless that feature is turned off.
-    let selects_secure_loader =
-        loader.is_none() && value(root, "os/firmware/feature@enabled") != Some("no");
-    if has_secure_loader || selects_secure_loader { Firmware::UefiSecure } else { Firmware::Uefi }
-}
+    fn check_firmware(&self, capabilities: &Capabilities) -> Result<()> {
+        if self.firmware != Firmware::Bios && !capabilities.uefi {
+            fail!(Refused, "this node has no UEFI firmware: install the package ovmf (edk2-ovmf)");
+        }
+        if self.firmware == Firmware::UefiSecure && !self.is_q35() {
+            fail_at!(
+                "firmware",
+                Invalid,
+                "Secure Boot needs the chipset q35: with i440fx, choose --firmware uefi or bios"
+            );
+        }
+        Ok(())
+    }
 
-fn parse_firmware_file(root: Node<'_, '_>, path: &str) -> Option<FirmwareFile> {
-    let node = *select(root, path).first()?;
-    Some(FirmwareFile { path: node.text()?.to_owned(), format: text(node, "@format") })
+    fn check_tpm(&self, capabilities: &Capabilities) -> Result<()> {
+        if self.tpm && !capabilities.tpm {
+            fail!(
+                Refused,
+                "this node cannot emulate a TPM: install the package swtpm-tools, and restart \
+                 libvirt"
+            );
+        }
+        Ok(())
+    }
 }

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 
-use peerage_guest::vm::{ByteSize, DiskGrowth, VmChanges};
+use peerage_guest::vm::hardware::NEWEST_REVISION;
+use peerage_guest::vm::{ByteSize, CdOptions, DiskChange, DiskGrowth, VmChanges};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
-use super::host::PlanHost;
+use super::host::{PlanHost, host_facts};
 use crate::domain::Domain;
-use crate::spec::{CDROM, Disk, Nic, VmSpec};
+use crate::spec::{CDROM, CdDrive, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};
 
 /// Plans changes. `running_domain` is libvirt's view of the VM, or `None` if the VM is stopped.
@@ -25,10 +26,15 @@ pub fn plan_change(
     changes: &VmChanges,
 ) -> Result<Plan> {
     let mut draft = Draft::new(host, spec.clone());
-    draft.spec.platform.change(changes, host.capabilities(), host.limits())?;
+    let requested = &changes.hardware;
+    draft.spec.platform.change(changes, host_facts(host))?;
+    draft.check_cpu_flags(requested)?;
+    draft.change_firmware(spec, requested, running_domain.is_some())?;
+    draft.follow_chipset(spec)?;
+    remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
-    change_cd(&mut draft, changes)?;
+    change_cds(&mut draft, changes)?;
 
     // The boot order comes after the devices, since it may name new devices.
     match &changes.boot {
@@ -42,6 +48,18 @@ pub fn plan_change(
     }
     if changes.changes_cloud_init() {
         draft.change_cloud_init(changes, running_domain.is_some())?;
+    }
+    draft.place_built_in_devices(Some(spec), requested)?;
+    draft.warn_of_idle_settings(requested);
+    if changes.upgrade_hardware && spec.platform.revision == NEWEST_REVISION {
+        draft.warnings.push(format!("{} already has the newest hardware revision", spec.name));
+    }
+    if draft.spec.has_new_hardware() && !spec.has_new_hardware() {
+        draft.warnings.push(
+            "after this change, nodes of version 0.3 can neither run the VM nor restore its new \
+             backups"
+                .to_owned(),
+        );
     }
     draft.finish()
 }
@@ -59,16 +77,40 @@ fn change_options(spec: &mut VmSpec, changes: &VmChanges) -> Result<()> {
     Ok(())
 }
 
-fn change_cd(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
-    if let Some(iso) = &changes.iso {
-        if changes.eject {
-            fail!(Invalid, "a change cannot both insert and eject a CD");
+fn remove_cds(spec: &mut VmSpec, names: &[String]) -> Result<()> {
+    for name in names {
+        let index = find_cd(spec, name)?.index;
+        if index == 0 {
+            fail!(Refused, "every VM keeps its first CD drive: empty it with --iso none");
         }
-        draft.insert_cd(iso)?;
-    } else if changes.eject {
-        draft.spec.cd = None;
+        spec.further_cds.retain(|drive| drive.index != index);
     }
     Ok(())
+}
+
+fn change_cds(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
+    let first =
+        CdOptions { iso: changes.iso.clone(), eject: changes.eject, ..CdOptions::default() };
+    draft.configure_cd(find_cd(&draft.spec, CDROM)?, &first)?;
+
+    let mut placed = Vec::new();
+    for change in &changes.set_cds {
+        draft.configure_cd(find_cd(&draft.spec, &change.cd)?, &change.to)?;
+        if change.to.port.is_some() {
+            placed.push(change.cd.clone());
+        }
+    }
+    draft.make_room_for_disks(&placed)?;
+    for cd in &changes.add_cds {
+        draft.add_cd(cd)?;
+    }
+    Ok(())
+}
+
+fn find_cd(spec: &VmSpec, name: &str) -> Result<CdDrive> {
+    let mut drives = spec.cd_drives();
+    let names: Vec<String> = drives.iter().map(CdDrive::name).collect();
+    Ok(drives.swap_remove(require_device(&names, name)?))
 }
 
 fn change_disks(
@@ -81,6 +123,10 @@ fn change_disks(
 
     for growth in &changes.grow_disks {
         grow_disk(draft, growth)?;
+    }
+
+    for change in &changes.set_disks {
+        set_disk(draft, change)?;
     }
 
     for disk in &changes.attach_disks {
@@ -116,6 +162,18 @@ fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
     if spec.protection && removes_disks {
         fail!(Refused, "{name} is protected: turn its protection off first");
     }
+    Ok(())
+}
+
+fn set_disk(draft: &mut Draft<'_>, DiskChange { disk, to }: &DiskChange) -> Result<()> {
+    if to.storage.is_some() || to.size.is_some() {
+        fail!(Invalid, "the settings of {disk} include no storage or size: use --grow-disk");
+    }
+    let position = disk_position(&draft.spec, disk)?;
+    let disk = draft.spec.disks.remove(position);
+    draft.configure_and_add_disk(disk, to)?;
+    // A new disk gets the bus of the first one.
+    draft.spec.disks.sort_by_key(|disk| disk.index);
     Ok(())
 }
 
@@ -217,7 +275,7 @@ pub(crate) fn repair_boot_order(spec: &mut VmSpec, old: &VmSpec) {
 
 fn bootable_devices(spec: &VmSpec) -> Vec<String> {
     let mut devices = attached_disk_names(spec);
-    devices.push(CDROM.to_owned());
+    devices.extend(spec.cd_drives().iter().map(CdDrive::name));
     devices.extend(spec.nics.iter().map(Nic::name));
     devices
 }

@@ -3,11 +3,12 @@
 //! A *linked* disk shares its unchanged data with the source's disk, so the source must be a
 //! template, whose disks never change. The steps edit a [`Draft`] of the plan, and create nothing.
 
+use peerage_guest::vm::hardware::HardwareSettings;
 use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
-use super::host::PlanHost;
+use super::host::{PlanHost, host_facts};
 use crate::cloud_init::CloudInit;
 use crate::spec::{Disk, Nic, VmSpec};
 use crate::{Result, fail};
@@ -36,7 +37,7 @@ pub fn plan_clone(
         ..source.clone()
     };
     let mut draft = Draft::new(host, spec);
-    draft.spec.platform.prepare_clone(host.limits())?;
+    draft.spec.platform.prepare_clone(host_facts(host))?;
     if source.platform.firmware != Firmware::Bios {
         draft.assign_nvram_path();
     }
@@ -57,6 +58,7 @@ pub fn plan_clone(
     if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {
         draft.set_cloud_init(name, &options.cloud_init)?;
     }
+    draft.place_built_in_devices(Some(source), &HardwareSettings::default())?;
     add_warnings(&mut draft, source, options);
     draft.finish()
 }

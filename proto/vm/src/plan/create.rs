@@ -3,11 +3,12 @@
 //! Nothing is created here. The steps edit a [`Draft`], which collects the VM's spec (its stored
 //! description), the volumes to create and the warnings for the user.
 
-use peerage_guest::vm::{CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
+use peerage_guest::vm::hardware::{Bus, CardModel};
+use peerage_guest::vm::{CdOptions, CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, EMULATION_WARNING, Plan};
-use super::host::PlanHost;
+use super::host::{PlanHost, host_facts};
 use crate::spec::{CDROM, Chain, Platform, VmSpec};
 use crate::{Result, fail};
 
@@ -21,10 +22,12 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         name: name.to_string(),
         title: None,
         description: None,
-        platform: Platform::new(options, host.capabilities(), host.limits())?,
+        platform: Platform::new(options, host_facts(host))?,
         disks: Vec::new(),
         nics: Vec::new(),
         cd: None,
+        cd_port: None,
+        further_cds: Vec::new(),
         // The firmware skips an empty disk, so the CD boots only until a system is installed.
         boot: vec!["disk0".to_owned(), CDROM.to_owned()],
         onboot: options.onboot,
@@ -37,14 +40,18 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     if draft.spec.platform.firmware != Firmware::Bios {
         draft.assign_nvram_path();
     }
+    draft.select_firmware(&options.hardware)?;
+    draft.check_cpu_flags(&options.hardware)?;
 
     add_disks(&mut draft, options)?;
     for nic in options.nets.iter().flatten() {
-        draft.add_nic(nic)?;
+        let mut nic = nic.clone();
+        if options.drivers.is_some() {
+            nic.model.get_or_insert(CardModel::Virtio);
+        }
+        draft.add_nic(&nic)?;
     }
-    if let Some(iso) = &options.iso {
-        draft.insert_cd(iso)?;
-    }
+    add_cds(&mut draft, options)?;
 
     let is_cloud_image = options.image.is_some() && options.os == OsType::Linux;
     if is_cloud_image || options.cloud_init != CloudInitOptions::default() {
@@ -57,7 +64,9 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
             );
         }
     }
-    if !host.capabilities().kvm {
+    draft.place_built_in_devices(None, &options.hardware)?;
+    draft.warn_of_idle_settings(&options.hardware);
+    if !draft.spec.platform.kvm {
         draft.warnings.push(EMULATION_WARNING.to_owned());
     }
     draft.finish()
@@ -72,10 +81,29 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
         None => DiskContent::Empty,
     };
 
-    let first_disk = options.disks.first().cloned().unwrap_or_default();
+    let mut first_disk = options.disks.first().cloned().unwrap_or_default();
+    // The installer can load the drivers from their CD, while an image may lack them.
+    if options.drivers.is_some() && image.is_none() {
+        first_disk.bus.get_or_insert(Bus::Scsi);
+    }
     draft.add_disk(&first_disk, content)?;
     for disk in options.disks.iter().skip(1) {
         draft.add_disk(disk, DiskContent::Empty)?;
+    }
+    Ok(())
+}
+
+/// Fills the first CD drive, and adds one for the drivers and each further one.
+fn add_cds(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
+    draft.make_room_for_disks(&[])?;
+    if let Some(iso) = &options.iso {
+        draft.spec.cd = Some(draft.cd_image(iso)?);
+    }
+    if options.drivers.is_some() {
+        draft.add_cd(&CdOptions { iso: options.drivers.clone(), ..CdOptions::default() })?;
+    }
+    for cd in &options.cds {
+        draft.add_cd(cd)?;
     }
     Ok(())
 }

@@ -3,13 +3,17 @@
 //! A disk's data is a [`Chain`]: its own volume, on top of any backing files (*bases*). A [`Fill`]
 //! says what to put into the volume when the plan is carried out.
 
+use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::{ByteSize, DiskOptions};
 
-use super::draft::{DISKS_MAX, Draft, Fill, NICS_MAX};
+use super::draft::{Draft, Fill};
 use crate::models::DiskBus;
-use crate::spec::{Base, Chain, Disk, PciAddress, Volume};
+use crate::spec::{Base, Chain, DISKS_MAX, Disk, NICS_MAX, Volume};
 use crate::storage::CloneLink;
 use crate::{Result, fail, fail_at};
+
+/// The most bytes of a serial number that a VirtIO, SATA or IDE disk passes on.
+const SHORT_SERIAL_BYTES_MAX: usize = 20;
 
 const BASES_MAX: usize = 8;
 
@@ -46,13 +50,113 @@ impl Draft<'_> {
         let size = self.new_disk_size(options.size, content)?;
         let chain = self.add_planned_volume(index, options.storage.as_deref(), size, content)?;
 
-        let mut disk = Disk::new(&self.spec, index, options, chain);
+        let mut disk = Disk::new(&self.spec, index, chain);
         // This number distinguishes the disk from a removed one that had the same index.
         disk.instance = Some(self.host.random() as u32);
-        if disk.bus == DiskBus::Virtio {
-            disk.address = self.unused_disk_address(index);
+        if let Some(bus) = options.bus {
+            disk.bus = bus.into();
         }
+        self.place_disk(&mut disk)?;
+        self.configure_and_add_disk(disk, options)
+    }
+
+    /// Applies the settings in `options`, and adds the disk to the planned VM, which must not have
+    /// it yet.
+    pub(super) fn configure_and_add_disk(
+        &mut self,
+        mut disk: Disk,
+        options: &DiskOptions,
+    ) -> Result<()> {
+        // The disk's chain already reflects the storage and the size.
+        let DiskOptions {
+            storage: _,
+            size: _,
+            bus,
+            port,
+            address,
+            serial,
+            cache,
+            discard,
+            ssd,
+            backup,
+        } = options.clone();
+        let name = disk.name();
+
+        if let Some(bus) = bus.map(DiskBus::from).filter(|bus| *bus != disk.bus) {
+            self.warnings.push(format!(
+                "{name} moves to the bus {bus}: the guest needs a driver for it, and the disk's \
+                 name and ID change there"
+            ));
+            disk.settings.ssd &= bus != DiskBus::Virtio;
+            disk.bus = bus;
+            self.place_disk(&mut disk)?;
+        }
+        let is_virtio = disk.bus == DiskBus::Virtio;
+        if port.is_some() {
+            if is_virtio {
+                fail_at!("port", Invalid, "a VirtIO disk has no port: give it an address instead");
+            }
+            disk.set_port(port);
+        }
+        if let Some(address) = address {
+            if !is_virtio {
+                fail_at!(
+                    "disk_address",
+                    Invalid,
+                    "only a VirtIO disk has a PCI address: give {name} a port instead"
+                );
+            }
+            disk.address = Some(address.0);
+        }
+
+        if let Some(serial) = serial {
+            if serial.len() > SHORT_SERIAL_BYTES_MAX && disk.bus != DiskBus::Scsi {
+                fail_at!(
+                    "serial",
+                    Invalid,
+                    "the guest would see only {SHORT_SERIAL_BYTES_MAX} characters of the serial \
+                     number: shorten it, or use bus=scsi"
+                );
+            }
+            disk.settings.serial = Some(serial).filter(|serial| serial != "none");
+        }
+        if let Some(mode) = cache {
+            disk.set_cache(mode);
+            self.warn_of_cache(&disk, mode);
+        }
+        disk.settings.discard = discard.unwrap_or(disk.settings.discard);
+        disk.settings.ssd = ssd.unwrap_or(disk.settings.ssd);
+        disk.settings.backup = backup.unwrap_or(disk.settings.backup);
         self.spec.disks.push(disk);
+        Ok(())
+    }
+
+    fn warn_of_cache(&mut self, disk: &Disk, requested: CacheMode) {
+        let name = disk.name();
+        let mode = disk.cache();
+        if mode != requested {
+            self.warnings.push(format!(
+                "the storage of {name} has no safe direct I/O, so its cache mode is {mode}"
+            ));
+        }
+        if mode == CacheMode::Unsafe {
+            self.warnings.push(format!(
+                "with cache=unsafe, a crash of the host can destroy the data on {name}"
+            ));
+        }
+    }
+
+    /// Gives a disk that the planned VM does not have a free port or PCI address on its bus.
+    pub(super) fn place_disk(&self, disk: &mut Disk) -> Result<()> {
+        disk.address = None;
+        disk.set_port(None);
+        if disk.bus == DiskBus::Virtio {
+            // The slots of disks follow those of the network cards.
+            disk.address = self.spec.unused_pci_address(NICS_MAX + disk.index);
+        } else {
+            let port = self.spec.unused_port(&disk.name(), &disk.bus, disk.default_port())?;
+            disk.set_port(Some(port));
+        }
         Ok(())
     }
 
@@ -81,24 +185,23 @@ impl Draft<'_> {
         Ok(size)
     }
 
-    /// Adds an existing disk as detached, and returns its name. The disk gets a new name if its
-    /// old name is taken.
-    pub(super) fn add_detached_disk(&mut self, disk: &Disk) -> Result<String> {
-        let mut disk = Disk { is_detached: true, ..disk.clone() };
-        if self.has_disk(disk.index) {
+    /// Adds an existing disk, and returns its name. If its name or its place is taken, it gets
+    /// another one and is detached.
+    pub(super) fn add_existing_disk(&mut self, mut disk: Disk) -> Result<String> {
+        let is_name_taken = self.has_disk(disk.index);
+        if is_name_taken {
             disk.index = self.unused_disk_index()?;
-            if disk.address.is_some() {
-                disk.address = self.unused_disk_address(disk.index);
+        }
+        if is_name_taken || !self.spec.has_room_for(&disk) {
+            disk.is_detached = true;
+            if disk.bus == DiskBus::Ide && self.spec.platform.is_q35() {
+                disk.bus = DiskBus::Sata;
             }
+            self.place_disk(&mut disk)?;
         }
         let name = disk.name();
         self.spec.disks.push(disk);
         Ok(name)
-    }
-
-    /// Returns a PCI address for a disk. The slots of disks follow those of the network cards.
-    fn unused_disk_address(&self, index: u8) -> Option<PciAddress> {
-        self.unused_pci_address(NICS_MAX + index)
     }
 
     fn has_disk(&self, index: u8) -> bool {

@@ -2,29 +2,16 @@
 //!
 //! Each operation starts a [`Draft`] from a spec, the stored description of a VM. It edits the
 //! draft step by step, and finishes it into a [`Plan`]. Nothing on the host changes until that plan
-//! is carried out. `disks.rs` and `nics.rs` have the steps for devices.
-
-use std::ops::Range;
-
-use peerage_guest::vm::ImageRef;
+//! is carried out. `disks.rs`, `cds.rs`, `nics.rs` and `machine.rs` have the steps for the hardware.
 
 use super::host::PlanHost;
-use crate::spec::{Chain, FirmwareFile, PciAddress, VmSpec};
+use crate::spec::{Chain, FirmwareFile, VmSpec};
 use crate::storage::VolumeId;
-use crate::{Result, fail, fail_at};
-
-/// Maximum number of disks of a VM.
-pub const DISKS_MAX: u8 = 10;
-/// Maximum number of network cards of a VM.
-pub const NICS_MAX: u8 = 8;
+use crate::{Result, fail_at};
 
 /// The warning for a VM that does not use KVM.
-pub const EMULATION_WARNING: &str =
-    "the VM is emulated and slow, because its host had no KVM when it was created";
-
-/// The slots of the root PCI bus that devices get. The first [`NICS_MAX`] are meant for network
-/// cards, and the rest for disks. The chipset uses none of them.
-const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
+pub const EMULATION_WARNING: &str = "the VM is emulated and slow: on a node that has KVM, turn that \
+    on with `peerage guest set --kvm true`";
 
 /// What a new volume starts with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +50,7 @@ impl<'h> Draft<'h> {
         Self { host, spec, fills: Vec::new(), warnings: Vec::new() }
     }
 
-    /// Sorts the devices by index, and checks that the MAC addresses are distinct.
+    /// Sorts the devices by index, and checks that the hardware fits together.
     pub(super) fn finish(self) -> Result<Plan> {
         let Self { mut spec, fills, warnings, .. } = self;
         spec.disks.sort_by_key(|disk| disk.index);
@@ -74,6 +61,7 @@ impl<'h> Draft<'h> {
                 fail_at!("mac", Invalid, "two network cards have the MAC address {}", nic.mac);
             }
         }
+        spec.check_hardware()?;
         Ok(Plan { spec, fills, warnings })
     }
 
@@ -83,28 +71,5 @@ impl<'h> Draft<'h> {
         let format = self.spec.platform.nvram.take().and_then(|nvram| nvram.format);
         let path = format!("{}/{}_VARS.fd", self.host.nvram_dir(), self.spec.id);
         self.spec.platform.nvram = Some(FirmwareFile { path, format });
-    }
-
-    pub(super) fn insert_cd(&mut self, image: &ImageRef) -> Result<()> {
-        if !image.name().is_iso() {
-            fail!(
-                Invalid,
-                "{image} is a disk image, and a CD drive needs an ISO: see `peerage image list`"
-            );
-        }
-        self.spec.cd = Some(self.host.image(image)?.file);
-        Ok(())
-    }
-
-    /// Returns the PCI address (bus 0, function 0) at this position in [`SLOTS`], or the next free
-    /// one. A VM that was defined outside peerage can have its devices in any slot.
-    pub(super) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
-        let disk_addresses = self.spec.disks.iter().filter_map(|disk| disk.address);
-        let nic_addresses = self.spec.nics.iter().filter_map(|nic| nic.address);
-        let used: Vec<PciAddress> = disk_addresses.chain(nic_addresses).collect();
-
-        // The search wraps around after the last slot.
-        let slots = SLOTS.skip(position.into()).chain(SLOTS);
-        slots.map(|slot| [0, slot, 0]).find(|address| !used.contains(address))
     }
 }

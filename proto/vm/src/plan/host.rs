@@ -3,10 +3,12 @@
 //! The worker implements [`PlanHost`] with real lookups, so that planning itself needs no I/O. The
 //! allowlist is root's configuration of the storages, bridges and sizes that VMs may use.
 
+use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 
 use crate::Result;
 use crate::capabilities::{Capabilities, Limits};
+use crate::hardware::platform::HostFacts;
 use crate::spec::{Chain, FileRef, Volume};
 
 /// What planning needs to know of a host. Each lookup applies the allowlist.
@@ -23,6 +25,10 @@ pub trait PlanHost {
     fn unused_macs(&self) -> &[String];
     /// Returns the directory of UEFI variables.
     fn nvram_dir(&self) -> &str;
+    /// Returns whether the host has a file, such as a build of the firmware.
+    fn has_file(&self, path: &str) -> bool;
+    /// Checks that libvirt knows CPU flags of these names.
+    fn check_cpu_flags(&self, flags: &CpuFlags) -> Result<()>;
     /// Looks up a bridge.
     fn bridge(&self, name: &str) -> Result<Bridge>;
     /// Returns the volume that a new disk would get. It does not exist yet.
@@ -31,6 +37,11 @@ pub trait PlanHost {
     fn image(&self, image: &ImageRef) -> Result<ImageFile>;
     /// Returns the [fingerprint](crate::spec::Base::fingerprint) of a file.
     fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64>;
+}
+
+/// Returns what a platform is checked against.
+pub(super) fn host_facts(host: &dyn PlanHost) -> HostFacts<'_> {
+    HostFacts { capabilities: host.capabilities(), limits: host.limits(), random: host.random() }
 }
 
 /// A bridge that VMs may use.

@@ -1,6 +1,7 @@
 //! Turns a user's request into a spec and the volumes to create. Nothing is changed meanwhile, so a
 //! dry run is a plan that is not carried out.
 
+mod cds;
 mod change;
 mod clone;
 mod cloud_init;
@@ -8,6 +9,7 @@ mod create;
 mod disks;
 mod draft;
 mod host;
+mod machine;
 mod nics;
 mod restore;
 
@@ -15,6 +17,8 @@ pub use change::plan_change;
 pub(crate) use change::repair_boot_order;
 pub use clone::plan_clone;
 pub use create::plan_creation;
-pub use draft::{DISKS_MAX, EMULATION_WARNING, Fill, NICS_MAX, Plan};
+pub use draft::{EMULATION_WARNING, Fill, Plan};
 pub use host::{Bridge, ImageFile, PlanHost};
 pub use restore::{RestoreSource, plan_restore};
+
+pub use crate::spec::{DISKS_MAX, NICS_MAX};

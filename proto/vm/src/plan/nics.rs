@@ -3,11 +3,11 @@
 use peerage_guest::vm::NicOptions;
 use peerage_guest::vm::mac::random_mac;
 
-use super::draft::{Draft, NICS_MAX};
+use super::draft::Draft;
 use super::host::Bridge;
 use crate::hardware::nic::check_tag;
 use crate::models::NicModel;
-use crate::spec::{DEFAULT_MTU, Nic};
+use crate::spec::{DEFAULT_MTU, NICS_MAX, Nic};
 use crate::{Result, fail};
 
 impl Draft<'_> {
@@ -16,7 +16,7 @@ impl Draft<'_> {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
         let mac = self.random_mac();
-        let address = self.unused_pci_address(index);
+        let address = self.spec.unused_pci_address(index);
         let nic = Nic::new(index, self.spec.platform.os, mac, address);
         self.connect_and_add_nic(nic, options)
     }

@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 
 use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
 
+use super::change::repair_boot_order;
 use super::disks::DiskContent;
-use super::draft::{DISKS_MAX, Draft, NICS_MAX, Plan};
+use super::draft::{Draft, Plan};
 use super::host::PlanHost;
 use crate::paths::is_firmware_path;
-use crate::spec::{Chain, Disk, Nic, VmSpec};
+use crate::spec::{Chain, DISKS_MAX, Disk, NICS_MAX, Nic, VmSpec};
 use crate::{Result, fail};
 
 /// A backup, as far as the plan needs it.
@@ -28,8 +29,6 @@ pub struct RestoreSource<'a> {
     pub spec: &'a VmSpec,
     /// The files of each disk, by index.
     pub chains: &'a BTreeMap<u8, Chain>,
-    /// Returns whether the host has a file.
-    pub has_file: &'a dyn Fn(&str) -> bool,
 }
 
 /// Plans a new VM, or the replacement of `current`.
@@ -50,15 +49,18 @@ pub fn plan_restore(
     let hardware_warnings =
         draft.spec.platform.prepare_restore(host.capabilities(), host.limits())?;
     draft.warnings.extend(hardware_warnings);
-    keep_or_reset_firmware(&mut draft, source, current)?;
+    keep_or_reset_firmware(&mut draft, current)?;
 
     let current_disks: &[Disk] = match current {
         Some(current) => &current.disks,
         None => &[],
     };
     restore_disks(&mut draft, source, current_disks, options)?;
-    detach_other_disks(&mut draft, source, current_disks)?;
     restore_nics(&mut draft, saved, current, options)?;
+    keep_other_disks(&mut draft, source, current_disks)?;
+    // The order may name a disk that is excluded from backups, or a card that is left out.
+    let restored = draft.spec.clone();
+    repair_boot_order(&mut draft.spec, &restored);
 
     if draft.spec.template && options.start {
         fail!(
@@ -86,6 +88,20 @@ fn initial_spec(
         None => new_vm_spec(host, saved, options)?,
     };
     spec.platform = saved.platform.clone();
+    spec.platform.renew_generation_id(host.random());
+    // Only root can open a port, by adopting a VM.
+    spec.platform.settings.spice_port =
+        current.and_then(|current| current.platform.settings.spice_port);
+
+    // The drives are those of the backup, but it has no images for them.
+    spec.cd_port.clone_from(&saved.cd_port);
+    spec.further_cds.clone_from(&saved.further_cds);
+    let current_drives = current.map(VmSpec::cd_drives).unwrap_or_default();
+    for drive in &mut spec.further_cds {
+        let same_drive = current_drives.iter().find(|other| other.index == drive.index);
+        drive.image = same_drive.and_then(|other| other.image.clone());
+    }
+
     spec.boot.clone_from(&saved.boot);
     spec.disks.clear();
     spec.nics.clear();
@@ -149,8 +165,9 @@ fn default_storage<'d>(saved_disk: &'d Disk, current_disks: &'d [Disk]) -> Optio
     saved_disk.chain.volume.storage()
 }
 
-/// Keeps the VM's disks that are not in the backup, as detached disks.
-fn detach_other_disks(
+/// Keeps the VM's disks that are not in the backup. They are detached, unless they are excluded
+/// from backups and still have their place.
+fn keep_other_disks(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
     current_disks: &[Disk],
@@ -174,8 +191,11 @@ fn detach_other_disks(
     // The disks that can keep their names come first, so that no renamed disk takes such a name.
     for disk in with_free_name.into_iter().chain(to_rename) {
         let old = disk.name();
-        let new = draft.add_detached_disk(disk)?;
-        let warning = if old == new {
+        let is_detached = disk.is_detached || disk.settings.backup;
+        let new = draft.add_existing_disk(Disk { is_detached, ..disk.clone() })?;
+        let warning = if draft.spec.attached_disks().any(|disk| disk.name() == new) {
+            format!("{old} is excluded from backups, so it keeps its current data")
+        } else if old == new {
             format!("{old} is not in the backup, so it is detached and keeps its data")
         } else {
             format!(
@@ -200,7 +220,8 @@ fn check_saved_devices(source: &RestoreSource<'_>) -> Result<()> {
         disks.iter().all(|disk| disk.index < DISKS_MAX && disk.has_valid_settings());
     let are_nics_valid = nics.is_sorted_by(|a, b| a.index < b.index)
         && nics.iter().all(|nic| nic.index < NICS_MAX && nic.has_valid_settings());
-    if !(disks_match_files && are_disks_valid && are_nics_valid) {
+    let is_hardware_valid = source.spec.check_hardware().is_ok();
+    if !(disks_match_files && are_disks_valid && are_nics_valid && is_hardware_valid) {
         fail!(Refused, "the backup has devices that peerage does not support");
     }
     Ok(())
@@ -208,11 +229,7 @@ fn check_saved_devices(source: &RestoreSource<'_>) -> Result<()> {
 
 /// Keeps the backup's build of the UEFI firmware if the host has it. The saved UEFI variables
 /// (`nvram`) fit only that build, so they are reset if the host lacks it.
-fn keep_or_reset_firmware(
-    draft: &mut Draft<'_>,
-    source: &RestoreSource<'_>,
-    current: Option<&VmSpec>,
-) -> Result<()> {
+fn keep_or_reset_firmware(draft: &mut Draft<'_>, current: Option<&VmSpec>) -> Result<()> {
     let platform = &mut draft.spec.platform;
     if platform.firmware == Firmware::Bios {
         platform.clear_firmware_files();
@@ -223,7 +240,7 @@ fn keep_or_reset_firmware(
     }
 
     let is_installed =
-        platform.firmware_paths().all(|path| is_firmware_path(path) && (source.has_file)(path));
+        platform.firmware_paths().all(|path| is_firmware_path(path) && draft.host.has_file(path));
     if !is_installed || platform.unsupported_firmware_format().is_some() {
         platform.clear_firmware_files();
         draft.warnings.push(
@@ -244,7 +261,7 @@ fn keep_or_reset_firmware(
     Ok(())
 }
 
-/// Connects the backup's network cards, and removes any other card from the boot order.
+/// Connects the backup's network cards.
 fn restore_nics(
     draft: &mut Draft<'_>,
     saved: &VmSpec,
@@ -258,9 +275,7 @@ fn restore_nics(
         }
     }
 
-    let nic_names: Vec<String> = draft.spec.nics.iter().map(Nic::name).collect();
-    draft.spec.boot.retain(|device| !device.starts_with("net") || nic_names.contains(device));
-    if current.is_none() && !nic_names.is_empty() {
+    if current.is_none() && !draft.spec.nics.is_empty() {
         draft.warnings.push(
             "the VM has new MAC addresses, but the host name and fixed IP addresses of its \
              original: do not run both on one network"

@@ -6,10 +6,14 @@ use peerage_guest::vm::{ByteSize, CheckKind, CheckResult, VmId};
 use serde_json::{Value, json};
 
 use super::fixtures::TestHost;
+use super::hardware::first_revision;
 use crate::Result;
+use crate::capabilities::Processor;
+use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT};
 use crate::migration::{Arrival, ArrivalHost, Capacity, Offer, plan_arrival};
 use crate::plan::PlanHost;
 use crate::render::incoming_xml;
+use crate::settings::SpicePort;
 use crate::spec::{Chain, FirmwareFile, Nic, Volume};
 
 struct Target {
@@ -95,10 +99,6 @@ impl ArrivalHost for Target {
         Ok(Capacity { free: self.free_space.0, granularity })
     }
 
-    fn has_file(&self, path: &str) -> bool {
-        !path.contains("missing")
-    }
-
     fn has_uplink(&self, _: &str) -> bool {
         self.has_uplink
     }
@@ -115,7 +115,7 @@ fn stopped(options: Value) -> Offer {
         is_paused: false,
         storage: None,
         allocated: spec.disks.iter().map(|disk| (disk.index, 1 << 30)).collect(),
-        cd_sizes: spec.cd.iter().map(|image| (image.label(), ByteSize::gib(40))).collect(),
+        cd_sizes: spec.cd_images().map(|image| (image.label(), ByteSize::gib(40))).collect(),
         qemu_user: 1,
         qemu_version: 7_002_000,
         ..Offer::of_stopped_vm(spec)
@@ -212,6 +212,79 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
         CheckResult::Warning,
         "older than 10.0.2",
     );
+}
+
+fn processor(vendor: &str, signature: &str, flags: &str) -> Processor {
+    let flags = flags.split(' ').map(str::to_owned).collect();
+    Processor { vendor: vendor.to_owned(), signature: signature.to_owned(), flags }
+}
+
+fn target_with(processor: Processor) -> Target {
+    let mut target = Target::new();
+    target.host.0.processor = processor;
+    target
+}
+
+/// ovirt-engine 1172: a target that had gained flags by an upgrade was refused.
+#[test]
+fn host_cpu_migrates_live_to_the_same_model_with_all_of_its_flags() {
+    let source = processor("Intel", "6/85", "aes pcid");
+    let offer = Offer { processor: source.clone(), ..running(json!({"cpu": "host"})) };
+    target_with(source).accept(&offer);
+    target_with(processor("Intel", "6/85", "aes pcid md-clear")).accept(&offer);
+
+    let refusals = [
+        (processor("Intel", "6/85", "aes"), "lacks its flags pcid"),
+        (processor("Intel", "6/106", "aes pcid"), "another model"),
+        (processor("AMD", "6/85", "aes pcid"), "another model"),
+        (Processor::default(), "another model"),
+    ];
+    for (processor, text) in refusals {
+        target_with(processor).assert_refuses(&offer, CheckKind::Cpu, text);
+    }
+}
+
+#[test]
+fn only_a_user_sends_a_running_vm_to_another_vendor() {
+    let target = target_with(processor("AMD", "25/1", "aes"));
+    let is_chosen = |offer: Offer| {
+        let offer = Offer { processor: processor("Intel", "6/85", "aes"), ..offer };
+        let mut checks = target.accept(&offer).checks;
+        checks.refuse_risks();
+        checks.failure().is_none()
+    };
+    assert!(!is_chosen(running(json!({}))));
+    assert!(is_chosen(stopped(json!({}))));
+    assert!(is_chosen(running(json!({"hardware": {"kvm": false}}))));
+}
+
+#[test]
+fn target_must_have_each_flag_and_device_and_opens_no_port() {
+    let hardware = json!({"cpu_flags": "+pcid", "spice": true});
+    let mut offer = stopped(json!({"hardware": hardware, "cds": [{"iso": "nas/a.iso"}]}));
+    offer.spec.platform.settings.spice_port = Some(SpicePort { address: None, port: None });
+    assert_eq!(Target::new().accept(&offer).spec.platform.settings.spice_port, None);
+
+    let mut target = target_with(processor("AMD", "25/1", "aes"));
+    target.assert_refuses(&offer, CheckKind::Machine, "cpu_flags=+pcid");
+    target.host.0.spice = false;
+    target.assert_refuses(&offer, CheckKind::Machine, "spice=true");
+    offer.cd_sizes.clear();
+    Target::new().assert_refuses(&offer, CheckKind::Cd, "--set-cd cdrom1=none");
+}
+
+#[test]
+fn disk_with_a_pending_bus_arrives_on_its_old_one_and_not_at_release_0_3() {
+    let host = TestHost::new();
+    let old = first_revision(&host, "linux");
+    let change = json!({"set_disks": [{"disk": "disk0", "to": {"bus": "sata"}}]});
+    let new = host.change(&old, true, change).unwrap().spec;
+    assert_eq!(Offer::format_of(&new, Some(&new)), FIRST_FORMAT);
+    assert_eq!(Offer::format_of(&new, Some(&old)), HARDWARE_FORMAT);
+
+    let offer = Offer { spec: new, running: Some(old.clone()), ..stopped(json!({})) };
+    let arrived = Target::shared().accept(&offer).running.unwrap();
+    assert_eq!(arrived.disks[0].bus, old.disks[0].bus);
 }
 
 #[test]

@@ -162,7 +162,7 @@ pub(super) fn restore(host: &TestHost, saved: &VmSpec, options: Value) -> Result
     let chains = saved.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
     plan_restore(
         host,
-        &RestoreSource { spec: saved, chains: &chains, has_file: &|_| true },
+        &RestoreSource { spec: saved, chains: &chains },
         None,
         &from_value(options).unwrap(),
     )

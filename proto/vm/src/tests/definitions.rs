@@ -3,20 +3,12 @@
 use peerage_guest::vm::{StorageBackend, StorageUse, VmStorage};
 use serde_json::json;
 
-use super::fixtures::{TestHost, assert_refused, domain};
+use super::fixtures::{TestHost, assert_refused, assert_values, domain};
 use crate::domain::Domain;
 use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::mounts::Mount;
-use crate::render::domain_xml;
-use crate::xml::{parse, select, value};
-
-#[track_caller]
-fn assert_values(xml: &str, expected: &[(&str, &str)]) {
-    let document = parse(xml).unwrap();
-    for (path, expected) in expected {
-        assert_eq!(value(document.root_element(), path), Some(*expected), "{path}");
-    }
-}
+use crate::render::{domain_xml, with_running_cpu};
+use crate::xml::{parse, select};
 
 /// cockpit 14330: the installer must not boot again.
 #[test]
@@ -106,14 +98,29 @@ fn pending_changes_are_the_differences_from_the_running_domain() {
 #[test]
 fn what_a_spec_cannot_express_is_listed() {
     let xml = "<domain xmlns:q='q'><os><kernel>/k</kernel></os>\
-        <devices><hostdev/><graphics type='spice'/>
-        <disk type='file' device='disk'><target dev='hda' bus='ide'/><shareable/></disk>
+        <devices><hostdev/><graphics type='rdp'/><graphics type='spice' passwd='x'/>
+        <disk type='file' device='disk'><target dev='hda' bus='usb'/><shareable/></disk>
         <interface type='direct'/></devices><q:commandline/></domain>";
     assert_eq!(
         Domain::parse(xml).unwrap().obstacles.join(" "),
-        "<os><kernel> <hostdev> <graphics>[spice] <disk><shareable> <interface>[direct] \
-         <commandline> <disk>[hda,bus=ide]"
+        "<os><kernel> <hostdev> <graphics>[rdp] <disk><shareable> <interface>[direct] \
+         <commandline> <disk>[hda,bus=usb] <graphics>[passwd]"
     );
+}
+
+/// libvirt 9.0 turns `monitor` off when an EPYC starts, and refuses to migrate to XML without that.
+#[test]
+fn flags_that_libvirt_adds_are_no_change_and_are_shown_to_it_again() {
+    let spec = TestHost::new().spec(json!({"hardware_revision": 1}));
+    let xml = domain_xml(&spec, "");
+    let with_feature = |feature: &str| xml.replace("</cpu>", &format!("{feature}</cpu>"));
+    let live_xml = with_feature("<feature policy='require' name='hypervisor'/>");
+    let migratable_xml = with_feature("<feature policy='disable' name='monitor'/>");
+
+    let running = Domain::parse_running(&live_xml, &migratable_xml).unwrap();
+    assert_eq!(running.differences(&spec).unwrap(), []);
+    assert_eq!(running.running_spec(&spec), spec);
+    assert_eq!(with_running_cpu(&xml, &migratable_xml).unwrap(), migratable_xml);
 }
 
 #[test]
@@ -149,8 +156,8 @@ fn storages_that_cannot_stop_a_second_writer_are_recognized() {
 
 #[test]
 fn any_name_of_a_model_or_bus_is_stored_unchanged() {
-    let known = ["host", "host-model", "virtio", "sata", "scsi", "e1000e"];
-    for name in known.into_iter().chain(["Westmere", "Host", "ide", "rtl8139", "other", ""]) {
+    let known = ["host", "host-model", "virtio", "sata", "scsi", "ide", "e1000e", "x86-64-v3"];
+    for name in known.into_iter().chain(["Westmere", "Host", "usb", "rtl8139", "other", ""]) {
         let stored = json!([name, name, name]);
         let read: (CpuModel, DiskBus, NicModel) = serde_json::from_value(stored.clone()).unwrap();
         assert_eq!(read, (name.into(), name.into(), name.into()));

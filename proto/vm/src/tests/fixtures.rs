@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt::Debug;
 
+use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 use serde_json::{Value, from_value, json};
 
@@ -11,7 +12,10 @@ use crate::domain::Domain;
 use crate::plan::{Bridge, ImageFile, Plan, PlanHost, plan_change, plan_clone, plan_creation};
 use crate::render::domain_xml;
 use crate::spec::{FileRef, LogicalVolume, StorageDir, VmSpec, Volume};
+use crate::xml::{parse, value};
 use crate::{Result, fail};
+
+const I440FX: &str = "pc-i440fx-7.2";
 
 pub(super) struct TestHost(pub(super) Capabilities, Cell<u128>, pub(super) Vec<String>);
 
@@ -23,11 +27,14 @@ impl TestHost {
             Capabilities {
                 kvm: true,
                 qemu_user: QemuUser { uid: 1, gid: 1 },
-                machines: vec![machine.clone()],
+                machines: vec![machine.clone(), I440FX.to_owned()],
                 machine,
+                i440fx: Some(I440FX.to_owned()),
                 cpus,
                 uefi: true,
                 tpm: true,
+                spice: true,
+                ..Capabilities::default()
             },
             Cell::new(1),
             Vec::new(),
@@ -84,6 +91,17 @@ impl PlanHost for TestHost {
         "/var/lib/libvirt/qemu/nvram"
     }
 
+    fn has_file(&self, path: &str) -> bool {
+        !path.contains("missing")
+    }
+
+    fn check_cpu_flags(&self, flags: &CpuFlags) -> Result<()> {
+        if flags.get("unknown").is_some() {
+            fail!(Invalid, "libvirt does not know the flag");
+        }
+        Ok(())
+    }
+
     fn bridge(&self, name: &str) -> Result<Bridge> {
         match name {
             "lan" | "trunk" => Ok(Bridge { mtu: 1450, is_vlan_aware: name == "trunk" }),
@@ -128,4 +146,12 @@ pub(super) fn domain(spec: &VmSpec) -> Domain {
 pub(super) fn assert_refused(result: Result<impl Debug>, text: &str) {
     let message = result.expect_err(text).message;
     assert!(message.contains(text), "{message:?} lacks {text:?}");
+}
+
+#[track_caller]
+pub(super) fn assert_values(xml: &str, expected: &[(&str, &str)]) {
+    let document = parse(xml).unwrap();
+    for (path, expected) in expected {
+        assert_eq!(value(document.root_element(), path), Some(*expected), "{path}");
+    }
 }

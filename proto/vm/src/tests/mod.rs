@@ -8,6 +8,7 @@ mod cloud_init_changes;
 mod definitions;
 mod fixtures;
 mod handover;
+mod hardware;
 mod headers;
 mod plans;
 mod transfer;

@@ -4,12 +4,14 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use peerage_api::ApiError;
 use peerage_api::vms::{
-    ChangeVm, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange, NicOptions, VmChanges, VmDetails,
+    CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange,
+    NicOptions, VmChanges, VmDetails,
 };
 
 use super::cloud_init::CloudInitChangeArgs;
 use super::devices::{
-    OrNone, parse_disk, parse_growth, parse_iso_or_none, parse_net, parse_net_change,
+    OrNone, parse_cd, parse_cd_change, parse_disk, parse_disk_change, parse_growth,
+    parse_iso_or_none, parse_net, parse_net_change,
 };
 use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
@@ -26,9 +28,16 @@ pub struct SetArgs {
     guest: String,
     #[command(flatten)]
     hardware: HardwareFlags<VmChanges>,
-    /// Add a disk, as STORAGE:SIZE, SIZE or STORAGE
+    /// Give a VM of version 0.3, or an adopted one, the tuning and the devices of a new VM
+    #[arg(long)]
+    upgrade_hardware: bool,
+    /// Add a disk, as STORAGE:SIZE, SIZE or STORAGE, followed by any ,KEY=VALUE of --set-disk
     #[arg(long, value_name = "DISK", value_parser = parse_disk, add = object_completer("storage"))]
     add_disk: Vec<DiskOptions>,
+    /// Change a disk, such as disk0,bus=scsi,ssd=true; the keys are bus, port, cache, discard, ssd,
+    /// backup, serial and address
+    #[arg(long, value_name = "DISK,KEY=VALUE", value_parser = parse_disk_change)]
+    set_disk: Vec<DiskChange>,
     /// Grow a disk to a size, or with + by a size, such as disk0=+10G
     #[arg(long, value_name = "DISK=[+]SIZE", value_parser = parse_growth)]
     grow_disk: Vec<DiskGrowth>,
@@ -41,7 +50,7 @@ pub struct SetArgs {
     /// Attach a detached disk again
     #[arg(long, value_name = "DISK", value_delimiter = ',')]
     attach_disk: Vec<String>,
-    /// Add a network card, as NETWORK[,tag=N][,mac=M]
+    /// Add a network card, as NETWORK[,KEY=VALUE]; the keys are tag, mac, model, queues and address
     #[arg(long, value_name = "NET", value_parser = parse_net, add = network_completer())]
     add_net: Vec<NicOptions>,
     /// Change a network card, such as net0=vmbr0,tag=20; without a tag it becomes untagged
@@ -59,6 +68,15 @@ pub struct SetArgs {
         add = image_completer(|name| name.is_iso())
     )]
     iso: Option<OrNone<ImageRef>>,
+    /// Add a CD drive with an image or none, optionally with ,bus=BUS and ,port=N
+    #[arg(long, value_name = "CD", value_parser = parse_cd, add = image_completer(|name| name.is_iso()))]
+    add_cd: Vec<CdOptions>,
+    /// Change a CD drive, such as cdrom1=nas1/drivers.iso, cdrom1=none or cdrom,bus=scsi
+    #[arg(long, value_name = "DRIVE=CD", value_parser = parse_cd_change)]
+    set_cd: Vec<CdChange>,
+    /// Remove a CD drive, such as cdrom1
+    #[arg(long, value_name = "DRIVE", value_delimiter = ',')]
+    remove_cd: Vec<String>,
     /// The boot order, such as disk0,cdrom
     #[arg(long, value_name = "DEVICES", value_delimiter = ',')]
     boot: Option<Vec<String>>,
@@ -89,7 +107,9 @@ pub struct SetArgs {
 pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
     let (cloud_init, clear_cloud_init) = args.cloud_init.read(console)?;
     let changes = VmChanges {
+        upgrade_hardware: args.upgrade_hardware,
         add_disks: args.add_disk,
+        set_disks: args.set_disk,
         grow_disks: args.grow_disk,
         remove_disks: args.remove_disk,
         keep_disks: args.keep_disks,
@@ -99,6 +119,9 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         remove_nets: args.remove_net,
         eject: args.iso == Some(OrNone::None),
         iso: args.iso.and_then(OrNone::into_value),
+        add_cds: args.add_cd,
+        set_cds: args.set_cd,
+        remove_cds: args.remove_cd,
         boot: args.boot,
         onboot: args.onboot,
         protection: args.protection,

@@ -4,12 +4,12 @@ use std::str::FromStr;
 
 use clap::Args;
 use peerage_api::vms::{
-    CloneOptions, CloneVm, CloudInitOptions, CreateVm, DiskOptions, ImageRef, NicOptions, VmName,
-    VmOptions,
+    CdOptions, CloneOptions, CloneVm, CloudInitOptions, CreateVm, DiskOptions, ImageRef,
+    NicOptions, VmName, VmOptions,
 };
 
 use super::cloud_init::CloudInitArgs;
-use super::devices::{OrNone, parse_disk, parse_net_or_none};
+use super::devices::{OrNone, parse_cd, parse_disk, parse_net_or_none};
 use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
 use super::ready::ReadyArgs;
@@ -41,12 +41,20 @@ pub struct CreateArgs {
         add = image_completer(|name| name.is_iso())
     )]
     iso: Option<ImageRef>,
-    /// A disk, as STORAGE:SIZE, SIZE or STORAGE, in GiB or with a unit; can be repeated [default:
-    /// 32G, or 64G for Windows]
+    /// The CD with the VirtIO drivers for Windows; it gets a second drive, and the disks and cards
+    /// default to VirtIO
+    #[arg(long, value_name = "STORAGE/NAME", add = image_completer(|name| name.is_iso()))]
+    drivers: Option<ImageRef>,
+    /// A further CD drive with an image or none, optionally with ,bus=BUS and ,port=N; can be repeated
+    #[arg(long, value_parser = parse_cd, add = image_completer(|name| name.is_iso()))]
+    cd: Vec<CdOptions>,
+    /// A disk, as STORAGE:SIZE, SIZE or STORAGE, in GiB or with a unit, followed by any ,KEY=VALUE for
+    /// bus, port, cache, discard, ssd, backup, serial and address; can be repeated [default: 32G, or
+    /// 64G for Windows]
     #[arg(long, value_parser = parse_disk, add = object_completer("storage"))]
     disk: Vec<DiskOptions>,
-    /// A network card, as NETWORK[,tag=N][,mac=M], or none; can be repeated [default: one, preferably
-    /// on a network that gives an address]
+    /// A network card, as NETWORK followed by any ,KEY=VALUE for tag, mac, model, queues and address,
+    /// or none; can be repeated [default: one, preferably on a network that gives an address]
     #[arg(long, value_parser = parse_net_or_none, add = network_completer())]
     net: Vec<OrNone<NicOptions>>,
     #[command(flatten)]
@@ -131,6 +139,8 @@ pub(super) async fn create_vm(
         image: args.image,
         linked: args.linked,
         iso: args.iso,
+        drivers: args.drivers,
+        cds: args.cd,
         disks: args.disk,
         nets,
         cloud_init: args.cloud_init.read(console)?,

@@ -3,8 +3,13 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError};
-use peerage_api::vms::{ByteSize, DiskGrowth, DiskOptions, ImageRef, NicChange, NicOptions};
+use peerage_api::vms::fields::{
+    CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError,
+};
+use peerage_api::vms::{
+    ByteSize, CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, ImageRef, NicChange,
+    NicOptions,
+};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DeviceError {
@@ -24,6 +29,14 @@ pub(super) enum DeviceError {
     Value(ValueError),
     #[error("write CARD=NETWORK[,tag=N][,mac=M], such as net0=vmbr0,tag=20")]
     NetChange,
+    #[error("write DISK,KEY=VALUE, such as disk0,bus=scsi,ssd=true")]
+    DiskChange,
+    #[error("write DRIVE=IMAGE, DRIVE=none or DRIVE,KEY=VALUE, such as cdrom1=nas1/drivers.iso")]
+    CdChange,
+    #[error("{0:?} is not KEY=VALUE with one of these keys, each given once: {1}")]
+    Key(String, String),
+    #[error("{0}={1} is not one of these: {2}")]
+    Choice(&'static str, String, String),
 }
 
 /// A value for which `none` may be written.
@@ -46,10 +59,49 @@ impl<T> OrNone<T> {
 pub(super) fn parse_disk(text: &str) -> Result<DiskOptions, DeviceError> {
     let mut parts = text.split(',');
     let mut disk = parse_storage_and_size(parts.next().unwrap_or_default())?;
-    // The size is positional, so `size=` is not among the keys.
-    let fields = DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE).collect();
-    set_fields(&mut disk, fields, parts, DeviceError::Disk)?;
+    set_disk_fields(&mut disk, parts)?;
     Ok(disk)
+}
+
+/// Parses `DISK,KEY=VALUE` with one pair or more.
+pub(super) fn parse_disk_change(text: &str) -> Result<DiskChange, DeviceError> {
+    let (disk, pairs) = text.split_once(',').ok_or(DeviceError::DiskChange)?;
+    if disk.is_empty() || disk.contains('=') {
+        return Err(DeviceError::DiskChange);
+    }
+    let mut to = DiskOptions::default();
+    set_disk_fields(&mut to, pairs.split(','))?;
+    Ok(DiskChange { disk: disk.to_owned(), to })
+}
+
+fn set_disk_fields<'t>(
+    disk: &mut DiskOptions,
+    pairs: impl Iterator<Item = &'t str>,
+) -> Result<(), DeviceError> {
+    // The size is positional, so `size=` is not among the keys.
+    let fields = DISK_FIELDS.iter().filter(|field| field.key != DISK_SIZE).collect();
+    set_fields(disk, fields, pairs)
+}
+
+/// Parses `IMAGE` or `none`, followed by any other fields.
+pub(super) fn parse_cd(text: &str) -> Result<CdOptions, DeviceError> {
+    let mut parts = text.split(',');
+    let iso = parse_iso_or_none(parts.next().unwrap_or_default())?.into_value();
+    let mut cd = CdOptions { eject: iso.is_none(), iso, ..CdOptions::default() };
+    set_fields(&mut cd, CD_FIELDS.iter().collect(), parts)?;
+    Ok(cd)
+}
+
+/// Parses `DRIVE=IMAGE` or `DRIVE`, followed by any other fields.
+pub(super) fn parse_cd_change(text: &str) -> Result<CdChange, DeviceError> {
+    let end_of_name = text.find(['=', ',']).ok_or(DeviceError::CdChange)?;
+    let (drive, rest) = text.split_at(end_of_name);
+    let mut to = CdOptions::default();
+    match rest.strip_prefix('=') {
+        Some(options) => to = parse_cd(options)?,
+        None => set_fields(&mut to, CD_FIELDS.iter().collect(), rest.split(',').skip(1))?,
+    }
+    Ok(CdChange { cd: drive.to_owned(), to })
 }
 
 /// Parses `STORAGE:SIZE`, or one of the two. A single word that starts with a letter is a storage.
@@ -94,29 +146,33 @@ pub(super) fn parse_net(text: &str) -> Result<NicOptions, DeviceError> {
     }
 
     let mut net = NicOptions { network: network.to_owned(), ..NicOptions::default() };
-    set_fields(&mut net, NIC_FIELDS.iter().collect(), parts, DeviceError::Net)?;
+    set_fields(&mut net, NIC_FIELDS.iter().collect(), parts)?;
     Ok(net)
 }
 
 /// Parses pairs of the form `KEY=VALUE` into `options`. Each of the `fields` has the name of a key,
-/// and a function `set` that parses its value. Returns `syntax_error` if a pair is malformed, or if
-/// its key is unknown or repeated.
+/// and a function `set` that parses its value.
 fn set_fields<'t, Options, Details>(
     options: &mut Options,
     fields: Vec<&DeviceField<Options, Details>>,
     pairs: impl Iterator<Item = &'t str>,
-    syntax_error: DeviceError,
 ) -> Result<(), DeviceError> {
+    let keys: Vec<&str> = fields.iter().map(|field| field.key).collect();
     let mut seen_keys = BTreeSet::new();
     for pair in pairs {
-        let Some((key, value)) = pair.split_once('=') else { return Err(syntax_error) };
-        let Some(field) = fields.iter().find(|field| field.name == key) else {
-            return Err(syntax_error);
-        };
+        let key_error = || DeviceError::Key(pair.to_owned(), keys.join(", "));
+        let (key, value) = pair.split_once('=').ok_or_else(key_error)?;
+        let field = fields.iter().find(|field| field.key == key).ok_or_else(key_error)?;
         if !seen_keys.insert(key) {
-            return Err(syntax_error);
+            return Err(key_error());
         }
-        (field.set)(options, value).map_err(DeviceError::Value)?;
+        (field.set)(options, value).map_err(|why| match field.control.choices() {
+            Some(choices) => {
+                let values: Vec<&str> = choices.iter().map(|choice| choice.value).collect();
+                DeviceError::Choice(field.key, value.to_owned(), values.join(", "))
+            }
+            None => DeviceError::Value(why),
+        })?;
     }
     Ok(())
 }
@@ -148,6 +204,8 @@ pub(super) fn parse_iso_or_none(text: &str) -> Result<OrNone<ImageRef>, DeviceEr
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -160,10 +218,30 @@ mod tests {
         assert_eq!(parse("20"), Ok((None, size)));
         assert_eq!(parse("nas1:20"), Ok((storage.clone(), size)));
         assert_eq!(parse("nas1:20G"), Ok((storage, size)));
-        assert_eq!(parse("nas1,size=20G"), Err(DeviceError::Disk));
+        assert!(matches!(parse("nas1,size=20G"), Err(DeviceError::Key(..))));
         for text in ["", "nas1:", ":20G", "nas1/a.qcow2", "size=20G", "+5G"] {
             assert!(parse_disk(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn change_of_a_disk_or_a_cd_drive_names_the_device_first() {
+        let change = parse_disk_change("disk1,bus=scsi,ssd=1,backup=off").unwrap();
+        assert_eq!(change.disk, "disk1");
+        assert_eq!(
+            json!(change.to),
+            json!({"storage": null, "size": null, "bus": "scsi", "ssd": true, "backup": false})
+        );
+        for text in ["disk0", "disk0=bus=scsi", "bus=scsi,ssd=1", "disk0,", "disk0,size=1G"] {
+            assert!(parse_disk_change(text).is_err(), "{text}");
+        }
+        let error = parse_disk_change("disk0,bus=nvme").unwrap_err();
+        assert_eq!(error.to_string(), "bus=nvme is not one of these: virtio, scsi, sata, ide");
+
+        assert!(parse_cd_change("cdrom1=none").unwrap().to.eject);
+        let moved = parse_cd_change("cdrom,port=3").unwrap().to;
+        assert_eq!(moved, CdOptions { port: Some(3), ..CdOptions::default() });
+        assert!(parse_cd_change("cdrom1").is_err());
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //! `VM_FIELDS`, `DISK_FIELDS` and `NIC_FIELDS` list the hardware fields, such as the memory. Each
 //! has a function `get`, which returns its value as text if it is set.
 
-use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VM_FIELDS};
+use peerage_api::vms::fields::{
+    CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, VM_FIELDS,
+};
 use peerage_api::vms::{
     CloudInitDetails, DiskDetails, GetVm, HardwareItem, NicDetails, PendingChange, VmDetails,
 };
@@ -39,21 +41,35 @@ fn hardware_table(node: &str, vm: &VmDetails) -> Table {
     let mut add = |label: &str, value: &str| table.add_row([label, value]);
     add("name", &format!("{node}/{}", vm.name));
     add("uuid", vm.id.as_str());
-    for field in VM_FIELDS {
-        if let Some(value) = (field.get)(vm) {
-            add(field.item.as_str(), &value);
+    // The machine type, KVM and the TPM have rows of their own, which nodes of 0.3 can fill too.
+    let own_rows = [HardwareItem::Machine, HardwareItem::Kvm, HardwareItem::Tpm];
+    for field in VM_FIELDS.iter().filter(|field| !own_rows.contains(&field.item)) {
+        if let Some(value) = field.control.notable((field.get)(vm)) {
+            add(field.flag, &value);
         }
-        // The machine type is not in `VM_FIELDS`. Its row follows that of the CPU.
         if field.item == HardwareItem::Cpu {
             add("machine", &format!("{}, {}", vm.machine, if vm.kvm { "KVM" } else { "emulated" }));
         }
     }
-    add("tpm", &vm.tpm.to_string());
+    match vm.hardware.tpm {
+        Some(model) if vm.tpm => add("tpm", &format!("true, {model}")),
+        _ => add("tpm", &vm.tpm.to_string()),
+    }
+    if let Some(port) = &vm.spice_port {
+        add("spice-port", port);
+    }
 
     for disk in &vm.disks {
-        add(&disk.name, &format_disk(disk));
+        add(&disk.name, &format_disk_with_settings(disk));
     }
-    add("cdrom", vm.iso.as_deref().unwrap_or("none"));
+    if vm.cds.is_empty() {
+        add("cdrom", vm.iso.as_deref().unwrap_or("none"));
+    }
+    for cd in &vm.cds {
+        let mut parts = vec![cd.iso.as_deref().unwrap_or("none").to_owned()];
+        parts.extend(notable_settings(CD_FIELDS, cd));
+        add(&cd.name, &parts.join(", "));
+    }
     for net in &vm.nets {
         add(&net.name, &format_net(net));
     }
@@ -78,14 +94,30 @@ pub(super) fn print_warnings(vm: &VmDetails, console: &mut Console) {
     }
 }
 
+/// Returns `KEY=VALUE` for each field of a device that does not have its usual value.
+fn notable_settings<Options, Details>(
+    fields: &[DeviceField<Options, Details>],
+    device: &Details,
+) -> Vec<String> {
+    let mut settings = Vec::new();
+    for field in fields.iter().filter(|field| field.key != DISK_SIZE) {
+        if let Some(value) = field.control.notable((field.get)(device)) {
+            settings.push(format!("{}={value}", field.key));
+        }
+    }
+    settings
+}
+
+fn format_disk_with_settings(disk: &DiskDetails) -> String {
+    let mut parts = vec![format_disk(disk)];
+    parts.extend(notable_settings(DISK_FIELDS, disk));
+    parts.join(", ")
+}
+
+/// Formats the size and the volume of a disk.
 pub(super) fn format_disk(disk: &DiskDetails) -> String {
     let storage = disk.storage.as_ref().map(|id| format!(" on {id}")).unwrap_or_default();
     let mut parts = vec![format!("{}{storage}", disk.size)];
-    for field in DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE) {
-        if let Some(value) = (field.get)(disk) {
-            parts.push(format!("{}={value}", field.name));
-        }
-    }
     if disk.detached {
         parts.push("detached".to_owned());
     }
@@ -99,10 +131,8 @@ pub(super) fn format_disk(disk: &DiskDetails) -> String {
 /// Formats a network card in the syntax of `--set-net`, followed by its MTU if it has one.
 fn format_net(net: &NicDetails) -> String {
     let mut text = net.network.clone();
-    for field in NIC_FIELDS {
-        if let Some(value) = (field.get)(net) {
-            text += &format!(",{}={value}", field.name);
-        }
+    for setting in notable_settings(NIC_FIELDS, net) {
+        text += &format!(",{setting}");
     }
     if let Some(mtu) = net.mtu {
         text += &format!(" (MTU {mtu})");

@@ -8,8 +8,11 @@
 use clap::builder::PossibleValuesParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use peerage_api::vms::fields::{Blank, Input, Setter, VM_FIELDS, ValueError, VmField};
-use peerage_api::vms::{VmChanges, VmOptions};
+use peerage_api::vms::fields::{Blank, Input, Placement, Setter, VM_FIELDS, ValueError, VmField};
+use peerage_api::vms::{HardwareItem, VmChanges, VmOptions};
+
+/// The heading in the help for the flags that few VMs need.
+const RARE_HEADING: &str = "More hardware";
 
 /// A request in which only the hardware fields are filled in.
 #[derive(Debug)]
@@ -77,6 +80,11 @@ fn build_flag<R: HardwareRequest>(field: &VmField) -> Option<Arg> {
     let setter = R::setter(field)?;
     let mut arg =
         Arg::new(field.flag).long(field.flag).value_name(field.value_name).help(setter.help);
+    if field.control.placement == Placement::Rare {
+        arg = arg.help_heading(RARE_HEADING);
+    }
+    // A list of CPU flags may start with a minus.
+    arg = arg.allow_hyphen_values(field.item == HardwareItem::CpuFlags);
 
     if let Input::Choice(choices) = field.control.input {
         let is_first_the_default = matches!(field.control.blank, Blank::FirstChoice);

@@ -5,7 +5,8 @@
 
 use peerage_api::RequestError;
 use peerage_api::vms::{
-    AdoptVm, ChangeVm, GetVm, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask, vm_resource,
+    AdoptVm, ChangeVm, GetVm, ImageRef, NicOptions, RemoveVm, VmChanges, VmDetails, VmId, VmTask,
+    vm_resource,
 };
 use peerage_api::{Operation as _, RequestResult};
 use peerage_guest::vm::VmRequest;
@@ -21,6 +22,9 @@ impl Handle<ChangeVm> for Agent {
         if let Target::There(other) = self.resolve_target(&request.node)? {
             if request.changes.changes_cloud_init() {
                 self.check_cloud_init_feature(&other.id)?;
+            }
+            if request.changes.has_new_hardware() {
+                self.check_hardware_feature(&other.id)?;
             }
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.forward(caller, other, &request).await;
@@ -44,9 +48,9 @@ impl Handle<ChangeVm> for Agent {
         let nics = added_and_changed_nics(&changes);
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, Some(&uuid)).await);
 
-        let iso = changes.iso.clone();
+        let images: Vec<ImageRef> = changes.cd_images().cloned().collect();
         let request = VmRequest::Change(uuid, Box::new(changes));
-        let plan = planner.plan_with_images(&request, iso.as_slice()).await?;
+        let plan = planner.plan_with_images(&request, &images).await?;
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
@@ -150,7 +154,7 @@ async fn resolve_devices(
     vm: &VmDetails,
     changes: &mut VmChanges,
 ) -> RequestResult<()> {
-    if let Some(iso) = &changes.iso {
+    for iso in changes.cd_images() {
         planner.check_image(iso)?;
     }
     let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
@@ -173,7 +177,7 @@ fn used_paths(changes: &VmChanges) -> Vec<String> {
             paths.push(storage_path(id));
         }
     }
-    if let Some(iso) = &changes.iso {
+    for iso in changes.cd_images() {
         paths.push(storage_path(iso.storage()));
     }
     for nic in added_and_changed_nics(changes) {

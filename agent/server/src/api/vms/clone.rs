@@ -43,9 +43,7 @@ impl Handle<CloneVm> for Agent {
         for id in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
             visibility.authorize_use(&storage_path(id))?;
         }
-        if let Some(iso) = &plan.iso
-            && let Ok(image) = iso.parse::<ImageRef>()
-        {
+        for image in plan.cd_images().filter_map(|iso| iso.parse::<ImageRef>().ok()) {
             planner.check_image(&image)?;
         }
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;

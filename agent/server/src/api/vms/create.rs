@@ -4,11 +4,13 @@
 //! A [`Planner`] checks the devices, gets the *plan* (the VM as it would be) from a dry run, and
 //! starts the job. Its *notes* are remarks for the user.
 
-use peerage_api::RequestResult;
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{OsType, VmRequest, catalog};
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
+use peerage_types::features::Feature;
+use peerage_types::id::NodeId;
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
@@ -50,6 +52,9 @@ impl Agent {
             if request.options.cloud_init.raw_user_data {
                 self.check_cloud_init_feature(&other.id)?;
             }
+            if request.options.has_new_hardware() {
+                self.check_hardware_feature(&other.id)?;
+            }
             if request.options.image.as_ref().is_some_and(|image| image.catalog_entry().is_some()) {
                 self.require_image_import(&other)?;
             }
@@ -74,7 +79,8 @@ impl Agent {
         let changed_vm = None;
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, changed_vm).await);
 
-        let images: Vec<ImageRef> = options.image.iter().chain(&options.iso).cloned().collect();
+        let images: Vec<ImageRef> =
+            options.image.iter().chain(options.cd_images()).cloned().collect();
         let request = VmRequest::Create(name.clone(), Box::new(options));
         let (plan, ()) = tokio::try_join!(
             planner.plan_with_images(&request, &images),
@@ -82,6 +88,20 @@ impl Agent {
         )?;
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         Ok(planner.submit(request, plan, dry_run).await)
+    }
+
+    /// Refuses to forward hardware options to a node that would not know them.
+    pub(super) fn check_hardware_feature(&self, node: &NodeId) -> ApiResult<()> {
+        if let Some(membership) = self.node.membership()
+            && membership.lacks_feature(node, Feature::VmHardware)
+        {
+            let name = membership.roster().name_of(node);
+            let message = format!(
+                "{name} runs an older version, which lacks these hardware options: upgrade it"
+            );
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
+        Ok(())
     }
 }
 
@@ -108,7 +128,7 @@ async fn resolve_devices(planner: &mut Planner<'_>, options: &mut VmOptions) -> 
     if let Some(image) = &options.image {
         planner.check_image(image)?;
     }
-    if let Some(iso) = &options.iso {
+    for iso in options.cd_images() {
         planner.check_image(iso)?;
     }
 
@@ -141,7 +161,7 @@ fn name_default_user(options: &mut VmOptions) {
 
 /// Returns the IDs of the storages that the options name.
 pub(super) fn named_storages(options: &VmOptions) -> Vec<&str> {
-    let image_storages = options.image.iter().chain(&options.iso).map(ImageRef::storage);
+    let image_storages = options.image.iter().chain(options.cd_images()).map(ImageRef::storage);
     let disk_storages = options.disks.iter().filter_map(|disk| disk.storage.as_deref());
     // An image of the catalog need not name a storage.
     image_storages.filter(|id| !id.is_empty()).chain(disk_storages).collect()

@@ -88,10 +88,8 @@ impl<'a> Planner<'a> {
     ) -> ApiResult<Self> {
         let mut used_storages: Vec<&str> =
             vm.disks.iter().filter_map(|disk| disk.storage.as_deref()).collect();
-        let iso = vm.iso.as_deref().map(str::parse::<ImageRef>);
-        if let Some(Ok(image)) = &iso {
-            used_storages.push(image.storage());
-        }
+        let images: Vec<ImageRef> = vm.cd_images().filter_map(|iso| iso.parse().ok()).collect();
+        used_storages.extend(images.iter().map(ImageRef::storage));
         paths.extend(used_storages.iter().copied().map(storage_path));
 
         let mut planner = Self::new(agent, caller, &paths).await?;

@@ -191,9 +191,7 @@ async fn check_devices(planner: &Planner<'_>, plan: &VmDetails) -> RequestResult
     for storage in plan.disks.iter().filter_map(|disk| disk.storage.as_deref()) {
         planner.check_disk_storage(storage).await?;
     }
-    if let Some(iso) = &plan.iso
-        && let Ok(image) = iso.parse::<ImageRef>()
-    {
+    for image in plan.cd_images().filter_map(|iso| iso.parse::<ImageRef>().ok()) {
         planner.check_image(&image)?;
     }
     Ok(planner.check_new_networks(plan, None).await?)

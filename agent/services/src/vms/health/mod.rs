@@ -4,6 +4,7 @@
 //! with what other nodes have (`conflicts`). It repeats failed starts at boot (`starter`), and
 //! raises the notice (`reporter`).
 
+mod ballooning;
 mod conflicts;
 mod inspector;
 mod monitor;

@@ -132,6 +132,7 @@ impl Monitor {
         status.problems = self.reporter.report(&self.vms, problems);
         status.error.clone_from(&self.inspector.error);
         status.shutdown_problem.clone_from(&self.inspector.host.shutdown_problem);
+        status.has_min_memory = self.inspector.host.vms.values().any(|vm| vm.has_min_memory);
         let managed = self.inspector.host.vms.iter();
         status.warnings = managed.map(|(id, vm)| (id.clone(), vm.warnings.clone())).collect();
 

@@ -17,6 +17,8 @@ pub struct HealthStatus {
     pub shutdown_problem: Option<String>,
     /// What endangers each VM, but raises no notice.
     pub warnings: BTreeMap<VmId, Vec<VmWarning>>,
+    /// Whether ballooning may shrink any of the VMs.
+    pub(super) has_min_memory: bool,
     /// The number of requests for a check that preceded this observation. `None` before the first.
     pub(super) served_requests: Option<u64>,
 }
@@ -26,4 +28,11 @@ pub(in crate::vms) struct HealthState {
     pub(super) status: watch::Sender<HealthStatus>,
     /// Counts the requests for a check.
     pub(super) requests: watch::Sender<u64>,
+}
+
+impl HealthState {
+    /// Has the VMs inspected soon, without waiting for the result.
+    pub(in crate::vms) fn request_check(&self) {
+        self.requests.send_modify(|count| *count += 1);
+    }
 }

@@ -131,8 +131,11 @@ impl Search {
             }
 
             let mut has_timed_out = false;
-            for (id, name, checks) in join_all(batch).await {
+            for (id, name, mut checks) in join_all(batch).await {
                 has_timed_out |= checks.is_none();
+                if let Some(checks) = &mut checks {
+                    checks.refuse_risks();
+                }
                 candidates.push(describe_candidate(id, name, checks));
             }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use peerage_engines::{DomainState, MigrationParameters, RunState};
-use peerage_guest::vm::VmId;
+use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::backup::open_disks;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
@@ -71,6 +71,10 @@ impl Hypervisor for FakeHypervisor {
         self.0.call("domain_capabilities", kind, || Ok(DOMAIN_CAPABILITIES.to_owned()))
     }
 
+    fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String> {
+        self.0.call("expand_cpu", kind, || Ok(cpu_xml.to_owned()))
+    }
+
     fn list(&self) -> Result<Vec<(VmId, String)>> {
         self.on_all("list", |domains| {
             domains
@@ -86,6 +90,7 @@ impl Hypervisor for FakeHypervisor {
             let snapshots = snapshots.len() as u32;
             Some(DomainState {
                 xml,
+                migratable_xml: live_xml.clone(),
                 live_xml,
                 autostart,
                 snapshots,
@@ -125,6 +130,10 @@ impl Hypervisor for FakeHypervisor {
             DiskSource::File(file) => FakeImage::update(&file.path(), |image| image.size = bytes),
             DiskSource::Block(_) => Ok(()),
         })
+    }
+
+    fn set_balloon(&self, id: &VmId, _: ByteSize) -> Result<()> {
+        self.0.call("set_balloon", id.as_str(), || Ok(()))
     }
 
     fn snapshots(&self, id: &VmId) -> Result<Vec<String>> {
@@ -208,6 +217,10 @@ impl Hypervisor for FakeHypervisor {
 }
 
 impl LiveMigration for FakeHypervisor {
+    fn check_migration(&self, id: &VmId, _: &str) -> Result<()> {
+        self.0.call("check_migration", id.as_str(), || Ok(()))
+    }
+
     fn begin_migration(&self, _: &MigrationParameters) -> Result<String> {
         fail!(Failed, "the fake has no memory to migrate")
     }

@@ -110,6 +110,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
     let options = VmOptions {
         image,
         iso,
+        drivers: entries.parse("drivers")?,
         linked: entries.is_on("linked"),
         disks: vec![entries.parse_disk(view)?],
         nets: match entries.raw("network") {

@@ -2,7 +2,7 @@
 //!
 //! The hardware fields are not spelled out here. Tables such as `DISK_FIELDS` describe the
 //! *control* of each: its label, its kind of input, and whether it is always visible (common) or in
-//! the collapsed Advanced group.
+//! one of the collapsed groups.
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{Blank, Control, DISK_FIELDS, Input, NIC_FIELDS, Placement};
@@ -96,6 +96,7 @@ pub(super) fn render_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Mar
         (render_hardware(widgets, offer))
         (render_cloud_init(widgets))
         (render_advanced(widgets, host, images))
+        (render_rare(widgets, host))
     }
 }
 
@@ -132,7 +133,7 @@ fn render_cloud_init(widgets: &Widgets<'_>) -> Markup {
 
 /// Renders those of the controls that are not advanced. A size gets a list of units.
 fn render_common(widgets: &Widgets<'_>, host: &VmHost, mut controls: Vec<NamedControl>) -> Markup {
-    controls.retain(|(_, control)| control.placement != Placement::Advanced);
+    controls.retain(|(_, control)| matches!(control.placement, Placement::Common(_)));
     controls.sort_by_key(|(_, control)| control.placement);
     html! {
         @for (name, control) in controls {
@@ -188,9 +189,25 @@ fn render_network_select(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Markup
     }
 }
 
-fn only_advanced(mut controls: Vec<NamedControl>) -> Vec<NamedControl> {
-    controls.retain(|(_, control)| control.placement == Placement::Advanced);
+fn placed_in(placement: Placement, mut controls: Vec<NamedControl>) -> Vec<NamedControl> {
+    controls.retain(|(_, control)| control.placement == placement);
     controls
+}
+
+/// Renders the settings that few VMs need. The group starts open if it has an entry or the error.
+fn render_rare(widgets: &Widgets<'_>, host: &VmHost) -> Markup {
+    let view = widgets.view;
+    let all = [vm_controls(), device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
+    let controls = placed_in(Placement::Rare, all);
+    let names: Vec<&str> = controls.iter().map(|(name, _)| *name).collect();
+    let examples = [HardwareItem::CpuFlags, HardwareItem::Spice, HardwareItem::Watchdog];
+    let examples: Vec<&str> = examples.iter().map(|item| item_label(view, item)).collect();
+    let group = Group {
+        title: view.messages().vms.more_hardware,
+        about: &(examples.join(view.messages().forms.separator) + "…"),
+        is_open: widgets.has_entry_or_error(&names),
+    };
+    group.render(&widgets.controls_with_defaults(host, &controls))
 }
 
 /// Renders the Advanced group. It starts open if one of its fields has an entry or the error.
@@ -198,19 +215,21 @@ fn render_advanced(widgets: &Widgets<'_>, host: &VmHost, images: &ImageOffers) -
     let view = widgets.view;
     let labels = &view.messages().vms;
     let forms = &view.messages().forms;
-    let vm_advanced = only_advanced(vm_controls());
+    let vm_advanced = placed_in(Placement::Advanced, vm_controls());
     let disk_and_card = [device_controls(DISK_FIELDS), device_controls(NIC_FIELDS)].concat();
-    let device_advanced = only_advanced(disk_and_card);
+    let device_advanced = placed_in(Placement::Advanced, disk_and_card);
     let isos = Choices::blank(labels.no_cd).names(&images.isos);
+    let drivers = Choices::blank(forms.not_set).names(&images.isos);
     let fields = html! {
         (widgets.controls_with_defaults(host, &vm_advanced))
         (widgets.field("iso", labels.cdrom).select(&isos))
+        (widgets.field("drivers", labels.drivers).help(labels.drivers_help).select(&drivers))
         (widgets.controls_with_defaults(host, &device_advanced))
         div.wide { (widgets.field("linked", labels.linked).help(labels.linked_help).checkbox()) }
         (widgets.advanced_cloud_init_fields())
     };
 
-    let mut names = vec!["iso", "linked"];
+    let mut names = vec!["iso", "drivers", "linked"];
     names.extend(vm_advanced.iter().chain(&device_advanced).map(|(name, _)| *name));
     names.extend(cloud_init::ADVANCED);
     let is_open = widgets.has_entry_or_error(&names);

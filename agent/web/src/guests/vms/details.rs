@@ -6,9 +6,12 @@
 
 use maud::{Markup, html};
 use peerage_api::vms::fields::{
-    Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, VM_FIELDS, fields_in_row,
+    Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, Placement, VM_FIELDS, VmField,
+    fields_in_row,
 };
-use peerage_api::vms::{CloudInitDetails, DiskDetails, HardwareItem, NicDetails, VmDetails};
+use peerage_api::vms::{
+    CdDetails, CloudInitDetails, DiskDetails, HardwareItem, NicDetails, VmDetails,
+};
 
 use super::cloud_init_edit::join;
 use super::fields::{row_label, value_label};
@@ -44,16 +47,23 @@ fn field_row(view: &View, vm: &VmDetails, item: &HardwareItem) -> Row {
     for field in fields_in_row(item) {
         let Some(value) = (field.get)(vm) else { continue };
         let is_main_field = field.item == *item;
+        if !is_main_field && field.control.usual == Some(value.as_str()) {
+            continue;
+        }
         let text = match &field.item {
             HardwareItem::Cores => (view.messages().vms.core_count)(vm.cores),
             HardwareItem::Cpu => value,
+            HardwareItem::Spice => {
+                let port = vm.spice_port.as_ref().map(|port| format!(" ({port})"));
+                format!("SPICE{}", port.unwrap_or_default())
+            }
             // The row already has the label of its main field.
             _ if is_main_field => value_label(view, &field.control, &value).to_owned(),
             _ => labelled_value(view, &field.control, &value),
         };
         parts.push(text);
     }
-    if *item == HardwareItem::Firmware && vm.tpm {
+    if *item == HardwareItem::Firmware && vm.tpm && vm.hardware.tpm.is_none() {
         parts.push("TPM".to_owned());
     }
     if parts.is_empty() {
@@ -75,11 +85,22 @@ fn render_other_fields<Options, Details>(
 ) -> Markup {
     html! {
         @for field in fields.iter().filter(|field| !shown.contains(&field.name)) {
-            @if let Some(value) = (field.get)(device) {
+            @if let Some(value) = field.control.notable((field.get)(device)) {
                 (view.messages().forms.separator) (labelled_value(view, &field.control, &value))
             }
         }
     }
+}
+
+/// Returns the main field of each row that the VM's node reports.
+fn main_fields(vm: &VmDetails) -> impl Iterator<Item = &'static VmField> {
+    VM_FIELDS.iter().filter(|field| field.row == field.item && (field.get)(vm).is_some())
+}
+
+/// Returns the rows of the hardware that few users change.
+pub(super) fn rare_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
+    let fields = main_fields(vm).filter(|field| field.control.placement == Placement::Rare);
+    fields.map(|field| field_row(view, vm, &field.item)).collect()
 }
 
 /// Returns the rows of the hardware table. For a planned VM, they leave out the paths and MAC
@@ -88,10 +109,9 @@ pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<
     let labels = &view.messages().vms;
     let comma = view.messages().forms.separator;
     let mut rows = Vec::new();
-    for field in VM_FIELDS {
-        let is_main_field = field.row == field.item;
+    for field in main_fields(vm).filter(|field| field.control.placement != Placement::Rare) {
         // The operating system is shown by `option_rows` instead.
-        if is_main_field && field.item != HardwareItem::Os {
+        if !matches!(field.item, HardwareItem::Os | HardwareItem::Machine) {
             rows.push(field_row(view, vm, &field.item));
         }
     }
@@ -102,11 +122,12 @@ pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<
         let label = format!("{} ({})", labels.disk, disk.name);
         rows.push(named_row(&disk.name, &label, render_disk(view, disk, stage)));
     }
-    rows.push(row(
-        HardwareItem::Cdrom,
-        labels.cdrom,
-        html! { (vm.iso.as_deref().unwrap_or(labels.no_cd)) },
-    ));
+    let first_cd = render_cd(view, vm.iso.as_deref(), vm.cds.first(), stage);
+    rows.push(row(HardwareItem::Cdrom, labels.cdrom, first_cd));
+    for cd in vm.cds.iter().skip(1) {
+        let label = format!("{} ({})", labels.cdrom, cd.name);
+        rows.push(named_row(&cd.name, &label, render_cd(view, cd.iso.as_deref(), Some(cd), stage)));
+    }
     if vm.nets.is_empty() {
         rows.push(named_row("network", labels.network, html! { (labels.no_card) }));
     }
@@ -167,11 +188,27 @@ pub(super) fn render_disk(view: &View, disk: &DiskDetails, stage: VmStage) -> Ma
     html! {
         (disk.size)
         @if let Some(storage) = &disk.storage { (view.messages().forms.separator) (storage) }
-        (render_other_fields(view, DISK_FIELDS, disk, &[DISK_SIZE]))
+        (render_other_fields(view, DISK_FIELDS, disk, &[DISK_SIZE, "bus", "port", "disk_address"]))
         @if disk.detached { " " span.tag { (labels.detached) } }
+        @if let Some(bus) = &disk.bus {
+            div.small.soft {
+                (bus)
+                @if let Some(port) = disk.port { " " (port) }
+                @if let Some(address) = disk.address { " " (address) }
+            }
+        }
         @if stage == VmStage::Existing { div.small.soft { code { (disk.path) } } }
         @if let Some(base) = &disk.base {
             div.small.soft { (labels.linked_to) " " code { (base) } }
+        }
+    }
+}
+
+fn render_cd(view: &View, iso: Option<&str>, drive: Option<&CdDetails>, stage: VmStage) -> Markup {
+    html! {
+        (iso.unwrap_or(view.messages().vms.no_cd))
+        @if let Some(drive) = drive.filter(|_| stage == VmStage::Existing) {
+            div.small.soft { (drive.bus) " " (drive.port) }
         }
     }
 }
@@ -188,8 +225,13 @@ pub(super) fn render_card(view: &View, card: &NicDetails, stage: VmStage) -> Mar
         (card.network)
         @if let Some(tag) = card.tag { (comma) "VLAN " (tag) }
         @if let Some(mtu) = card.mtu { (comma) "MTU " (mtu) }
-        (render_other_fields(view, NIC_FIELDS, card, &["tag", "mac"]))
-        @if stage == VmStage::Existing { div.small.soft { code { (card.mac) } } }
+        (render_other_fields(view, NIC_FIELDS, card, &["tag", "mac", "net_address"]))
+        @if stage == VmStage::Existing {
+            div.small.soft {
+                code { (card.mac) }
+                @if let Some(address) = card.address { " " (address) }
+            }
+        }
     }
 }
 

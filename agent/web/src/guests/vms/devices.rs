@@ -1,8 +1,8 @@
-//! The fields for disks and network cards, which Create VM, Clone and Hardware share.
+//! The fields for disks, network cards and CD drives, which Create VM, Clone and Hardware share.
 
 use maud::Markup;
-use peerage_api::vms::fields::{DISK_FIELDS, NIC_FIELDS};
-use peerage_api::vms::{DiskOptions, NicOptions, VmHost};
+use peerage_api::vms::fields::{CD_FIELDS, DISK_FIELDS, NIC_FIELDS};
+use peerage_api::vms::{CdOptions, DiskOptions, NicOptions, VmHost};
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
@@ -16,6 +16,23 @@ impl Entries {
             self.parse_into(view, field.name, field.set, &mut disk)?;
         }
         Ok(disk)
+    }
+
+    /// Parses a CD drive. `current_image` stays in the drive unless the user has chosen another.
+    pub(super) fn parse_cd(
+        &self,
+        view: &View,
+        current_image: Option<&str>,
+    ) -> Result<CdOptions, EntryError> {
+        let mut cd = CdOptions::default();
+        if self.text("iso").as_deref() != current_image {
+            cd.iso = self.parse("iso")?;
+            cd.eject = cd.iso.is_none();
+        }
+        for field in CD_FIELDS {
+            self.parse_into(view, field.name, field.set, &mut cd)?;
+        }
+        Ok(cd)
     }
 
     pub(super) fn parse_card(&self, view: &View) -> Result<NicOptions, EntryError> {

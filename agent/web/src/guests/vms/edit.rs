@@ -76,7 +76,9 @@ async fn load_form(
         Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
     let images = match kind {
-        EditKind::Cdrom => ImageOffers::load(view, &guest.node).await,
+        EditKind::Cdrom | EditKind::AddCd | EditKind::SetCd(_) => {
+            ImageOffers::load(view, &guest.node).await
+        }
         _ => ImageOffers::default(),
     };
 
@@ -104,7 +106,8 @@ fn offers_force(entries: &Entries, error: Option<&EntryError>) -> bool {
 
 fn render_form_element(page: &VmView, kind: EditKind<'_>, body: &Markup, button: &str) -> Markup {
     let VmView { view, vm, .. } = page;
-    let is_removal = matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_));
+    let is_removal =
+        matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_) | EditKind::RemoveCd(_));
     // A change to the hardware of a running VM may have to wait for the VM's next start.
     let is_hardware = !matches!(
         kind,

@@ -4,8 +4,10 @@
 //! input of a field, and `get` returns its current value as text.
 
 use maud::{Markup, html};
-use peerage_api::vms::fields::{DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row};
-use peerage_api::vms::{NicDetails, VmDetails, VmHost};
+use peerage_api::vms::fields::{
+    CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row,
+};
+use peerage_api::vms::{CdDetails, HardwareItem, NicDetails, VmDetails, VmHost};
 
 use super::choices::Choices;
 use super::cloud_init_edit;
@@ -13,7 +15,7 @@ use super::details::{VmStage, render_card, render_disk, render_removed_disk};
 use super::edit_kind::{
     EditKind, FINGERPRINT_FIELD, boot_devices, boot_field, removal_fingerprint,
 };
-use super::fields::{is_prefilled, value_label};
+use super::fields::{device_controls, is_prefilled, value_label};
 use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
 use super::target::VmView;
 use super::widgets::Widgets;
@@ -29,13 +31,24 @@ pub(super) fn render_fields(
     let vm = &page.vm;
     let labels = &page.view.messages().vms;
     match kind {
-        EditKind::Fields(row) => html! {
-            @for field in fields_in_row(row) {
-                @let is_changeable = field.change.is_some();
-                @if is_changeable { (render_vm_field(widgets, host, vm, field)) }
-            }
+        EditKind::Fields(row) => render_row_fields(widgets, host, vm, row),
+        EditKind::Cdrom => html! {
+            (render_image_field(widgets, vm.iso.as_ref(), images))
+            @if let Some(cd) = vm.cds.first() { (render_cd_fields(widgets, host, Some(cd))) }
         },
-        EditKind::Cdrom => render_cdrom_field(widgets, vm, images),
+        EditKind::SetCd(cd) => html! {
+            (render_image_field(widgets, cd.iso.as_ref(), images))
+            (render_cd_fields(widgets, host, Some(cd)))
+        },
+        EditKind::AddCd => html! {
+            (render_image_field(widgets, None, images))
+            (render_cd_fields(widgets, host, None))
+        },
+        EditKind::RemoveCd(_) => html! { p { (labels.remove_cd_means) } },
+        EditKind::UpgradeHardware => html! {
+            p { (labels.upgrade_means) }
+            p { (labels.upgrade_limit) }
+        },
         EditKind::Boot => render_boot_fields(widgets, vm),
         EditKind::Onboot => {
             widgets.field("onboot", labels.onboot).help(labels.onboot_help).checkbox()
@@ -57,6 +70,15 @@ pub(super) fn render_fields(
         },
         EditKind::CloudInit => cloud_init_edit::render_fields(widgets, vm),
         EditKind::AddDisk => render_new_disk_fields(widgets, host, vm),
+        EditKind::SetDisk(disk) => {
+            // These are all that the form has, so none is folded away.
+            html! {
+                @for field in DISK_FIELDS.iter().filter(|field| field.name != DISK_SIZE) {
+                    @let current = (field.get)(disk);
+                    (widgets.control_with_default(host, field.name, &field.control, current.as_deref()))
+                }
+            }
+        }
         EditKind::GrowDisk(disk) => {
             let help = (labels.grow_help)(&disk.size.to_string());
             widgets.field("size", labels.new_size).help(&help).input()
@@ -89,9 +111,36 @@ pub(super) fn render_fields(
     }
 }
 
-fn render_cdrom_field(widgets: &Widgets<'_>, vm: &VmDetails, images: &ImageOffers) -> Markup {
+/// Renders the fields of a row that the VM's node reports, and so can change.
+fn render_row_fields(
+    widgets: &Widgets<'_>,
+    host: &VmHost,
+    vm: &VmDetails,
+    row: &HardwareItem,
+) -> Markup {
+    let mut fields = fields_in_row(row);
+    let is_known = |field: &VmField| vm.hardware_revision.is_some() || (field.get)(vm).is_some();
+    fields.retain(|field| field.change.is_some() && is_known(field));
+    let controls: Vec<_> =
+        fields.iter().map(|field| (field.item.as_str(), &field.control)).collect();
+    widgets.with_rare_folded(&controls, |(name, _)| {
+        let field = fields.iter().find(|field| field.item.as_str() == name);
+        html! { @if let Some(field) = field { (render_vm_field(widgets, host, vm, field)) } }
+    })
+}
+
+fn render_cd_fields(widgets: &Widgets<'_>, host: &VmHost, cd: Option<&CdDetails>) -> Markup {
+    let fields: Vec<_> = CD_FIELDS.iter().collect();
+    widgets.device_fields(host, &fields, cd)
+}
+
+fn render_image_field(
+    widgets: &Widgets<'_>,
+    current: Option<&String>,
+    images: &ImageOffers,
+) -> Markup {
     let labels = &widgets.view.messages().vms;
-    let isos = with_current(&images.isos, vm.iso.as_ref());
+    let isos = with_current(&images.isos, current);
     let choices = Choices::blank(labels.no_cd).names(&isos);
     html! {
         (images.render_problems())
@@ -121,10 +170,14 @@ fn render_new_disk_fields(widgets: &Widgets<'_>, host: &VmHost, vm: &VmDetails) 
     html! {
         (warning_if_no_storage(view, host))
         (widgets.storage_select(host, view.messages().vms.storage_of_first_disk))
-        @for field in DISK_FIELDS {
-            @let known_default = (field.name == DISK_SIZE).then_some(default_size.as_str());
-            (widgets.control_with_default(host, field.name, &field.control, known_default))
-        }
+        (widgets.with_rare_folded(&device_controls(DISK_FIELDS), |(name, control)| {
+            let known_default = match name {
+                DISK_SIZE => Some(default_size.as_str()),
+                "bus" => vm.disks.first().and_then(|disk| disk.bus.as_deref()),
+                _ => None,
+            };
+            widgets.control_with_default(host, name, control, known_default)
+        }))
     }
 }
 
@@ -150,13 +203,11 @@ fn render_vm_field(
 /// Renders the fields of an existing network card, or else of a new one.
 fn render_card_fields(widgets: &Widgets<'_>, host: &VmHost, card: Option<&NicDetails>) -> Markup {
     let labels = &widgets.view.messages().vms;
+    let fields: Vec<_> = NIC_FIELDS.iter().collect();
     let networks = with_current(&host.networks, card.map(|card| &card.network));
     html! {
         (widgets.field("network", labels.network).select(&Choices::from_names(&networks)))
-        @for field in NIC_FIELDS {
-            @let current = card.and_then(field.get);
-            (widgets.control_with_default(host, field.name, &field.control, current.as_deref()))
-        }
+        (widgets.device_fields(host, &fields, card))
     }
 }
 

@@ -7,12 +7,13 @@
 
 use peerage_api::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
 use peerage_api::vms::{
-    ByteSize, DiskDetails, DiskGrowth, HardwareItem, NicChange, NicDetails, VmChanges, VmDetails,
+    ByteSize, CdChange, CdDetails, CdOptions, DiskChange, DiskDetails, DiskGrowth, DiskOptions,
+    HardwareItem, NicChange, NicDetails, VmChanges, VmDetails,
 };
 
 use super::cloud_init_edit;
 use super::entries::{Entries, EntryError};
-use super::fields::{is_prefilled, row_label};
+use super::fields::{is_prefilled, item_label, row_label};
 use crate::view::View;
 
 /// The hidden field that carries the [`removal_fingerprint`].
@@ -30,7 +31,12 @@ pub(super) enum EditKind<'e> {
     Secrets,
     Template,
     CloudInit,
+    UpgradeHardware,
+    AddCd,
+    SetCd(&'e CdDetails),
+    RemoveCd(&'e CdDetails),
     AddDisk,
+    SetDisk(&'e DiskDetails),
     GrowDisk(&'e DiskDetails),
     AttachDisk(&'e DiskDetails),
     RemoveDisk(&'e DiskDetails),
@@ -49,7 +55,8 @@ pub(super) struct FormLabels {
 pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
     let disks = vm.disks.iter().filter(|disk| !disk.detached).map(|disk| disk.name.as_str());
     let cards = vm.nets.iter().map(|card| card.name.as_str());
-    disks.chain(["cdrom"]).chain(cards).map(str::to_owned).collect()
+    let further_cds = vm.cds.iter().skip(1).map(|cd| cd.name.as_str());
+    disks.chain(["cdrom"]).chain(further_cds).chain(cards).map(str::to_owned).collect()
 }
 
 /// Returns the name of the field for a place in the boot order, counted from 1.
@@ -69,6 +76,7 @@ impl<'e> EditKind<'e> {
     pub(super) fn parse(segment: &str, device: &str, vm: &'e VmDetails) -> Option<Self> {
         let disk = vm.disks.iter().find(|disk| disk.name == device);
         let card = vm.nets.iter().find(|card| card.name == device);
+        let cd = vm.cds.iter().find(|cd| cd.name == device);
         Some(match segment {
             "cdrom" => Self::Cdrom,
             "boot" => Self::Boot,
@@ -77,7 +85,12 @@ impl<'e> EditKind<'e> {
             "secrets" => Self::Secrets,
             "template" => Self::Template,
             "cloud-init" => Self::CloudInit,
+            "upgrade" => Self::UpgradeHardware,
+            "add-cd" => Self::AddCd,
+            "set-cd" => Self::SetCd(cd?),
+            "remove-cd" => Self::RemoveCd(cd?),
             "add-disk" => Self::AddDisk,
+            "set-disk" => Self::SetDisk(disk?),
             "grow-disk" => Self::GrowDisk(disk?),
             "attach-disk" => Self::AttachDisk(disk?),
             "remove-disk" => Self::RemoveDisk(disk?),
@@ -114,7 +127,14 @@ impl<'e> EditKind<'e> {
                 FormLabels { title: action.to_owned(), button: action }
             }
             Self::CloudInit => save("cloud-init"),
+            Self::UpgradeHardware => {
+                on_device(labels.upgrade, item_label(view, &HardwareItem::HardwareRevision))
+            }
+            Self::AddCd => add(labels.add_cd),
+            Self::SetCd(cd) => save(&format!("{} ({})", labels.cdrom, cd.name)),
+            Self::RemoveCd(cd) => on_device(messages.lists.remove, &cd.name),
             Self::AddDisk => add(labels.add_disk),
+            Self::SetDisk(disk) => save(&format!("{} ({})", labels.disk, disk.name)),
             Self::AddCard => add(labels.add_card),
             Self::GrowDisk(disk) => on_device(labels.grow, &disk.name),
             Self::AttachDisk(disk) => on_device(labels.attach, &disk.name),
@@ -134,7 +154,12 @@ impl<'e> EditKind<'e> {
         for field in VM_FIELDS.iter().filter(|field| is_prefilled(&field.control)) {
             entries.set(field.item.as_str(), (field.get)(vm).unwrap_or_default());
         }
-        entries.set("iso", vm.iso.as_deref().unwrap_or_default());
+        let iso = match self {
+            Self::AddCd => &None,
+            Self::SetCd(cd) => &cd.iso,
+            _ => &vm.iso,
+        };
+        entries.set("iso", iso.as_deref().unwrap_or_default());
         entries.set("onboot", vm.onboot);
         entries.set("protection", vm.protection);
         entries.set("secrets", vm.store_secrets);
@@ -163,12 +188,14 @@ impl<'e> EditKind<'e> {
         let labels = &view.messages().vms;
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
-            Self::Fields(row) => parse_row_into(view, row, entries, &mut changes)?,
+            Self::Fields(row) => parse_row_into(view, vm, row, entries, &mut changes)?,
             Self::Cdrom => {
-                let is_changed = entries.text("iso") != vm.iso;
-                if is_changed {
-                    changes.iso = entries.parse("iso")?;
-                    changes.eject = changes.iso.is_none();
+                // A node of version 0.3 takes the image only in these two fields.
+                let mut to = entries.parse_cd(view, vm.iso.as_deref())?;
+                changes.iso = to.iso.take();
+                changes.eject = std::mem::take(&mut to.eject);
+                if to != CdOptions::default() {
+                    changes.set_cds.push(CdChange { cd: HardwareItem::Cdrom.to_string(), to });
                 }
             }
             Self::Boot => {
@@ -181,6 +208,19 @@ impl<'e> EditKind<'e> {
             Self::Secrets => changes.store_secrets = Some(entries.is_on("secrets")),
             Self::Template => changes.template = Some(entries.is_on("template")),
             Self::CloudInit => cloud_init_edit::parse_changes(view, vm, entries, &mut changes)?,
+            Self::UpgradeHardware => changes.upgrade_hardware = true,
+            Self::AddCd => changes.add_cds.push(entries.parse_cd(view, None)?),
+            Self::SetCd(cd) => {
+                let to = entries.parse_cd(view, cd.iso.as_deref())?;
+                changes.set_cds.push(CdChange { cd: cd.name.clone(), to });
+            }
+            Self::RemoveCd(cd) => changes.remove_cds.push(cd.name.clone()),
+            Self::SetDisk(disk) => {
+                let to = entries.parse_disk(view)?;
+                if to != DiskOptions::default() {
+                    changes.set_disks.push(DiskChange { disk: disk.name.clone(), to });
+                }
+            }
             Self::AddDisk => changes.add_disks.push(entries.parse_disk(view)?),
             Self::GrowDisk(disk) => {
                 let text: String = entries.require("size", labels.enter_value)?;
@@ -205,10 +245,11 @@ impl<'e> EditKind<'e> {
     }
 }
 
-/// Parses the changeable fields of a row into `changes`. Blank fields are skipped, except that a
-/// main field which is a size, such as the memory, is required.
+/// Parses the changeable fields of a row into `changes`. A main field which is a size, such as the
+/// memory, is required. Any other blank field is skipped, unless the user has erased its value.
 fn parse_row_into(
     view: &View,
+    vm: &VmDetails,
     row: &HardwareItem,
     entries: &Entries,
     changes: &mut VmChanges,
@@ -220,6 +261,22 @@ fn parse_row_into(
         let is_required = is_main_field && matches!(field.control.input, Input::Size(_));
         if is_required && entries.text(name).is_none() {
             return Err(EntryError::at(name, view.messages().vms.enter_value));
+        }
+
+        // Only these settings have a usual value. Sending one that is unchanged could undo what the
+        // change of another field brings with it.
+        if let Some(usual) = field.control.usual
+            && is_prefilled(&field.control)
+            && let Some(current) = (field.get)(vm)
+            && entries.has(name)
+        {
+            let entered = entries.text(name).unwrap_or_else(|| usual.to_owned());
+            if entered != current {
+                let mut entry = Entries::default();
+                entry.set(name, entered);
+                entry.parse_into(view, name, setter.set, changes)?;
+            }
+            continue;
         }
         entries.parse_into(view, name, setter.set, changes)?;
     }

@@ -73,6 +73,11 @@ impl Entries {
         self.0.insert(name.to_owned(), value.to_string());
     }
 
+    /// Returns whether the form had this field, even if it was blank.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Returns the text as it was entered. A missing field is empty.
     pub(super) fn raw(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)

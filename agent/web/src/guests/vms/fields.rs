@@ -5,12 +5,14 @@
 //! control into HTML, and the submitted text into a part of an API request.
 
 use maud::{Markup, html};
-use peerage_api::vms::fields::{Blank, Control, DeviceField, Input, VM_FIELDS, ValueError};
+use peerage_api::vms::fields::{
+    Blank, Control, DeviceField, Input, Placement, VM_FIELDS, ValueError,
+};
 use peerage_api::vms::{ByteSize, HardwareItem, VmHost};
 
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
-use super::widgets::Widgets;
+use super::widgets::{Group, Widgets};
 use crate::view::View;
 
 /// The control of a field, with its name in the form.
@@ -46,7 +48,7 @@ pub(super) fn row_label<'i>(view: &View, row: &'i HardwareItem) -> &'i str {
 
 /// Returns the label of a choice, or else the value itself.
 pub(super) fn value_label<'v>(view: &View, control: &Control, value: &'v str) -> &'v str {
-    if let Input::Choice(listed) = control.input
+    if let Some(listed) = control.choices()
         && let Some(choice) = listed.iter().find(|choice| choice.value == value)
     {
         return view.language.pick(choice.label);
@@ -58,7 +60,7 @@ pub(super) fn value_label<'v>(view: &View, control: &Control, value: &'v str) ->
 /// not prefilled, because the host may no longer offer that value. It starts on a blank option,
 /// which leaves the value unchanged.
 pub(super) fn is_prefilled(control: &Control) -> bool {
-    !matches!(control.input, Input::Choice(_) | Input::HostChoice(_))
+    !matches!(control.input, Input::Choice(_) | Input::Switch | Input::HostChoice(_))
 }
 
 /// Formats a size with rounding. A host's memory is rarely a whole number of any unit.
@@ -97,6 +99,47 @@ impl Widgets<'_> {
                 (self.control_with_default(host, name, control, None))
             }
         }
+    }
+
+    /// Renders each control with `render`. The rare ones are in a collapsed group, unless all are.
+    pub(super) fn with_rare_folded(
+        &self,
+        controls: &[NamedControl],
+        render: impl Fn(NamedControl) -> Markup,
+    ) -> Markup {
+        let (rare, common): (Vec<NamedControl>, Vec<NamedControl>) =
+            controls.iter().partition(|(_, control)| control.placement == Placement::Rare);
+        let render_all =
+            |controls: &[NamedControl]| html! { @for &control in controls { (render(control)) } };
+        if rare.is_empty() || common.is_empty() {
+            return render_all(controls);
+        }
+
+        let view = self.view;
+        let labels: Vec<&str> =
+            rare.iter().map(|(_, control)| view.language.pick(control.label)).collect();
+        let group = Group {
+            title: view.messages().forms.advanced,
+            about: &labels.join(view.messages().forms.separator),
+            is_open: rare.iter().any(|(name, _)| self.is_invalid(name)),
+        };
+        html! { (render_all(&common)) (group.render(&render_all(&rare))) }
+    }
+
+    /// Renders the fields of a device. Those of an `existing` one show its values as the defaults.
+    pub(super) fn device_fields<Options, Details>(
+        &self,
+        host: &VmHost,
+        fields: &[&'static DeviceField<Options, Details>],
+        existing: Option<&Details>,
+    ) -> Markup {
+        let controls: Vec<NamedControl> =
+            fields.iter().map(|field| (field.name, &field.control)).collect();
+        self.with_rare_folded(&controls, |(name, control)| {
+            let field = fields.iter().find(|field| field.name == name);
+            let current = field.zip(existing).and_then(|(field, device)| (field.get)(device));
+            self.control_with_default(host, name, control, current.as_deref())
+        })
     }
 
     /// Renders a control that says what leaving it blank means. `known_default` replaces the
@@ -138,9 +181,9 @@ impl Widgets<'_> {
             Input::Text | Input::Size(_) | Input::Number(_) => {
                 return field.placeholder(blank_label.unwrap_or_default()).input();
             }
-            Input::Choice(listed) => {
+            Input::Choice(_) | Input::Switch => {
                 let mut translated = Choices::default();
-                for choice in listed {
+                for choice in control.choices().unwrap_or_default() {
                     translated = translated.option(choice.value, language.pick(choice.label));
                 }
                 translated

@@ -8,10 +8,13 @@ use maud::{Markup, html};
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::fields::fields_in_row;
-use peerage_api::vms::{HardwareItem, PendingChange};
+use peerage_api::vms::hardware::NEWEST_REVISION;
+use peerage_api::vms::{HardwareItem, PendingChange, VmDetails};
 use peerage_model::access::{Privilege, Resource};
 
-use super::details::{Row, VmStage, cloud_init_rows, hardware_rows, option_rows, render_warnings};
+use super::details::{
+    Row, VmStage, cloud_init_rows, hardware_rows, option_rows, rare_rows, render_warnings,
+};
 use super::fields::item_label;
 use super::job::fetch_job_warnings;
 use super::target::VmView;
@@ -33,12 +36,19 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     let buttons = render_header_buttons(&page, may_modify);
 
     let table = |rows: Vec<Row>| render_table(&page, &rows, may_modify);
+    let rare = rare_rows(view, vm);
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
             @if !vm.pending.is_empty() { (render_pending(view, &vm.pending)) }
             section.panel #hardware aria-label=(labels.hardware) {
                 (table(hardware_rows(view, vm, VmStage::Existing)))
+                @if !rare.is_empty() {
+                    details.advanced #more-hardware {
+                        summary { b { (labels.more_hardware) } }
+                        (table(rare))
+                    }
+                }
             }
             section.panel #options {
                 header { h2 { (labels.options) } }
@@ -89,6 +99,9 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
                     a.btn href={ (url) "/add-disk" } { (Icon::PLUS) (labels.add_disk) }
                 }
                 a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
+                @if has_all_settings(vm) {
+                    a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
+                }
             }
             (render_vm_menu(view, guest, vm.template))
         }
@@ -170,26 +183,39 @@ struct RowButton {
 
 fn row_buttons(page: &VmView, item: &HardwareItem) -> Vec<RowButton> {
     let name = item.as_str();
-    if has_edit_form(item) {
+    if *item == HardwareItem::HardwareRevision {
+        let action = page.view.messages().vms.upgrade;
+        let is_old = page.vm.hardware_revision.is_some_and(|revision| revision < NEWEST_REVISION);
+        return Vec::from_iter(
+            is_old.then(|| RowButton { form_path: "upgrade".to_owned(), action }),
+        );
+    }
+    if has_edit_form(&page.vm, item) {
         let action = page.view.messages().lists.edit;
         return vec![RowButton { form_path: name.to_owned(), action }];
     }
     device_buttons(page, name)
 }
 
-fn has_edit_form(item: &HardwareItem) -> bool {
+/// Returns whether the VM's node takes the hardware settings that version 0.3 lacks.
+fn has_all_settings(vm: &VmDetails) -> bool {
+    vm.hardware_revision.is_some()
+}
+
+fn has_edit_form(vm: &VmDetails, item: &HardwareItem) -> bool {
     match item {
         HardwareItem::Cdrom
         | HardwareItem::Boot
         | HardwareItem::Onboot
         | HardwareItem::Protection
         | HardwareItem::Secrets => true,
+        HardwareItem::Firmware | HardwareItem::Machine => has_all_settings(vm),
         // A row can show several fields. Those without `change` are fixed when the VM is created.
         row => fields_in_row(row).iter().any(|field| field.change.is_some()),
     }
 }
 
-/// Returns the buttons of the disk or network card with this name. Any other row has none.
+/// Returns the buttons of the device with this name. Any other row has none.
 fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
@@ -201,15 +227,21 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     };
 
     if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
+        let mut buttons =
+            Vec::from_iter(has_all_settings(vm).then(|| button("set-disk", lists.edit)));
         if vm.template {
-            return Vec::new();
+            return buttons;
         }
         let attach_or_grow = if disk.detached {
             button("attach-disk", labels.attach)
         } else {
             button("grow-disk", labels.grow)
         };
-        return vec![attach_or_grow, button("remove-disk", lists.remove)];
+        buttons.extend([attach_or_grow, button("remove-disk", lists.remove)]);
+        return buttons;
+    }
+    if vm.cds.iter().any(|cd| cd.name == name) {
+        return vec![button("set-cd", lists.edit), button("remove-cd", lists.remove)];
     }
     if vm.nets.iter().any(|card| card.name == name) {
         return vec![button("set-net", lists.edit), button("remove-net", lists.remove)];

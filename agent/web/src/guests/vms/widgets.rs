@@ -71,7 +71,7 @@ impl<'w> Widgets<'w> {
         (self.view.messages().forms.default)(value)
     }
 
-    fn is_invalid(&self, name: &str) -> bool {
+    pub(super) fn is_invalid(&self, name: &str) -> bool {
         self.error.is_some_and(|error| error.about(name).is_some())
     }
 

@@ -1,13 +1,13 @@
 //! The types that describe a hardware field, such as a VM's memory. The CLI builds its flags from
 //! these descriptions, and the web UI its forms. A [`Help`] is a text in English and Chinese.
 
-use std::num::ParseIntError;
-
 use peerage_model::settings::Help;
 
-use crate::vm::details::{HardwareItem, VmDetails, VmHost};
+use crate::vm::details::{VmDetails, VmHost};
+use crate::vm::hardware::ValueError;
+use crate::vm::hardware_item::HardwareItem;
 use crate::vm::options::{VmChanges, VmOptions};
-use crate::vm::size::{ByteSize, ParseSizeError};
+use crate::vm::size::ByteSize;
 
 /// A field of the VM as a whole.
 pub struct VmField {
@@ -37,10 +37,12 @@ pub struct Setter<Request> {
     pub set: fn(&mut Request, &str) -> Result<(), ValueError>,
 }
 
-/// A field of a disk or a network card.
+/// A field of a disk, a network card or a CD drive.
 pub struct DeviceField<Options, Details> {
-    /// Its name in requests and forms, and its key in `,KEY=VALUE` on the command line. The Create
-    /// form has all fields, so no field of the VM or of another device may have this name.
+    /// Its name in requests, and its key in `,KEY=VALUE` on the command line.
+    pub key: &'static str,
+    /// Its name in forms and errors. The Create form has all fields, so no field of the VM or of
+    /// another device may have this name.
     pub name: &'static str,
     /// Its control in forms.
     pub control: Control,
@@ -62,6 +64,43 @@ pub struct Control {
     pub blank: Blank,
     /// Where the Create form has it.
     pub placement: Placement,
+    /// A value so ordinary that an overview of the VM leaves it out.
+    pub usual: Option<&'static str>,
+}
+
+impl Control {
+    /// Returns the values of a control that has a fixed list of them.
+    pub fn choices(&self) -> Option<&'static [Choice]> {
+        match self.input {
+            Input::Choice(choices) => Some(choices),
+            Input::Switch => Some(SWITCH),
+            _ => None,
+        }
+    }
+
+    /// Returns a field's value, unless it is the [usual](Self::usual) one.
+    pub fn notable(&self, value: Option<String>) -> Option<String> {
+        value.filter(|value| Some(value.as_str()) != self.usual)
+    }
+}
+
+const SWITCH: &[Choice] = &[
+    Choice { value: "true", label: translated("Yes", "是") },
+    Choice { value: "false", label: translated("No", "否") },
+];
+
+pub(super) const fn translated(english: &'static str, chinese: &'static str) -> Help {
+    Help { english, chinese }
+}
+
+/// Returns a text that is the same in every language.
+pub(super) const fn literal(text: &'static str) -> Help {
+    translated(text, text)
+}
+
+/// Returns a choice whose label is the same in every language.
+pub(super) const fn choice(value: &'static str, label: &'static str) -> Choice {
+    Choice { value, label: literal(label) }
 }
 
 /// What a control accepts.
@@ -73,6 +112,8 @@ pub enum Input {
     Size(fn(&VmHost) -> ByteSize),
     /// A whole number, up to this limit of the host.
     Number(fn(&VmHost) -> u32),
+    /// On or off.
+    Switch,
     /// One of these values.
     Choice(&'static [Choice]),
     /// One of the names that the host offers.
@@ -103,24 +144,8 @@ pub enum Blank {
 pub enum Placement {
     /// Always visible, at this position among the fields of its table.
     Common(u8),
-    /// In the collapsed group.
+    /// In the collapsed group Advanced.
     Advanced,
-}
-
-/// Why a text is not a value of a field.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ValueError {
-    /// It is not a size.
-    #[error(transparent)]
-    Size(#[from] ParseSizeError),
-    /// It is not a whole number.
-    #[error(transparent)]
-    Number(#[from] ParseIntError),
-    /// It is not a VLAN tag.
-    #[error("the VLAN tag must be a number from 1 to 4094")]
-    VlanTag,
-    /// It is none of the choices.
-    #[error("{0:?} is not one of the choices")]
-    Choice(String),
+    /// In the collapsed group for what mostly VMs from other hypervisors need.
+    Rare,
 }

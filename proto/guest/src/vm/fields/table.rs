@@ -1,23 +1,16 @@
-//! The hardware fields. `docs/CONTRIBUTING.md` says how to add one.
+//! The hardware fields of a VM as a whole. `docs/CONTRIBUTING.md` says how to add one.
 //!
-//! The CLI builds its flags from these tables, and the web UI its forms. In each entry, `control`
+//! The CLI builds its flags from this table, and the web UI its forms. In each entry, `control`
 //! describes the input in a form, `set` parses the user's text into a request, and `get` returns
-//! the current value as text. A field with `change: None` is fixed once the VM exists.
-
-use peerage_model::settings::Help;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+//! the current value as text. A field with `change: None` cannot be set once the VM exists.
 
 use super::description::{
-    Blank, Choice, Control, DeviceField, Input, Placement, Setter, ValueError, VmField,
+    Blank, Choice, Control, Input, Placement, Setter, VmField, choice, literal, translated,
 };
-use crate::vm::details::{DiskDetails, HardwareItem, NicDetails, VmHost};
-use crate::vm::options::{DiskOptions, NicOptions, VLAN_TAGS};
-use crate::vm::size::ByteSize;
-
-/// The name of the field for a disk's size, which has its own syntax and its own place in a row.
-pub const DISK_SIZE: &str = "size";
+use super::settings;
+use super::value::{FieldValue, store};
+use crate::vm::details::VmHost;
+use crate::vm::hardware_item::HardwareItem;
 
 /// The fields of a VM, in the order of the CLI's help.
 pub static VM_FIELDS: &[VmField] = &[
@@ -35,17 +28,21 @@ pub static VM_FIELDS: &[VmField] = &[
                 "2 GiB；Windows 為 4 GiB",
             )),
             placement: Placement::Common(3),
+            usual: None,
         },
         create: Setter {
             help: "The memory, in MiB or with a unit [default: 2G, or 4G for Windows]",
-            set: |options, text| store(&mut options.memory, ByteSize::parse_memory(text)?),
+            set: |options, text| store(&mut options.memory, text),
         },
         change: Some(Setter {
             help: "The memory, in MiB or with a unit, such as 4096 or 4G",
-            set: |changes, text| store(&mut changes.memory, ByteSize::parse_memory(text)?),
+            set: |changes, text| store(&mut changes.memory, text),
         }),
         get: |vm| Some(vm.memory.to_string()),
     },
+    settings::BALLOON,
+    settings::MIN_MEMORY,
+    settings::FREE_PAGE_REPORTING,
     VmField {
         item: HardwareItem::Cores,
         row: HardwareItem::Cores,
@@ -57,14 +54,15 @@ pub static VM_FIELDS: &[VmField] = &[
             input: Input::Number(|host| host.max_cores),
             blank: Blank::Default(translated("1; 2 for Windows", "1；Windows 為 2")),
             placement: Placement::Common(2),
+            usual: None,
         },
         create: Setter {
-            help: "The number of cores [default: 1, or 2 for Windows]",
-            set: |options, text| store(&mut options.cores, text.parse()?),
+            help: "The number of cores, in all sockets together [default: 1, or 2 for Windows]",
+            set: |options, text| store(&mut options.cores, text),
         },
         change: Some(Setter {
-            help: "The number of cores",
-            set: |changes, text| store(&mut changes.cores, text.parse()?),
+            help: "The number of cores, in all sockets together",
+            set: |changes, text| store(&mut changes.cores, text),
         }),
         get: |vm| Some(vm.cores.to_string()),
     },
@@ -82,17 +80,25 @@ pub static VM_FIELDS: &[VmField] = &[
             input: Input::HostChoice(cpu_models),
             blank: Blank::Default(literal("Westmere")),
             placement: Placement::Advanced,
+            usual: None,
         },
         create: Setter {
-            help: "A CPU model of libvirt, or host [default: Westmere]",
-            set: |options, text| store(&mut options.cpu, text.to_owned()),
+            help: "A CPU model of libvirt, a level such as x86-64-v3, host-model or host \
+                   [default: Westmere]",
+            set: |options, text| store(&mut options.cpu, text),
         },
         change: Some(Setter {
-            help: "A CPU model of libvirt, or host",
-            set: |changes, text| store(&mut changes.cpu, text.to_owned()),
+            help: "A CPU model of libvirt, a level such as x86-64-v3, host-model or host",
+            set: |changes, text| store(&mut changes.cpu, text),
         }),
         get: |vm| Some(vm.cpu.clone()),
     },
+    settings::SOCKETS,
+    settings::THREADS,
+    settings::NUMA,
+    settings::CPU_FLAGS,
+    settings::HIDE_KVM,
+    settings::HYPERV,
     VmField {
         item: HardwareItem::Os,
         row: HardwareItem::Os,
@@ -108,20 +114,21 @@ pub static VM_FIELDS: &[VmField] = &[
             )),
             input: Input::Choice(&[
                 Choice { value: "linux", label: translated("Linux or other", "Linux 或其他") },
-                Choice { value: "windows", label: literal("Windows") },
+                choice("windows", "Windows"),
             ]),
             blank: Blank::FirstChoice,
             placement: Placement::Common(1),
+            usual: None,
         },
         create: Setter {
             help: "The operating system; Windows gets a TPM, and devices for which it has drivers",
             set: |options, text| {
-                options.os = parse_choice(text)?;
+                options.os = FieldValue::parse(text)?;
                 Ok(())
             },
         },
         change: None,
-        get: |vm| format_choice(vm.os),
+        get: |vm| Some(vm.os.format()),
     },
     VmField {
         item: HardwareItem::Firmware,
@@ -132,8 +139,8 @@ pub static VM_FIELDS: &[VmField] = &[
             label: translated("Firmware", "韌體"),
             help: None,
             input: Input::Choice(&[
-                Choice { value: "bios", label: literal("BIOS") },
-                Choice { value: "uefi", label: literal("UEFI") },
+                choice("bios", "BIOS"),
+                choice("uefi", "UEFI"),
                 Choice {
                     value: "uefi-secure",
                     label: translated("UEFI with Secure Boot", "UEFI 與安全開機"),
@@ -144,102 +151,65 @@ pub static VM_FIELDS: &[VmField] = &[
                 "BIOS；Windows 使用安全開機",
             )),
             placement: Placement::Advanced,
+            usual: None,
         },
         create: Setter {
             help: "The firmware [default: bios, or uefi-secure for Windows]",
-            set: |options, text| store(&mut options.firmware, parse_choice(text)?),
+            set: |options, text| store(&mut options.firmware, text),
+        },
+        change: Some(Setter {
+            help: "The firmware of a stopped VM; a change resets the UEFI variables",
+            set: |changes, text| store(&mut changes.firmware, text),
+        }),
+        get: |vm| Some(vm.firmware.format()),
+    },
+    settings::FIRMWARE_SIZE,
+    settings::TPM,
+    settings::MACHINE,
+    settings::KVM,
+    VmField {
+        item: HardwareItem::HardwareRevision,
+        row: HardwareItem::HardwareRevision,
+        flag: "hardware-revision",
+        value_name: "N",
+        control: Control {
+            label: translated("Hardware revision", "硬體修訂版"),
+            help: Some(translated(
+                "Nodes of version 0.3 can hold only VMs of revision 1.",
+                "0.3 版的節點只能容納修訂版 1 的虛擬機。",
+            )),
+            input: Input::Text,
+            blank: Blank::Default(translated("the newest", "最新版")),
+            placement: Placement::Rare,
+            usual: None,
+        },
+        create: Setter {
+            help: "The hardware revision; nodes of version 0.3 can hold only 1 [default: the newest]",
+            set: |options, text| store(&mut options.hardware_revision, text),
         },
         change: None,
-        get: |vm| format_choice(vm.firmware),
+        get: |vm| vm.hardware_revision.as_ref().map(FieldValue::format),
     },
+    settings::DISPLAY,
+    settings::DISPLAY_MEMORY,
+    settings::TABLET,
+    settings::SPICE,
+    settings::SOUND,
+    settings::USB_REDIRECTION,
+    settings::SCSI_CONTROLLER,
+    settings::CLOCK,
+    settings::HPET,
+    settings::WATCHDOG,
+    settings::SMBIOS,
+    settings::GENERATION_ID,
+    settings::PCI_CONTROLLERS,
+    settings::PCI_ADDRESSES,
 ];
 
-/// The fields of a disk, apart from its storage.
-pub static DISK_FIELDS: &[DeviceField<DiskOptions, DiskDetails>] = &[DeviceField {
-    name: DISK_SIZE,
-    control: Control {
-        label: translated("Disk size", "磁碟大小"),
-        help: Some(translated(
-            "In GiB, or with a unit, such as `512M`. It can grow later, but not shrink.",
-            "以 GiB 計，或加上單位，例如 `512M`。之後可以擴大，但無法縮小。",
-        )),
-        input: Input::Text,
-        blank: Blank::Default(translated(
-            "32 GiB; 64 GiB for Windows",
-            "32 GiB；Windows 為 64 GiB",
-        )),
-        placement: Placement::Common(1),
-    },
-    set: |disk, text| store(&mut disk.size, ByteSize::parse_disk(text)?),
-    get: |disk| Some(disk.size.to_string()),
-}];
-
-/// The fields of a network card, apart from its network.
-pub static NIC_FIELDS: &[DeviceField<NicOptions, NicDetails>] = &[
-    DeviceField {
-        name: "tag",
-        control: Control {
-            label: translated("VLAN tag", "VLAN 標籤"),
-            help: None,
-            input: Input::Text,
-            blank: Blank::Unset(translated("No VLAN", "不使用 VLAN")),
-            placement: Placement::Common(1),
-        },
-        set: |nic, text| store(&mut nic.tag, parse_vlan_tag(text)?),
-        get: |nic| nic.tag.map(|tag| tag.to_string()),
-    },
-    DeviceField {
-        name: "mac",
-        control: Control {
-            label: translated("MAC address", "MAC 位址"),
-            help: None,
-            input: Input::Text,
-            blank: Blank::Default(translated("random", "隨機")),
-            placement: Placement::Advanced,
-        },
-        set: |nic, text| store(&mut nic.mac, text.to_owned()),
-        get: |nic| Some(nic.mac.clone()),
-    },
-];
-
-const fn translated(english: &'static str, chinese: &'static str) -> Help {
-    Help { english, chinese }
-}
-
-/// Returns a text that is the same in every language.
-const fn literal(text: &'static str) -> Help {
-    translated(text, text)
-}
-
-/// Sets an optional field. It returns a `Result`, so that a setter is one expression.
-fn store<T>(field: &mut Option<T>, value: T) -> Result<(), ValueError> {
-    *field = Some(value);
-    Ok(())
-}
-
-/// Parses the name that a variant of an enum has in JSON.
-fn parse_choice<T: DeserializeOwned>(text: &str) -> Result<T, ValueError> {
-    serde_json::from_value(Value::from(text)).map_err(|_| ValueError::Choice(format!("{text:.40}")))
-}
-
-/// Returns the name that a variant of an enum has in JSON.
-fn format_choice(variant: impl Serialize) -> Option<String> {
-    match serde_json::to_value(variant) {
-        Ok(Value::String(name)) => Some(name),
-        _ => None,
-    }
-}
-
-fn parse_vlan_tag(text: &str) -> Result<u16, ValueError> {
-    match text.parse() {
-        Ok(tag) if VLAN_TAGS.contains(&tag) => Ok(tag),
-        _ => Err(ValueError::VlanTag),
-    }
-}
-
-/// Returns the CPU models of a host, with `host` first.
+/// Returns the CPU models of a host, with `host` and the levels of x86-64 first.
 fn cpu_models(host: &VmHost) -> Vec<String> {
     let mut models = vec!["host".to_owned()];
     models.extend(host.cpus.iter().filter(|model| *model != "host").cloned());
+    models.sort_by_key(|model| !model.starts_with("host") && !model.starts_with("x86-64"));
     models
 }

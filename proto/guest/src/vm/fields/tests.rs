@@ -3,10 +3,19 @@
 use std::collections::BTreeSet;
 
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::vm::OsType;
+
+/// Values of which each field that takes free text accepts one.
+const SAMPLES: [&str; 4] = ["2", "2G", "none", "00:12.0"];
+
+/// Returns the field `name` of a request, which may be among its hardware settings.
+fn field_of(request: &impl Serialize, name: &str) -> Value {
+    let request = json!(request);
+    request.get(name).unwrap_or(&request["hardware"][name]).clone()
+}
 
 /// Checks that each choice, or else a plausible value, ends up in the request's field `name`.
 fn assert_sets<R: Default + Serialize>(
@@ -15,15 +24,18 @@ fn assert_sets<R: Default + Serialize>(
     set: fn(&mut R, &str) -> Result<(), ValueError>,
 ) {
     let mut request = R::default();
-    if let Input::Choice(choices) = control.input {
+    if let Some(choices) = control.choices() {
         for choice in choices {
             set(&mut request, choice.value).unwrap();
-            assert_eq!(json!(request)[name].to_string().trim_matches('"'), choice.value);
+            assert_eq!(field_of(&request, name).to_string().trim_matches('"'), choice.value);
         }
         assert!(set(&mut request, "unlisted").is_err(), "{name}");
     } else {
-        set(&mut request, "2").or_else(|_| set(&mut request, "2G")).unwrap();
-        assert!(!json!(request)[name].is_null(), "{name}");
+        assert!(SAMPLES.iter().any(|sample| set(&mut request, sample).is_ok()), "{name}");
+        assert!(!field_of(&request, name).is_null(), "{name}");
+    }
+    if let Some(usual) = control.usual {
+        assert_eq!(set(&mut request, usual), Ok(()), "{name}");
     }
 }
 
@@ -36,10 +48,13 @@ fn each_field_sets_the_request_field_of_its_name() {
         }
     }
     for field in DISK_FIELDS {
-        assert_sets(field.name, &field.control, field.set);
+        assert_sets(field.key, &field.control, field.set);
+    }
+    for field in CD_FIELDS {
+        assert_sets(field.key, &field.control, field.set);
     }
     for field in NIC_FIELDS {
-        assert_sets(field.name, &field.control, field.set);
+        assert_sets(field.key, &field.control, field.set);
     }
 }
 
@@ -48,6 +63,7 @@ fn each_field_has_its_own_name_and_an_existing_row() {
     let mut names: Vec<&str> = VM_FIELDS.iter().map(|field| field.item.as_str()).collect();
     names.extend(DISK_FIELDS.iter().map(|field| field.name));
     names.extend(NIC_FIELDS.iter().map(|field| field.name));
+    names.extend(CD_FIELDS.iter().map(|field| field.name));
     let distinct: BTreeSet<_> = names.iter().collect();
     assert_eq!(distinct.len(), names.len(), "{names:?}");
 

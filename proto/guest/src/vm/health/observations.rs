@@ -26,6 +26,9 @@ pub struct ManagedVm {
     pub obstacle: Option<String>,
     /// Why its record cannot be read. Its disks are then unknown.
     pub record_error: Option<String>,
+    /// Whether ballooning may shrink it.
+    #[serde(default)]
+    pub has_min_memory: bool,
     /// What endangers it, but does not keep it from running.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<VmWarning>,

@@ -10,10 +10,12 @@ use peerage_guest::vm::{ByteSize, CheckKind, Firmware, ImageRef, MigrationCheck,
 use peerage_model::guests::mac;
 
 use super::checklist::Checklist;
+use super::cpu::{check_host_cpu, check_vendor, has_all_flags};
 use super::inputs::{ArrivalHost, Offer};
+use crate::models::CpuModel;
 use crate::paths::is_firmware_path;
 use crate::plan::{ImageFile, NICS_MAX};
-use crate::spec::{DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
+use crate::spec::{CDROM, CdDrive, DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
 use crate::{Result, fail};
 
 /// Which hardware of a VM a spec describes.
@@ -36,17 +38,29 @@ pub(super) fn localize_hardware(
     let mut checker = HardwareChecker { host, offer, hardware, checks };
 
     // Every check runs, even after an error. The errors are listed after the other findings.
-    let results = [
+    let mut results = vec![
         (CheckKind::Cpu, checker.check_cpu(&spec.platform)),
+        (CheckKind::Machine, check_settings(spec)),
         (CheckKind::Machine, checker.localize_machine(&spec.id, &mut spec.platform)),
         (CheckKind::Memory, checker.check_memory(spec.platform.memory)),
         (CheckKind::Network, checker.check_nics(&spec.nics)),
-        (CheckKind::Cd, checker.localize_cd(&mut spec.cd)),
     ];
+    let names: Vec<String> = spec.cd_drives().iter().map(CdDrive::name).collect();
+    for (name, cd) in names.iter().zip(spec.cd_contents()) {
+        results.push((CheckKind::Cd, checker.localize_cd(name, cd)));
+    }
     for (kind, result) in results {
         checker.checks.push_if_failed(kind, result);
     }
     checker.check_portability(spec);
+}
+
+fn check_settings(spec: &VmSpec) -> Result<()> {
+    let are_buses_supported = spec.disks.iter().all(|disk| disk.has_valid_settings());
+    if !are_buses_supported || spec.check_hardware().is_err() {
+        fail!(Refused, "{name} has settings that the target does not accept", name = spec.name);
+    }
+    Ok(())
 }
 
 /// Checks one spec. A check returns an error if the target cannot provide the part at all, and
@@ -69,13 +83,6 @@ impl HardwareChecker<'_> {
 
     /// Refuses the hardware that ties a VM to its source.
     fn check_portability(&mut self, spec: &VmSpec) {
-        if self.offer.is_live() && spec.platform.cpu.depends_on_host() {
-            let check = CheckKind::Cpu.failed(
-                "the VM uses the source's own CPU, whose features the target may lack: migrate it \
-                 while it is stopped, or give it a named model with `peerage guest set --cpu`",
-            );
-            self.checks.push(check.for_any_target());
-        }
         for nic in spec.nics.iter().filter(|nic| nic.is_libvirt_network) {
             let name = nic.name();
             let network = &nic.network;
@@ -95,7 +102,8 @@ impl HardwareChecker<'_> {
             fail!(
                 Refused,
                 "the VM uses KVM, which the target does not have: enable virtualization in its \
-                 firmware, or choose another node"
+                 firmware, choose another node, or stop the VM and run `peerage guest set --kvm \
+                 false`"
             );
         }
         if !(1..=limit).contains(cores) {
@@ -106,12 +114,25 @@ impl HardwareChecker<'_> {
             );
         }
 
-        let is_host_cpu = cpu.depends_on_host();
-        if is_host_cpu && self.offer.is_live() {
-            // `check_portability` refuses the live migration of a VM that uses its host's CPU.
+        let source = &self.offer.processor;
+        let target = &capabilities.processor;
+        let is_live = self.offer.is_live() && self.hardware == Hardware::OnArrival;
+        if is_live && cpu.depends_on_host() {
+            self.checks.push(check_host_cpu(cpu, source, target));
             return Ok(());
         }
-        if !is_host_cpu && !capabilities.can_run(cpu) {
+        if is_live
+            && *kvm
+            && let Some(warning) = check_vendor(source, target)
+        {
+            self.checks.push(warning);
+        }
+
+        // A running host-model is a named model, which may be usable only without some of its flags.
+        let runs_on_equal_host =
+            is_live && matches!(cpu, CpuModel::Named(_)) && has_all_flags(source, target);
+        let is_of_host_model = runs_on_equal_host && !platform.settings.cpu_flags.is_empty();
+        if !cpu.depends_on_host() && !capabilities.can_run(cpu) && !is_of_host_model {
             fail!(
                 Refused,
                 "the target cannot run the CPU model {cpu}: choose an older one with `peerage \
@@ -129,6 +150,11 @@ impl HardwareChecker<'_> {
         let capabilities = self.host.plan_host().capabilities();
         let machine = platform.machine.clone();
         platform.check_migration_target(capabilities)?;
+        if platform.settings.spice_port.take().is_some() {
+            self.report_if_on_arrival(CheckKind::Machine.warning(
+                "SPICE will listen on no port on the target, because only its root can open one",
+            ));
+        }
 
         if platform.firmware == Firmware::Bios {
             platform.clear_firmware_files();
@@ -150,7 +176,7 @@ impl HardwareChecker<'_> {
             fail!(Refused, "the target has no UEFI firmware: install the package ovmf (edk2-ovmf)");
         }
         for path in platform.firmware_paths() {
-            if !is_firmware_path(path) || !self.host.has_file(path) {
+            if !is_firmware_path(path) || !self.host.plan_host().has_file(path) {
                 fail!(
                     Refused,
                     "the target does not have the firmware {path}, to which the VM's UEFI \
@@ -240,13 +266,22 @@ impl HardwareChecker<'_> {
 
     /// Replaces the source's CD image with the target's. If the target has none, empties the drive
     /// and fails.
-    fn localize_cd(&mut self, cd: &mut Option<FileRef>) -> Result<()> {
+    fn localize_cd(&mut self, drive: &str, cd: &mut Option<FileRef>) -> Result<()> {
         let Some(source_image) = cd.take() else {
-            self.report_if_on_arrival(CheckKind::Cd.ok("the CD drive is empty"));
+            if drive == CDROM {
+                self.report_if_on_arrival(CheckKind::Cd.ok("the CD drive is empty"));
+            }
             return Ok(());
         };
         let label = source_image.label();
         let Some(image) = self.find_cd_image(&label) else {
+            if drive != CDROM {
+                fail!(
+                    Refused,
+                    "the source and the target do not have the same CD image {label}: add it, or \
+                     eject it with `peerage guest set --set-cd {drive}=none`"
+                );
+            }
             fail!(
                 Refused,
                 "the source and the target do not have the same CD image {label}: add it, or eject \

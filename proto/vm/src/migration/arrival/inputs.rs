@@ -7,9 +7,10 @@ use peerage_guest::vm::{ByteSize, MigrationId, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::format::Stored as _;
+use crate::capabilities::Processor;
+use crate::format::{HARDWARE_FORMAT, Stored as _, lowest_format_of};
 use crate::plan::PlanHost;
-use crate::spec::{Chain, VmSpec, Volume};
+use crate::spec::{Chain, Disk, VmSpec, Volume};
 
 /// A VM, as its source describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,9 @@ pub struct Offer {
     /// Whether the VM's secrets go to its storages.
     #[serde(default)]
     pub stores_secrets: bool,
+    /// The source's processor.
+    #[serde(default)]
+    pub processor: Processor,
 }
 
 impl Offer {
@@ -61,7 +65,25 @@ impl Offer {
             qemu_version: 0,
             generation: 0,
             stores_secrets: false,
+            processor: Processor::default(),
         }
+    }
+
+    /// Returns the format that a target must know to take a VM with these specs.
+    pub fn format_of(spec: &VmSpec, running: Option<&VmSpec>) -> u32 {
+        // Release 0.3 would start the running VM's disks where they will be after its next start.
+        let is_in_place = |running: &Disk| {
+            let mut disks = spec.disks.iter();
+            disks.any(|disk| {
+                disk.index == running.index
+                    && disk.bus == running.bus
+                    && (disk.address.is_none() || disk.address == running.address)
+            })
+        };
+        if running.is_some_and(|running| !running.attached_disks().all(is_in_place)) {
+            return spec.lowest_format().max(HARDWARE_FORMAT);
+        }
+        spec.lowest_format().max(lowest_format_of(running))
     }
 
     /// Returns whether the VM runs while it is migrated.
@@ -98,8 +120,6 @@ pub trait ArrivalHost {
     fn verify(&self, chain: &Chain) -> Result<()>;
     /// Returns the free space of a volume's storage.
     fn capacity(&self, volume: &Volume) -> Result<Capacity>;
-    /// Returns whether a file exists.
-    fn has_file(&self, path: &str) -> bool;
     /// Returns whether a bridge has a port that is not a guest's.
     fn has_uplink(&self, bridge: &str) -> bool;
 }

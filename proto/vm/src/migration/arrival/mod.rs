@@ -5,6 +5,7 @@
 //! does to a new VM.
 
 mod checklist;
+mod cpu;
 mod disks;
 mod hardware;
 mod inputs;
@@ -20,7 +21,7 @@ use self::hardware::{Hardware, localize_hardware};
 pub use self::inputs::{ArrivalHost, Capacity, Offer};
 pub use self::takeover::plan_takeover;
 use crate::format::NEWEST_FORMAT;
-use crate::spec::VmSpec;
+use crate::spec::{Disk, VmSpec};
 
 /// What a VM becomes on the target. It is valid only if no check has failed.
 #[derive(Debug, Clone)]
@@ -63,12 +64,21 @@ pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
     Arrival { checks, spec, running, copied }
 }
 
-/// Returns the `offered` running hardware with the identity and the disks of the `checked` spec.
+/// Returns the `offered` running hardware with the identity and the volumes of the `checked` spec.
 /// The disks that the running VM does not have open are detached.
 fn running_spec(offered: &VmSpec, checked: &VmSpec) -> VmSpec {
     let mut disks = checked.disks.clone();
     for disk in &mut disks {
-        disk.is_detached = !offered.has_attached_disk(disk.index);
+        *disk = match offered.attached_disks().find(|running| running.index == disk.index) {
+            Some(running) => Disk {
+                bus: running.bus.clone(),
+                address: running.address,
+                settings: running.settings.clone(),
+                is_detached: false,
+                ..disk.clone()
+            },
+            None => Disk { is_detached: true, ..disk.clone() },
+        };
     }
     VmSpec { id: checked.id.clone(), name: checked.name.clone(), disks, ..offered.clone() }
 }

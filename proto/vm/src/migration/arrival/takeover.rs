@@ -61,14 +61,16 @@ pub fn plan_takeover(
     }
     repair_boot_order(&mut spec, recorded);
 
-    let recorded_cd = spec.cd.take();
+    let recorded_cds: Vec<Option<FileRef>> = spec.cd_contents().map(Option::take).collect();
     warnings.extend(check_hardware(host, &mut spec)?);
-    if let Some(cd) = recorded_cd {
-        spec.cd = find_cd(plan_host, &cd);
-        if spec.cd.is_none() {
+    for (cd, recorded) in spec.cd_contents().zip(recorded_cds) {
+        let Some(recorded) = recorded else { continue };
+        *cd = find_cd(plan_host, &recorded);
+        if cd.is_none() {
             warnings.push("this node lacks the VM's CD image, so the drive is empty".to_owned());
         }
     }
+    warnings.dedup();
     Ok((spec, warnings))
 }
 

@@ -229,9 +229,21 @@ mod long {
 
         // The release can neither change cloud-init settings, nor store the changed ones.
         refuses(&site[1], "peerage guest set pve-1/a --hostname b", "runs an older version");
-        run(&site[1], "peerage guest create pve-2/b --disk san:8M --memory 64M --net none");
+        run(
+            &site[1],
+            "peerage guest create pve-2/b --disk san:8M --memory 64M --net none --hardware-revision 1",
+        );
         run(&site[1], "peerage guest set pve-2/b --hostname c");
         refuses(&site[1], "peerage guest migrate pve-2/b pve-1", "cannot store all settings");
+
+        // Nor can it hold a new VM, or a running one whose upgrade is pending.
+        refuses(&site[1], "peerage guest set pve-1/a --sockets 1", "runs an older version");
+        run(&site[1], "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");
+        refuses(&site[1], "peerage guest migrate pve-2/c pve-1", "cannot store all settings");
+        drop(start_counter(&site[1], "pve-2/d", "san", "--hardware-revision 1"));
+        run(&site[1], "peerage guest migrate pve-2/d pve-1; peerage guest migrate pve-1/d pve-2");
+        run(&site[1], "peerage guest set pve-2/d --upgrade-hardware");
+        refuses(&site[1], "peerage guest migrate pve-2/d pve-1", "cannot store all settings");
 
         site[0].install();
         site.wait_all_alive();

@@ -1,0 +1,226 @@
+//! Assigns and checks the PCI addresses of a VM's devices.
+//!
+//! libvirt numbers the devices without an address in the order of the XML, so one more device would
+//! move others, and UEFI's boot entries name a disk by its PCI path. A new VM therefore gets an
+//! address for each device, which it keeps.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use peerage_guest::vm::hardware::{
+    BuiltInDevice, DisplayModel, FIRST_REVISION, PciControllerModel, PciLocation, SoundModel,
+    WatchdogAction,
+};
+
+use super::pci_xml::Q35_CHIPSET_SLOT;
+use crate::models::DiskBus;
+use crate::spec::{DISKS_MAX, NICS_MAX, PciAddress, SEED_ADDRESS, VmSpec};
+use crate::{Result, fail_at};
+
+/// The slots of the root bus for network cards and disks. The first [`NICS_MAX`] are meant for the
+/// cards. The chipset uses none of them.
+const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
+
+/// The slots of the root bus that neither chipset, nor a card or a disk prefers.
+const SPARE_SLOTS: [u8; 3] = [0x1a, 0x1d, 0x1e];
+
+/// The slot of i440fx's south bridge.
+const I440FX_CHIPSET_SLOT: u8 = 1;
+
+/// A device that has an address.
+struct Placed {
+    name: String,
+    address: PciAddress,
+    /// The field of a form that sets the address.
+    field: &'static str,
+}
+
+impl VmSpec {
+    /// Returns the address on the root bus at this position in [`SLOTS`], or the next free one. A
+    /// VM that was defined outside peerage can have its devices in any slot.
+    pub(crate) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
+        // The search wraps around after the last slot.
+        self.first_free_slot(SLOTS.skip(position.into()).chain(SLOTS))
+    }
+
+    fn first_free_slot(&self, mut slots: impl Iterator<Item = u8>) -> Option<PciAddress> {
+        let devices = self.placed_devices();
+        let is_free = |slot: &u8| devices.iter().all(|device| device.address[..2] != [0, *slot]);
+        slots.find(is_free).map(|slot| [0, slot, 0])
+    }
+
+    /// Returns the built-in devices, including the controllers of detached disks.
+    pub(crate) fn built_in_devices(&self) -> Vec<BuiltInDevice> {
+        let settings = &self.platform.settings;
+        let optional = [
+            (BuiltInDevice::Display, settings.display != DisplayModel::None),
+            (BuiltInDevice::Balloon, settings.balloon),
+            (BuiltInDevice::Watchdog, settings.watchdog != WatchdogAction::None),
+            (BuiltInDevice::Sound, settings.sound != SoundModel::None),
+            (BuiltInDevice::CloudInit, self.cloud_init.is_some()),
+        ];
+        let mut devices = vec![BuiltInDevice::Usb, BuiltInDevice::Serial, BuiltInDevice::Rng];
+        for (device, is_present) in optional {
+            if is_present {
+                devices.push(device);
+            }
+        }
+
+        let scsi_count = self.controller_count(&DiskBus::Scsi, &self.disks);
+        devices.extend((0..scsi_count).map(BuiltInDevice::Scsi));
+        // The first SATA controller of q35 is part of the chipset.
+        let first_sata = u8::from(self.platform.is_q35());
+        let sata_count = self.controller_count(&DiskBus::Sata, &self.disks);
+        devices.extend((first_sata..sata_count).map(BuiltInDevice::Sata));
+        devices
+    }
+
+    /// Gives an address to each built-in device that is not among the `existing` ones, and forgets
+    /// the addresses of removed devices. A VM of revision 1 without any leaves that to libvirt.
+    pub(crate) fn place_built_in_devices(&mut self, existing: &[BuiltInDevice]) {
+        let devices = self.built_in_devices();
+        let addresses = &mut self.platform.settings.pci_addresses.0;
+        addresses.retain(|device, _| devices.contains(device));
+        if self.platform.revision == FIRST_REVISION && addresses.is_empty() {
+            return;
+        }
+
+        for device in devices {
+            let is_placed = self.platform.settings.pci_addresses.0.contains_key(&device);
+            if is_placed || existing.contains(&device) {
+                continue;
+            }
+            let preferred = self.preferred_slot(device).into_iter();
+            let slots = preferred.chain(SPARE_SLOTS).chain(SLOTS.rev());
+            // If the root bus is full, libvirt adds a bridge.
+            if let Some(address) = self.first_free_slot(slots) {
+                self.platform.settings.pci_addresses.0.insert(device, PciLocation(address));
+            }
+        }
+    }
+
+    fn preferred_slot(&self, device: BuiltInDevice) -> Option<u8> {
+        Some(match device {
+            BuiltInDevice::Display if self.platform.is_q35() => 1,
+            BuiltInDevice::Display => 2,
+            BuiltInDevice::Usb => 3,
+            BuiltInDevice::Serial => 4,
+            BuiltInDevice::Balloon => 5,
+            BuiltInDevice::Rng => 6,
+            BuiltInDevice::Watchdog => 7,
+            BuiltInDevice::Sound => 0x1b,
+            BuiltInDevice::CloudInit => SEED_ADDRESS[1],
+            BuiltInDevice::Scsi(_) | BuiltInDevice::Sata(_) => return None,
+        })
+    }
+
+    /// Returns whether an address fits every chipset, whatever its controllers are.
+    pub(crate) fn is_portable_address([bus, slot, function]: PciAddress) -> bool {
+        bus == 0 && function == 0 && SLOTS.contains(&slot)
+    }
+
+    fn placed_devices(&self) -> Vec<Placed> {
+        let settings = &self.platform.settings;
+        let mut devices = Vec::new();
+        let mut add = |name: String, address: Option<PciAddress>, field| {
+            devices.extend(address.map(|address| Placed { name, address, field }));
+        };
+        for (controller, bus) in settings.pci_controllers.0.iter().zip(1..) {
+            add(format!("pci{bus}"), Some(controller.address.0), "pci_controllers");
+        }
+        for (device, address) in &settings.pci_addresses.0 {
+            add(device.to_string(), Some(address.0), "pci_addresses");
+        }
+        for disk in &self.disks {
+            add(disk.name(), disk.address, "disk_address");
+        }
+        for nic in &self.nics {
+            add(nic.name(), nic.address, "net_address");
+        }
+        devices
+    }
+
+    /// Checks the addresses, if they differ from those of `old`. libvirt has accepted those.
+    pub(crate) fn check_pci_addresses(&self, old: Option<&Self>) -> Result<()> {
+        let by_name = |spec: &Self| -> BTreeMap<String, PciAddress> {
+            spec.placed_devices().into_iter().map(|device| (device.name, device.address)).collect()
+        };
+        if let Some(old) = old
+            && by_name(old) == by_name(self)
+            && old.platform.settings.pci_controllers == self.platform.settings.pci_controllers
+        {
+            return Ok(());
+        }
+
+        let mut devices = self.placed_devices();
+        let seed = BuiltInDevice::CloudInit;
+        if self.cloud_init.is_some() && !self.platform.settings.pci_addresses.0.contains_key(&seed)
+        {
+            let name = seed.to_string();
+            devices.insert(0, Placed { name, address: SEED_ADDRESS, field: "pci_addresses" });
+        }
+        for (position, device) in devices.iter().enumerate() {
+            let Placed { name, address, field } = device;
+            let location = PciLocation(*address);
+            if let Some(other) = devices[..position].iter().find(|other| other.address == *address)
+            {
+                fail_at!(
+                    *field,
+                    Invalid,
+                    "{name} and {other} both have the PCI address {location}: give one of them \
+                     another",
+                    other = other.name
+                );
+            }
+            self.check_slot(device)?;
+
+            // A guest looks for further functions only in a slot that has function 0.
+            let [bus, slot, _] = *address;
+            let has_first_function = devices.iter().any(|other| other.address == [bus, slot, 0]);
+            if !has_first_function && !self.is_chipset_slot(bus, slot) {
+                fail_at!(
+                    *field,
+                    Invalid,
+                    "the guest would not find {name} at {location}, because that slot has no \
+                     function 0"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    fn is_chipset_slot(&self, bus: u8, slot: u8) -> bool {
+        let south_bridge =
+            if self.platform.is_q35() { Q35_CHIPSET_SLOT } else { I440FX_CHIPSET_SLOT };
+        bus == 0 && (slot == 0 || slot == south_bridge)
+    }
+
+    /// Checks that the bus of a device exists, and has its slot.
+    fn check_slot(&self, Placed { name, address, field }: &Placed) -> Result<()> {
+        use PciControllerModel::{
+            PciBridge, PcieRootPort, PcieSwitchDownstreamPort, PcieToPciBridge,
+        };
+        let [bus, slot, _] = *address;
+        let location = PciLocation(*address);
+        let controllers = &self.platform.settings.pci_controllers.0;
+        let is_valid = match usize::from(bus).checked_sub(1).map(|index| controllers.get(index)) {
+            None => !self.is_chipset_slot(bus, slot),
+            Some(Some(controller)) => match controller.model {
+                PcieRootPort | PcieSwitchDownstreamPort => slot == 0,
+                PciBridge | PcieToPciBridge => slot != 0,
+                _ => true,
+            },
+            // Without a list, libvirt adds root ports to q35, and bridges to i440fx.
+            Some(None) => controllers.is_empty() && (slot == 0) == self.platform.is_q35(),
+        };
+        if !is_valid {
+            fail_at!(
+                *field,
+                Invalid,
+                "{name} cannot have the PCI address {location}: the chipset uses that slot, or \
+                 the VM's PCI controllers do not provide it"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Reads the PCI controllers and the addresses of devices from libvirt's XML.
+
+use peerage_guest::vm::hardware::{
+    BuiltInDevice, PciAddresses, PciController, PciControllers, PciLocation,
+};
+use roxmltree::Node;
+
+use crate::render::SEED_ALIAS;
+use crate::spec::PciAddress;
+use crate::xml::{number, select, value};
+
+/// The slot of q35's own SATA controller, which cannot move.
+pub(super) const Q35_CHIPSET_SLOT: u8 = 0x1f;
+
+pub(super) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
+    let hex_byte = |path| {
+        let digits = value(node, path)?.strip_prefix("0x")?;
+        u8::from_str_radix(digits, 16).ok()
+    };
+    Some([hex_byte("address@bus")?, hex_byte("address@slot")?, hex_byte("address@function")?])
+}
+
+/// Reads the controllers of bus 1, 2 and so on, up to the first that a spec cannot express.
+pub(super) fn parse_controllers(root: Node<'_, '_>) -> PciControllers {
+    let mut nodes = select(root, "devices/controller");
+    nodes.retain(|node| node.attribute("type") == Some("pci"));
+
+    let mut controllers = Vec::new();
+    for index in 1..=u8::MAX {
+        let node = nodes.iter().find(|node| number(**node, "@index") == Some(index));
+        let Some(controller) = node.copied().and_then(parse_controller) else { break };
+        controllers.push(controller);
+    }
+    PciControllers(controllers)
+}
+
+fn parse_controller(node: Node<'_, '_>) -> Option<PciController> {
+    let address = PciLocation(parse_pci_address(node)?);
+    Some(PciController { model: number(node, "@model")?, address })
+}
+
+pub(super) fn parse_built_in_addresses(root: Node<'_, '_>) -> PciAddresses {
+    let mut addresses = PciAddresses::default();
+    let devices = select(root, "devices");
+    for node in devices.iter().flat_map(Node::children) {
+        let Some(device) = identify_device(node) else { continue };
+        let Some(address) = parse_pci_address(node) else { continue };
+        let is_of_chipset = address == [0, Q35_CHIPSET_SLOT, 2];
+        if !is_of_chipset {
+            addresses.0.entry(device).or_insert(PciLocation(address));
+        }
+    }
+    addresses
+}
+
+/// Returns which built-in device an element is. A USB controller of another model is none, because
+/// peerage replaces it.
+fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
+    let index = number(node, "@index").unwrap_or(0);
+    Some(match (node.tag_name().name(), node.attribute("type")) {
+        ("video", _) => BuiltInDevice::Display,
+        ("memballoon", _) => BuiltInDevice::Balloon,
+        ("rng", _) => BuiltInDevice::Rng,
+        ("watchdog", _) => BuiltInDevice::Watchdog,
+        ("sound", _) => BuiltInDevice::Sound,
+        ("disk", _) if value(node, "alias@name") == Some(SEED_ALIAS) => BuiltInDevice::CloudInit,
+        ("controller", Some("usb")) if node.attribute("model") == Some("qemu-xhci") => {
+            BuiltInDevice::Usb
+        }
+        ("controller", Some("virtio-serial")) => BuiltInDevice::Serial,
+        ("controller", Some("scsi")) => BuiltInDevice::Scsi(index),
+        ("controller", Some("sata")) => BuiltInDevice::Sata(index),
+        _ => return None,
+    })
+}

@@ -1,0 +1,170 @@
+//! The elements of a domain for its network cards and its built-in devices.
+
+use peerage_guest::vm::hardware::{
+    BuiltInDevice, DisplayModel, SoundModel, TpmModel, WatchdogAction,
+};
+
+use super::common::{boot_order, built_in_address, pci_address_element};
+use super::drives::{controller_elements, drive_elements};
+use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings};
+use crate::spec::{Nic, USB_PORTS_MAX, VmSpec};
+use crate::xml::{Element, element};
+
+/// Precedes the VLAN tag in the alias of a network card, as in `ua-net1-vlan20`. The hook applies
+/// the tag, because libvirt before 11.0 cannot tag the port of a Linux bridge.
+pub(crate) const VLAN_MARK: &str = "-vlan";
+
+/// The number of ports that QEMU's USB controller has by default.
+const DEFAULT_USB_PORTS: u8 = 4;
+
+/// The USB ports of the tablet and of the first redirection. They are fixed, because libvirt
+/// assigns none to a VM that arrives by migration.
+const TABLET_PORT: u8 = 1;
+const FIRST_REDIRECTION_PORT: u8 = 2;
+
+const SERIAL_CONSOLE: &str = "<serial type='pty'/>";
+const AGENT_CHANNEL: &str =
+    "<channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>";
+const SPICE_CHANNEL: &str =
+    "<channel type='spicevmc'><target type='virtio' name='com.redhat.spice.0'/></channel>";
+
+/// VNC listens on no port, because libvirt hands each console a file descriptor.
+const VNC: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
+
+pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
+    let settings = &spec.platform.settings;
+    let placed = |device: Element, name| device.children(built_in_address(spec, name));
+    let interfaces =
+        spec.nics.iter().map(|nic| interface(nic).children(boot_order(spec, &nic.name())));
+    // libvirt adds the serial controller if it has no address.
+    let serial_controller = built_in_address(spec, BuiltInDevice::Serial)
+        .map(|address| element("controller").set("type", "virtio-serial").child(address));
+    let random_source = element("rng")
+        .set("model", "virtio")
+        .markup("<backend model='random'>/dev/urandom</backend>");
+
+    element("devices")
+        .children(drive_elements(spec, seed_path))
+        .children(interfaces)
+        .children(pci_controllers(settings))
+        .children(controller_elements(spec))
+        .children(spec.platform.tpm.then(|| tpm(settings.tpm_model)))
+        .child(placed(usb_controller(spec), BuiltInDevice::Usb))
+        .children(serial_controller)
+        .markup(SERIAL_CONSOLE)
+        .markup(AGENT_CHANNEL)
+        .children(settings.tablet.then(tablet))
+        .markup_if(settings.display != DisplayModel::None, VNC)
+        .markup_if(settings.spice, SPICE_CHANNEL)
+        .children(spice_devices(settings))
+        .child(placed(video(settings), BuiltInDevice::Display))
+        .children(sound(settings.sound).map(|card| placed(card, BuiltInDevice::Sound)))
+        .children(watchdog(settings.watchdog).map(|timer| placed(timer, BuiltInDevice::Watchdog)))
+        .child(placed(balloon(settings), BuiltInDevice::Balloon))
+        .child(placed(random_source, BuiltInDevice::Rng))
+}
+
+fn interface(nic: &Nic) -> Element {
+    let kind = if nic.is_libvirt_network { "network" } else { "bridge" };
+    let vlan = nic.tag.map(|tag| format!("{VLAN_MARK}{tag}")).unwrap_or_default();
+    element("interface")
+        .set("type", kind)
+        .child(element("mac").set("address", &nic.mac))
+        .child(element("source").set(kind, &nic.network))
+        .child(element("model").set("type", &nic.model))
+        .children(nic.queues.map(|queues| element("driver").set("queues", queues)))
+        .child(element("alias").set("name", format!("ua-{}{vlan}", nic.name())))
+        .children(nic.mtu.map(|mtu| element("mtu").set("size", mtu)))
+        .children(nic.address.map(pci_address_element))
+}
+
+fn pci_controllers(settings: &MachineSettings) -> Vec<Element> {
+    let mut controllers = Vec::new();
+    for (controller, bus) in settings.pci_controllers.0.iter().zip(1_u32..) {
+        let bridge = element("controller")
+            .set("type", "pci")
+            .set("index", bus)
+            .set("model", controller.model)
+            .child(pci_address_element(controller.address.0));
+        controllers.push(bridge);
+    }
+    controllers
+}
+
+fn tpm(model: TpmModel) -> Element {
+    element("tpm")
+        .set("model", if model == TpmModel::Tis { "tpm-tis" } else { "tpm-crb" })
+        .markup("<backend type='emulator' version='2.0'/>")
+}
+
+/// Returns the USB controller, with more ports than the spec has if its devices need them.
+fn usb_controller(spec: &VmSpec) -> Element {
+    let settings = &spec.platform.settings;
+    let last_used_port = TABLET_PORT.saturating_add(settings.usb_redirection);
+    let ports = if last_used_port > settings.usb_ports.unwrap_or(DEFAULT_USB_PORTS) {
+        Some(USB_PORTS_MAX)
+    } else {
+        settings.usb_ports.map(|ports| ports.min(USB_PORTS_MAX))
+    };
+    element("controller").set("type", "usb").set("model", "qemu-xhci").set_some("ports", ports)
+}
+
+fn usb_address(port: u8) -> Element {
+    element("address").set("type", "usb").set("bus", 0).set("port", port)
+}
+
+fn tablet() -> Element {
+    element("input").set("type", "tablet").set("bus", "usb").child(usb_address(TABLET_PORT))
+}
+
+fn spice_devices(settings: &MachineSettings) -> Vec<Element> {
+    if !settings.spice {
+        return Vec::new();
+    }
+    let graphics = element("graphics").set("type", "spice");
+    let graphics = match settings.spice_port {
+        None => graphics.markup("<listen type='none'/>"),
+        Some(listener) => graphics
+            .set("autoport", if listener.port.is_some() { "no" } else { "yes" })
+            .set_some("port", listener.port)
+            .child(element("listen").set("type", "address").set_some("address", listener.address)),
+    };
+
+    // By default, the sound would go to the first display, which is VNC.
+    let mut devices = vec![graphics, element("audio").set("id", 1).set("type", "spice")];
+    for port in (FIRST_REDIRECTION_PORT..=USB_PORTS_MAX).take(settings.usb_redirection.into()) {
+        let channel = element("redirdev").set("bus", "usb").set("type", "spicevmc");
+        devices.push(channel.child(usb_address(port)));
+    }
+    devices
+}
+
+fn video(settings: &MachineSettings) -> Element {
+    let mut model = element("model").set("type", settings.display);
+    if settings.display_memory != DEFAULT_DISPLAY_MEMORY {
+        let kibibytes = u64::from(settings.display_memory) * 1024;
+        model = match settings.display {
+            // QXL's two windows must be larger than its frame buffer.
+            DisplayModel::Qxl => {
+                model.set("vgamem", kibibytes).set("ram", 4 * kibibytes).set("vram", 2 * kibibytes)
+            }
+            _ => model.set("vram", kibibytes),
+        };
+    }
+    element("video").child(model)
+}
+
+fn sound(model: SoundModel) -> Option<Element> {
+    (model != SoundModel::None).then(|| element("sound").set("model", model))
+}
+
+fn watchdog(action: WatchdogAction) -> Option<Element> {
+    let timer = element("watchdog").set("model", "i6300esb").set("action", action);
+    (action != WatchdogAction::None).then_some(timer)
+}
+
+fn balloon(settings: &MachineSettings) -> Element {
+    element("memballoon")
+        .set("model", if settings.balloon { "virtio" } else { "none" })
+        .set_some("freePageReporting", settings.free_page_reporting.then_some("on"))
+}

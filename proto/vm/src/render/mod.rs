@@ -1,0 +1,79 @@
+//! Builds libvirt's XML for a VM from its spec, which is peerage's stored description of the VM.
+//! libvirt's `formatdomain.rst` documents the elements.
+//!
+//! What a guest sees must follow from the spec alone. A change to a constant here would change the
+//! hardware of existing VMs, and libvirt would refuse to migrate those that are running. It needs a
+//! new setting, whose default is the old hardware.
+//!
+//! The *hook* is peerage's program that libvirt runs when a VM starts. The *seed* is the small disk
+//! from which cloud-init reads its settings.
+
+mod common;
+mod devices;
+mod drives;
+mod platform;
+
+pub(crate) use devices::VLAN_MARK;
+pub use drives::medium_xml;
+pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS};
+pub(crate) use platform::enlightenment_name;
+
+use self::devices::devices_element;
+use self::drives::IoThreads;
+use self::platform::{clock_element, cpu_element, features_element, os_element, sysinfo_element};
+use crate::Result;
+use crate::spec::VmSpec;
+use crate::xml::{Element, element, parse, select};
+
+/// Returns the definition of a VM, whose cloud-init disk is at `seed_path`.
+pub fn domain_xml(spec: &VmSpec, seed_path: &str) -> String {
+    const TEMPLATE: &str = "<metadata><peerage:template xmlns:peerage='urn:peerage'/></metadata>";
+    domain_element(spec, seed_path).markup_if(spec.template, TEMPLATE).to_string()
+}
+
+/// Returns the XML with which the target of a migration starts the VM. Its metadata tells the hook
+/// that this is not an ordinary start.
+pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
+    const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
+    domain_element(spec, seed_path).markup(INCOMING).to_string()
+}
+
+/// Returns `xml` with the `<cpu>` of `migratable_xml`, which libvirt prints for a running domain.
+///
+/// The source of a migration compares the two documents. libvirt has completed the CPU at the
+/// start, in a way that depends on its version, and the target's libvirt does that again.
+///
+/// # Errors
+/// A document is not well-formed.
+pub fn with_running_cpu(xml: &str, migratable_xml: &str) -> Result<String> {
+    let cpu_range = |xml| -> Result<_> {
+        let document = parse(xml)?;
+        Ok(select(document.root_element(), "cpu").first().map(|cpu| cpu.range()))
+    };
+    let running_cpu = cpu_range(migratable_xml)?.map_or("", |range| &migratable_xml[range]);
+    let mut result = xml.to_owned();
+    if let Some(range) = cpu_range(xml)? {
+        result.replace_range(range, running_cpu);
+    }
+    Ok(result)
+}
+
+fn domain_element(spec: &VmSpec, seed_path: &str) -> Element {
+    let platform = &spec.platform;
+    let settings = &platform.settings;
+    element("domain")
+        .set("type", if platform.kvm { "kvm" } else { "qemu" })
+        .child(element("name").text(&spec.name))
+        .child(element("uuid").text(&spec.id))
+        .children(settings.generation_id.as_ref().map(|id| element("genid").text(id)))
+        .children(spec.title.as_ref().map(|text| element("title").text(text)))
+        .children(spec.description.as_ref().map(|text| element("description").text(text)))
+        .child(element("memory").set("unit", "KiB").text(platform.memory.0 / 1024))
+        .child(element("vcpu").text(platform.cores))
+        .children(IoThreads::of(spec).map(|threads| threads.to_element()))
+        .children(sysinfo_element(&settings.smbios))
+        .children([os_element(platform), features_element(platform)])
+        .children([cpu_element(platform), clock_element(platform)])
+        .markup("<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>")
+        .child(devices_element(spec, seed_path))
+}

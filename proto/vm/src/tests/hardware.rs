@@ -1,0 +1,346 @@
+//! The hardware settings: from a request to the XML, and back to a spec.
+
+use peerage_guest::vm::ByteSize;
+use serde_json::{Value, json};
+
+use super::fixtures::{TestHost, assert_refused, assert_values, domain};
+use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT, Stored as _};
+use crate::render::domain_xml;
+use crate::spec::VmSpec;
+use crate::xml::{parse, select};
+
+const GENERATION_ID: &str = "1e35e769-3e3b-4c8c-98b5-6fcc85c74687";
+
+/// A VM that release 0.3 could have created.
+pub(super) fn first_revision(host: &TestHost, os: &str) -> VmSpec {
+    host.spec(json!({"hardware_revision": 1, "os": os, "cores": 4}))
+}
+
+/// One change for each setting that a running VM can have pending, with the item that shows it.
+fn single_changes() -> Vec<(&'static str, Value)> {
+    let settings = json!({
+        "machine": "i440fx", "kvm": false, "sockets": 2, "threads": 2, "numa": true,
+        "cpu_flags": "-aes,+pcid", "hide_kvm": true,
+        "hyperv": "time,vpindex,synic,stimer,stimer_direct,vendor_id=A B",
+        "balloon": false, "free_page_reporting": true, "display": "none", "display_memory": 64,
+        "tablet": false, "spice": true, "sound": "ac97", "clock": "localtime", "hpet": true,
+        "watchdog": "pause", "smbios": "bios-vendor=<'&,,>,serial=A1", "generation_id": GENERATION_ID,
+        "pci_controllers": "pcie-root-port=00:02.0", "pci_addresses": "rng=00:07.0",
+    });
+    let mut changes = Vec::new();
+    for field in peerage_guest::vm::fields::VM_FIELDS {
+        let name = field.item.as_str();
+        changes.extend(settings.get(name).map(|value| (name, json!({"hardware": {name: value}}))));
+    }
+    assert_eq!(changes.len(), settings.as_object().unwrap().len());
+
+    let disk = |to: Value| ("disk0", json!({"set_disks": [{"disk": "disk0", "to": to}]}));
+    let card = |mut to: Value| {
+        to["network"] = json!("lan");
+        ("net0", json!({"set_nets": [{"net": "net0", "to": to}]}))
+    };
+    changes.extend([
+        ("hardware_revision", json!({"upgrade_hardware": true})),
+        disk(json!({"bus": "sata", "port": 7, "ssd": true})),
+        disk(json!({"bus": "scsi", "port": 3})),
+        disk(json!({"serial": "A 1"})),
+        disk(json!({"cache": "writeback"})),
+        disk(json!({"discard": false})),
+        disk(json!({"address": "00:1a.0"})),
+        card(json!({"model": "vmxnet3"})),
+        card(json!({"queues": 4})),
+        card(json!({"address": "03:00.0"})),
+        ("cdrom1", json!({"add_cds": [{"iso": "nas/a.iso", "bus": "scsi"}]})),
+        ("cdrom", json!({"set_cds": [{"cd": "cdrom", "to": {"port": 4}}]})),
+    ]);
+    changes
+}
+
+#[test]
+fn each_setting_is_pending_until_a_restart_and_is_read_back_from_the_running_vm() {
+    let host = TestHost::new();
+    let old = first_revision(&host, "linux");
+    for (item, change) in single_changes() {
+        let new = host.change(&old, true, change.clone()).unwrap().spec;
+
+        let pending = domain(&old).differences(&new).unwrap();
+        assert!(pending.iter().any(|one| one.item.as_str() == item), "{change}: {pending:?}");
+        assert_eq!(domain(&new).differences(&new).unwrap(), [], "{change}");
+        assert_eq!(domain(&new).obstacles, [""; 0], "{change}");
+
+        // A migration starts the hardware of the running domain, whatever the spec says by now.
+        let xml = |spec: &VmSpec| domain_xml(spec, "");
+        assert_eq!(xml(&domain(&new).running_spec(&new)), xml(&new), "{change}");
+        assert_eq!(xml(&domain(&old).running_spec(&new)), xml(&old), "{change}");
+        let running = domain(&new).running_spec(&old);
+        assert_eq!(domain(&new).differences(&running).unwrap(), [], "{change}");
+    }
+}
+
+#[test]
+fn format_is_new_exactly_if_release_0_3_would_lose_something() {
+    let host = TestHost::new();
+    let old = first_revision(&host, "linux");
+    for (_, change) in single_changes() {
+        let plan = host.change(&old, false, change.clone()).unwrap();
+        let stored = json!(plan.spec).to_string();
+        let new_keys = ["revision", "settings", "cd_port", "further_cds", "queues"];
+        let has_new_key = new_keys.iter().any(|key| stored.contains(&format!("\"{key}\"")));
+        assert_eq!(plan.spec.lowest_format() == HARDWARE_FORMAT, has_new_key, "{change}");
+        assert_eq!(plan.warnings.concat().contains("version 0.3"), has_new_key, "{change}");
+        assert_eq!(serde_json::from_str::<VmSpec>(&stored).unwrap(), plan.spec);
+    }
+}
+
+#[test]
+fn vm_of_revision_1_keeps_its_hardware_and_format_through_ordinary_changes() {
+    let host = TestHost::new();
+    for os in ["linux", "windows"] {
+        let changes = json!({
+            "cpu": "x86-64-v2-AES",
+            "cores": 3,
+            "add_disks": [{"storage": "nas"}],
+            "add_nets": [{"network": "lan"}],
+        });
+        let spec = host.change(&first_revision(&host, os), false, changes).unwrap().spec;
+        assert_eq!(spec.lowest_format(), FIRST_FORMAT);
+        assert_eq!(domain(&spec).running_spec(&spec), spec);
+        assert_eq!(host.clone_vm(&spec, json!({})).unwrap().spec.lowest_format(), FIRST_FORMAT);
+        for tuning in ["iothread", "native", "genid", "freePageReporting", "stimer"] {
+            assert!(!domain_xml(&spec, "").contains(tuning), "{tuning}");
+        }
+    }
+}
+
+#[test]
+fn upgrade_adds_the_tuning_and_moves_no_device() {
+    let host = TestHost::new();
+    let old = first_revision(&host, "windows");
+    let new = host.change(&old, true, json!({"upgrade_hardware": true})).unwrap().spec;
+    let pending = domain(&old).differences(&new).unwrap();
+    let items: Vec<&str> = pending.iter().map(|change| change.item.as_str()).collect();
+    assert_eq!(items, ["free_page_reporting", "generation_id", "hardware_revision", "hyperv"]);
+
+    let again = host.change(&new, false, json!({"upgrade_hardware": true})).unwrap();
+    assert_eq!(again.spec, new);
+    assert!(again.warnings[0].contains("already has"));
+}
+
+#[test]
+fn new_vm_has_io_threads_native_io_and_free_page_reporting() {
+    let disks =
+        json!([{"storage": "nas"}, {"storage": "nas", "bus": "scsi", "cache": "writeback"}]);
+    let mut spec = TestHost::new().spec(json!({"disks": disks}));
+    spec.disks[0].chain.size = ByteSize::gib(1024);
+    let xml = domain_xml(&spec, "");
+    assert_values(
+        &xml,
+        &[
+            ("iothreads", "2"),
+            ("devices/disk/driver@io", "native"),
+            ("devices/disk/driver@iothread", "1"),
+            ("devices/disk/driver/metadata_cache/max_size", "134217728"),
+            ("devices/controller/driver@iothread", "2"),
+            ("devices/memballoon@freePageReporting", "on"),
+        ],
+    );
+    // libvirt refuses native I/O with the page cache, and would fill the gap with an LSI controller.
+    assert_eq!(xml.matches("native").count(), 1);
+    assert_eq!(xml.matches("model='virtio-scsi'").count(), 2);
+}
+
+#[test]
+fn windows_with_a_driver_cd_has_virtio_devices_and_synthetic_timers() {
+    let options = json!({"os": "windows", "iso": "nas/setup.iso", "drivers": "nas/virtio.iso"});
+    let spec = TestHost::new().spec(options);
+    let images: Vec<String> = spec.cd_images().map(|image| image.label()).collect();
+    assert_eq!(images, ["nas/setup.iso", "nas/virtio.iso"]);
+    assert_values(
+        &domain_xml(&spec, ""),
+        &[
+            ("devices/disk/target@bus", "scsi"),
+            ("devices/interface/model@type", "virtio"),
+            ("features/hyperv/stimer@state", "on"),
+            ("features/hyperv/ipi@state", "on"),
+        ],
+    );
+}
+
+#[test]
+fn enlightenment_that_the_host_lacks_is_left_out_with_those_that_need_it() {
+    let mut host = TestHost::new();
+    host.0.enlightenments = ["relaxed", "vapic", "vpindex", "stimer"].map(String::from).into();
+    let spec = host.spec(json!({"os": "windows"}));
+    assert_eq!(spec.platform.hyperv().to_string(), "relaxed,vapic,time,vpindex");
+    let change = json!({"hardware": {"hyperv": "vpindex,ipi"}});
+    assert_refused(host.change(&spec, false, change), "lacks Hyper-V's ipi");
+}
+
+/// terraform-provider-proxmox 2172: the other disks moved when one was removed.
+#[test]
+fn adding_and_removing_devices_moves_no_other() {
+    let host = TestHost::new();
+    let scsi = json!({"storage": "nas", "bus": "scsi"});
+    let old = host.spec(json!({"disks": [scsi, scsi, scsi]}));
+    let changes = json!({
+        "remove_disks": ["disk1"],
+        "add_disks": [{"storage": "nas", "bus": "sata", "port": 9}],
+        "hardware": {"watchdog": "reset", "sound": "ich9"},
+    });
+    let new = host.change(&old, false, changes).unwrap().spec;
+
+    assert_eq!(new.disks[1], old.disks[2]);
+    let mut addresses = new.platform.settings.pci_addresses.0.clone();
+    assert_eq!(addresses.len(), old.platform.settings.pci_addresses.0.len() + 3);
+    addresses.retain(|device, _| old.platform.settings.pci_addresses.0.contains_key(device));
+    assert_eq!(addresses, old.platform.settings.pci_addresses.0);
+}
+
+#[test]
+fn cd_drive_gives_way_to_a_disk_on_its_port() {
+    let disks = json!([{"storage": "nas", "bus": "sata", "port": 0}]);
+    let vm = TestHost::new().spec(json!({"disks": disks})).to_details();
+    assert_eq!(vm.disks[0].port, Some(0));
+    assert_eq!(vm.cds[0].port, 1);
+}
+
+#[test]
+fn change_of_chipset_moves_what_the_new_one_cannot_have() {
+    let host = TestHost::new();
+    let options = json!({
+        "hardware": {"machine": "pc-i440fx-7.2+pve1"},
+        "disks": [{"storage": "nas", "bus": "sata", "port": 0}, {"storage": "nas", "bus": "ide"}],
+        "nets": [{"network": "lan", "address": "00:1f.0"}],
+        "cds": [{}],
+    });
+    let old = host.spec(options);
+    let mut change = json!({"hardware": {"machine": "q35"}});
+    assert_refused(host.change(&old, false, change.clone()), "disk1 is on IDE");
+
+    change["set_disks"] = json!([{"disk": "disk1", "to": {"bus": "sata"}}]);
+    let vm = host.change(&old, false, change).unwrap().spec.to_details();
+    assert!(vm.cds.iter().all(|cd| cd.bus == "sata"));
+    assert_eq!(vm.nets[0].address.unwrap().to_string(), "00:08.0");
+}
+
+#[test]
+fn level_is_qemu64_with_flags_and_a_flag_can_override_it() {
+    let mut host = TestHost::new();
+    host.0.cpus.push("x86-64-v3".to_owned());
+    let spec = host.spec(json!({"cpu": "X86-64-v3", "hardware": {"cpu_flags": "+pcid"}}));
+    assert_eq!(domain(&spec).platform.cpu.as_str(), "x86-64-v3");
+    assert_eq!(domain(&spec).platform.settings.cpu_flags.to_string(), "+pcid");
+    assert_refused(host.create(json!({"cpu": "x86-64-v4"})), "cannot run");
+
+    let spec = host.change(&spec, false, json!({"hardware": {"cpu_flags": "-avx2"}})).unwrap().spec;
+    let xml = domain_xml(&spec, "");
+    assert_values(&xml, &[("cpu/model", "qemu64"), ("cpu/feature@policy", "disable")]);
+    assert_eq!(xml.matches("'avx2'").count(), 1);
+}
+
+#[test]
+fn numa_nodes_add_up_to_the_memory_and_the_cores() {
+    let hardware = json!({"sockets": 3, "numa": true});
+    let spec = TestHost::new().spec(json!({"memory": 100 << 20, "hardware": hardware}));
+    let xml = domain_xml(&spec, "");
+    let document = parse(&xml).unwrap();
+    let cells = select(document.root_element(), "cpu/numa/cell");
+    let attribute =
+        |name| cells.iter().map(|cell| cell.attribute(name).unwrap()).collect::<Vec<_>>();
+    assert_eq!(attribute("memory"), ["34", "33", "33"]);
+    assert_eq!(attribute("cpus"), ["0-0", "1-1", "2-2"]);
+}
+
+#[test]
+fn only_a_vm_that_needs_them_gets_wider_addresses() {
+    let mut spec = first_revision(&TestHost::new(), "linux");
+    spec.platform.memory = ByteSize::gib(990);
+    assert!(!domain_xml(&spec, "").contains("maxphysaddr"));
+    spec.platform.memory = ByteSize::gib(1024);
+    assert_values(&domain_xml(&spec, ""), &[("cpu/maxphysaddr@bits", "42")]);
+}
+
+#[test]
+fn firmware_changes_only_while_stopped_and_never_reuses_its_variables() {
+    let host = TestHost::new();
+    let old = host.spec(json!({"firmware": "uefi", "hardware": {"firmware_size": "2m"}}));
+    assert_values(&domain_xml(&old, ""), &[("os/loader", "/usr/share/OVMF/OVMF_CODE.fd")]);
+
+    let same = json!({"firmware": "uefi", "hardware": {"firmware_size": "2m"}});
+    assert_eq!(host.change(&old, true, same).unwrap().spec, old);
+
+    let larger = json!({"hardware": {"firmware_size": "4m"}});
+    assert_refused(host.change(&old, true, larger.clone()), "stop it");
+    assert_refused(host.change(&old, true, json!({"hardware": {"tpm": "tis"}})), "stop it");
+    let new = host.change(&old, false, larger).unwrap().spec;
+    assert_eq!(json!(new.to_details().hardware.firmware_size), "4m");
+    assert_ne!(new.platform.nvram, old.platform.nvram);
+}
+
+#[test]
+fn contradictory_settings_are_refused_at_their_field() {
+    let mut host = TestHost::new();
+    host.0.processor.flags.insert("pcid".to_owned());
+    host.0.displays = vec!["vga".to_owned(), "cirrus".to_owned()];
+    let setting = |hardware: Value| json!({"cores": 3, "hardware": hardware});
+    let disk = |mut disk: Value| {
+        disk["storage"] = json!("nas");
+        json!({"disks": [{"storage": "nas", "bus": "scsi"}, disk]})
+    };
+    let card = |mut card: Value| {
+        card["network"] = json!("lan");
+        json!({"nets": [card]})
+    };
+    let cases = [
+        ("sockets", setting(json!({"sockets": 2}))),
+        ("sockets", setting(json!({"threads": 0}))),
+        ("machine", setting(json!({"machine": "pc-q35-99.0"}))),
+        ("cpu", json!({"cpu": "host", "hardware": {"kvm": false}})),
+        ("cpu_flags", setting(json!({"cpu_flags": "+avx512f"}))),
+        ("hyperv", setting(json!({"hyperv": "stimer"}))),
+        ("min_memory", setting(json!({"min_memory": 3_u64 << 30}))),
+        ("balloon", setting(json!({"balloon": false, "min_memory": 1 << 30}))),
+        ("firmware", json!({"os": "windows", "hardware": {"machine": "i440fx"}})),
+        ("firmware_size", setting(json!({"firmware_size": "2m"}))),
+        ("display", setting(json!({"display": "qxl"}))),
+        ("display_memory", setting(json!({"display_memory": 48}))),
+        ("display_memory", setting(json!({"display": "cirrus", "display_memory": 32}))),
+        ("usb_redirection", setting(json!({"usb_redirection": 1}))),
+        ("pci_addresses", setting(json!({"pci_addresses": "sound=00:1b.0"}))),
+        ("pci_controllers", setting(json!({"pci_controllers": "pcie-root-port=00:02.1"}))),
+        ("hardware_revision", json!({"hardware_revision": 3})),
+        ("port", disk(json!({"port": 0}))),
+        ("port", disk(json!({"port": 31}))),
+        ("port", disk(json!({"bus": "virtio", "port": 1}))),
+        ("bus", disk(json!({"bus": "ide"}))),
+        ("ssd", disk(json!({"bus": "virtio", "ssd": true}))),
+        ("serial", disk(json!({"serial": "a'b"}))),
+        ("serial", disk(json!({"bus": "sata", "serial": "x".repeat(21)}))),
+        ("disk_address", disk(json!({"address": "00:1a.0"}))),
+        ("queues", card(json!({"model": "e1000", "queues": 2}))),
+        ("net_address", card(json!({"address": "00:10.0"}))),
+        ("net_address", card(json!({"address": "00:1f.3"}))),
+        ("net_address", card(json!({"address": "01:01.0"}))),
+        ("cd_bus", json!({"cds": [{"bus": "virtio"}]})),
+    ];
+    for (field, options) in cases {
+        let error = host.create(options.clone()).expect_err(&options.to_string());
+        assert_eq!(error.field.as_deref(), Some(field), "{options}: {error}");
+    }
+    assert_refused(host.create(json!({"cds": [{}, {}, {}, {}]})), "at most 4");
+    assert_refused(host.create(setting(json!({"cpu_flags": "-unknown"}))), "does not know");
+}
+
+#[test]
+fn setting_without_an_effect_says_so() {
+    let host = TestHost::new();
+    let warnings = |hardware| host.create(json!({"hardware": hardware})).unwrap().warnings.concat();
+    assert!(warnings(json!({"sound": "ich9"})).contains("without SPICE"));
+    assert!(warnings(json!({"kvm": false, "hyperv": "relaxed"})).contains("no effect"));
+
+    let mut spec = host.spec(json!({}));
+    spec.disks[0].is_direct = false;
+    let change = json!({"set_disks": [{"disk": "disk0", "to": {"cache": "directsync"}}]});
+    let plan = host.change(&spec, false, change).unwrap();
+    assert!(plan.warnings[0].contains("its cache mode is writethrough"));
+}
