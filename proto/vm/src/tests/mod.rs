@@ -9,6 +9,7 @@ mod definitions;
 mod fixtures;
 mod handover;
 mod hardware;
+mod hardware_copies;
 mod headers;
 mod plans;
 mod transfer;

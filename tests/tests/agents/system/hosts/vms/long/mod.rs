@@ -6,6 +6,7 @@ mod cloud_init;
 mod cloud_init_changes;
 mod first_day;
 mod guest_agents;
+mod hardware;
 mod health;
 mod host_kinds;
 mod hosts;

@@ -221,7 +221,7 @@ fn hardware(host: &Host, name: &str) -> Value {
 }
 
 #[track_caller]
-fn inspect(browser: &Browser, name: &str) {
+pub(super) fn inspect(browser: &Browser, name: &str) {
     browser.save_screenshot(&format!("vm-{name}"));
     assert_eq!(browser.accessibility_violations(), [""; 0], "{name}");
     // A refused form has this status.
