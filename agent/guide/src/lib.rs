@@ -33,6 +33,7 @@ topics![
     "certificates",
     "guests",
     "vms",
+    "vm-hardware",
     "vm-health",
     "migration",
     "snapshots",
