@@ -4,6 +4,7 @@
 use std::any::Any;
 use std::path::Path;
 
+use peerage_api::devices::{DeviceMapping, DeviceName, DeviceSelector};
 use peerage_api::{ApiError, ErrorCode};
 use serde::Serialize;
 
@@ -61,6 +62,38 @@ pub trait AllowlistFile {
         Err(ApiError::new(ErrorCode::Refused, "only the peerage program can allow a bridge"))
     }
 
+    /// Returns the device that has a name.
+    ///
+    /// # Errors
+    /// If the allowlist is invalid.
+    #[doc(hidden)]
+    fn device(&self, _name: &DeviceName) -> Result<Option<DeviceMapping>, ApiError> {
+        Err(no_devices_error())
+    }
+
+    /// Names a device of this host, without saving. Returns warnings.
+    ///
+    /// # Errors
+    /// If there is no such device, or the host uses it.
+    #[doc(hidden)]
+    fn add_device(
+        &mut self,
+        _name: &DeviceName,
+        _selector: &DeviceSelector,
+        _rom: Option<&Path>,
+    ) -> Result<Vec<String>, ApiError> {
+        Err(no_devices_error())
+    }
+
+    /// Removes the name of a device, without saving.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    #[doc(hidden)]
+    fn remove_device(&mut self, _name: &DeviceName) -> Result<(), ApiError> {
+        Err(no_devices_error())
+    }
+
     /// Permits the helper to adopt a VM until the result is dropped.
     ///
     /// # Errors
@@ -69,6 +102,10 @@ pub trait AllowlistFile {
     fn permit_adoption(&self, _uuid: &str) -> Result<Box<dyn Any>, ApiError> {
         Err(ApiError::new(ErrorCode::Refused, "only the peerage program can adopt a VM"))
     }
+}
+
+fn no_devices_error() -> ApiError {
+    ApiError::new(ErrorCode::Refused, "only the peerage program can name a device")
 }
 
 /// Opens the allowlist at a path, or the default one.

@@ -23,6 +23,7 @@ mod console;
 mod create;
 mod demo;
 mod details;
+mod devices;
 pub mod doctor;
 mod events;
 mod examples;
@@ -157,6 +158,9 @@ pub enum RootCommand {
     /// Manage the ISO and disk images from which VMs are created
     #[command(subcommand)]
     Image(images::ImageCommand),
+    /// List the PCI and USB devices of a host, and name them for VMs
+    #[command(subcommand)]
+    Device(devices::DeviceCommand),
     /// Let users sign in with OpenID Connect or LDAP
     #[command(subcommand)]
     Realm(realm::RealmCommand),
@@ -387,6 +391,9 @@ pub async fn run_command(command: RootCommand, client: Client, console: &mut Con
             objects::run_notification_command(command, &client, console).await
         }
         RootCommand::Image(command) => images::run_image_command(command, &client, console).await,
+        RootCommand::Device(command) => {
+            devices::run_device_command(command, &client, console).await
+        }
         RootCommand::Realm(command) => realm::run_realm_command(command, &client, console).await,
         RootCommand::Setup(args) => setup::run_setup(args, &client, console).await,
     };

@@ -35,6 +35,7 @@ topics![
     "vms",
     "vm-hardware",
     "vm-health",
+    "passthrough",
     "migration",
     "snapshots",
     "vm-backups",

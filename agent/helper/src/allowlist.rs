@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use peerage_engines::EngineSite;
 use peerage_guest::GuestError;
 use peerage_guest::vm::VmRequest;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use peerage_model::certs::DnsProvider;
 use peerage_model::guests::Source;
 use peerage_model::helper::{HostConfigKind, Storage};
@@ -62,6 +63,9 @@ pub(super) struct Allowlist {
     pub(super) shell: Option<EmptyTable>,
     /// `None` if no VMs may be created or changed on this host.
     pub(super) vms: Option<AllowedVms>,
+    /// The PCI and USB devices that VMs may have.
+    #[serde(default, rename = "device")]
+    pub(super) devices: DeviceMappings,
     /// `None` if no guest may be migrated from or to this host.
     migration: Option<EmptyTable>,
     /// `None` if Proxmox VE and Incus may not be asked for snapshots.
@@ -293,7 +297,8 @@ impl Allowlist {
         let (folders, types) =
             self.storage.map(|storage| (storage.folders, storage.types)).unwrap_or_default();
         let types = types.unwrap_or_else(|| Storage::TYPES.map(str::to_owned).into());
-        Ok(VmPolicy { vms, backups: self.backups.unwrap_or_default(), folders, types })
+        let backups = self.backups.unwrap_or_default();
+        Ok(VmPolicy { vms, backups, devices: self.devices, folders, types })
     }
 
     /// Returns an allowlisted webroot, or a message that says how to allow it.

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use peerage_guest::vm::passthrough::{DeviceMapping, DeviceMappings, DeviceName};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use toml::{Table, Value};
 use wildmatch::WildMatch;
@@ -84,6 +85,22 @@ impl EditedFile {
             return Err(AllowlistError::Layout { file: edited.path, table });
         }
         *self = edited;
+        Ok(())
+    }
+
+    /// Replaces or removes a table. Fails if the result means anything else.
+    fn set_table(&mut self, key: &[&str], entries: &[(&str, Value)]) -> Result<(), AllowlistError> {
+        let mut text = toml_text::remove_table(&self.text, key);
+        let mut expected: Table = self.text.parse().unwrap_or_default();
+        remove_table(&mut expected, key);
+        let is_removed = text.parse::<Table>().is_ok_and(|parsed| parsed == expected);
+        if !entries.is_empty() {
+            text = toml_text::add_entries(&text, key, entries);
+        }
+        if !is_removed || text.parse::<Table>().is_err() {
+            return Err(AllowlistError::Layout { file: self.path.clone(), table: key.join(".") });
+        }
+        self.text = text;
         Ok(())
     }
 
@@ -232,6 +249,37 @@ impl AllowlistEditor {
         Ok(true)
     }
 
+    /// Returns the devices that root has named, including unsaved edits.
+    ///
+    /// # Errors
+    /// If the edits have made the allowlist invalid.
+    #[doc(hidden)]
+    pub fn devices(&self) -> Result<DeviceMappings, AllowlistError> {
+        Ok(self.parse()?.devices)
+    }
+
+    /// Names a device, or with `None` removes the name.
+    ///
+    /// # Errors
+    /// If its table cannot be edited.
+    #[doc(hidden)]
+    pub fn set_device(
+        &mut self,
+        name: &DeviceName,
+        mapping: Option<&DeviceMapping>,
+    ) -> Result<(), AllowlistError> {
+        if self.devices()?.get(name) == mapping {
+            return Ok(());
+        }
+        let key = ["device", name.as_str()];
+        if let Some(legacy) = &mut self.legacy {
+            legacy.set_table(&key, &[])?;
+        }
+        let entries = mapping.map(DeviceMapping::entries).unwrap_or_default();
+        let entries: Vec<_> = entries.into_iter().map(|(key, text)| (key, text.into())).collect();
+        self.current.set_table(&key, &entries)
+    }
+
     /// Denies a capability in both files.
     ///
     /// # Errors
@@ -287,9 +335,12 @@ impl AllowlistEditor {
     }
 
     fn validate(&self) -> Result<(), AllowlistError> {
+        self.parse().map(drop)
+    }
+
+    fn parse(&self) -> Result<Allowlist, AllowlistError> {
         let legacy = self.legacy.as_ref().map(|file| (file.text.as_str(), file.path.as_path()));
         Allowlist::parse_with_legacy(&self.current.text, &self.current.path, legacy)
-            .map(drop)
             .map_err(AllowlistError::Invalid)
     }
 

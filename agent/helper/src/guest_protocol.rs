@@ -45,6 +45,7 @@ impl GuestRequest {
             Self::Vm { request: VmRequest::ObserveHost | VmRequest::CheckDisks(_), .. } => {
                 Some(Feature::VmHealth)
             }
+            Self::Vm { request: VmRequest::ListDevices, .. } => Some(Feature::VmHardware),
             Self::Vm { request, .. } if request.has_new_hardware() => Some(Feature::VmHardware),
             Self::Vm { request, .. } if request.has_new_cloud_init_options() => {
                 Some(Feature::CloudInitChanges)

@@ -63,6 +63,23 @@ pub(super) fn comment_out(text: &str, table: &[&str], marker: &str) -> String {
     edited
 }
 
+/// Removes the lines that define a part of `table`, and keeps all comments.
+pub(super) fn remove_table(text: &str, table: &[&str]) -> String {
+    let mut statements = split_statements(text);
+    let is_part = |statement: &Statement<'_>| {
+        statement.key.get(..table.len()).is_some_and(|start| start == table)
+    };
+    // `add_entries` puts a blank line before a new table.
+    if let Some(first) = statements.iter().position(is_part)
+        && first > 0
+        && statements[first - 1].text.trim().is_empty()
+    {
+        statements.remove(first - 1);
+    }
+    statements.retain(|statement| !is_part(statement));
+    statements.iter().map(|statement| statement.text).collect()
+}
+
 /// Reverses [`comment_out`].
 pub(super) fn uncomment(text: &str, marker: &str) -> String {
     let statements = split_statements(text).into_iter();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use peerage_guest::vm::ByteSize;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use serde::{Deserialize, Deserializer};
 
 /// The `[vms]` table. In its lists, `*` matches any text.
@@ -50,6 +51,8 @@ pub struct VmPolicy {
     pub vms: AllowedVms,
     /// The `[backups]` table.
     pub backups: AllowedBackups,
+    /// The `[device.NAME]` tables.
+    pub devices: DeviceMappings,
     /// The directories in which `[storage]` allows storages.
     pub folders: Vec<PathBuf>,
     /// The storage types that `[storage]` allows.

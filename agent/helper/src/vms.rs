@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use peerage_guest::GuestError;
+use peerage_guest::vm::passthrough::DeviceMappings;
 use peerage_guest::vm::{MigrationState, VmContext, VmId, VmRequest};
 use peerage_model::guests::{Engine, Source};
 use serde::{Deserialize, Serialize};
@@ -53,6 +54,19 @@ pub struct WorkerInput {
 /// The allowlist does not permit the request, or cannot be read.
 pub fn read_policy(allowlist_path: &Path, request: &VmRequest) -> Result<VmPolicy, GuestError> {
     Allowlist::read(allowlist_path).map_err(GuestError::NotAllowed)?.into_vm_policy(request)
+}
+
+/// Reads the devices that root has named, for a process that knows only its state directory.
+///
+/// # Errors
+/// The allowlist cannot be read.
+pub fn read_devices(state_dir: &Path) -> Result<DeviceMappings, GuestError> {
+    let allowlist_path = if state_dir == Path::new(STATE_DIR) {
+        FILE.into()
+    } else {
+        state_dir.with_file_name("helper.toml")
+    };
+    Ok(Allowlist::read(&allowlist_path).map_err(GuestError::NotAllowed)?.devices)
 }
 
 /// Returns the directory with the specs of this host's VMs.

@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::thread;
 
+use peerage_api::devices::{DeviceMapping, DeviceName, DeviceSelector};
 use peerage_cli::{AllowlistEntry, AllowlistFile};
 use peerage_helper::vms::AdoptionPermit;
 use peerage_helper::{
@@ -12,6 +13,8 @@ use peerage_helper::{
     shutdown_unit,
 };
 use peerage_proto::api::{ApiError, ErrorCode};
+use peerage_services::vms::vm_error;
+use peerage_vms::{NewMapping, map_device};
 
 /// Opens the helper's allowlist for editing: the file at `path`, or else the default one.
 ///
@@ -92,6 +95,40 @@ impl AllowlistFile for LocalAllowlist {
 
     fn allow_bridge(&mut self, bridge: &str) -> Result<bool, ApiError> {
         self.0.allow_bridge(bridge).map_err(to_api_error)
+    }
+
+    fn device(&self, name: &DeviceName) -> Result<Option<DeviceMapping>, ApiError> {
+        Ok(self.0.devices().map_err(to_api_error)?.remove(name))
+    }
+
+    fn add_device(
+        &mut self,
+        name: &DeviceName,
+        selector: &DeviceSelector,
+        rom: Option<&Path>,
+    ) -> Result<Vec<String>, ApiError> {
+        let rom = match rom {
+            Some(path) => Some(std::path::absolute(path).map_err(|error| {
+                ApiError::new(ErrorCode::BadRequest, format!("{}: {error}", path.display()))
+            })?),
+            None => None,
+        };
+        let rom = rom.as_deref().map(Path::to_string_lossy);
+        let NewMapping { mapping, warnings } =
+            map_device(Path::new("/"), name, selector, rom.as_deref()).map_err(|error| {
+                let error = vm_error(error);
+                if rustix::process::geteuid().is_root() {
+                    return error;
+                }
+                // Other users cannot see whether a disk is in use.
+                error.hint("run this command as root")
+            })?;
+        self.0.set_device(name, Some(&mapping)).map_err(to_api_error)?;
+        Ok(warnings)
+    }
+
+    fn remove_device(&mut self, name: &DeviceName) -> Result<(), ApiError> {
+        self.0.set_device(name, None).map_err(to_api_error)
     }
 
     fn permit_adoption(&self, uuid: &str) -> Result<Box<dyn Any>, ApiError> {

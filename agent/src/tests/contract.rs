@@ -21,6 +21,7 @@ const NEED_CA_OR_HELPER: &[&str] = &[
     "POST access/realms/{realm}/sync",
     "GET hosts/{node}/vm-host",
     "GET hosts/{node}/vm-usage",
+    "GET hosts/{node}/devices",
     "POST vms/{node}/{uuid}/relocate",
     "GET vms/{node}/{uuid}",
     "GET vms/{node}/{uuid}/ssh",

@@ -95,6 +95,7 @@ const REQUIRED_PRIVILEGES: &[(&str, &str, &str, &str)] = &[
     ("GET", "guests/{node}/{engine}/{key}/log", "guest.logs", "/nodes/x/guests/x"),
     ("GET", "guests/{node}/{engine}/{key}/consoles", "guest.console", "/nodes/x/guests/x"),
     ("GET", "hosts/{node}/vm-host", "guest.audit", "any"),
+    ("GET", "hosts/{node}/devices", "guest.audit", "any"),
     ("GET", "hosts/{node}/vm-setup", "guest.audit", "any"),
     ("GET", "vms/{node}/{uuid}", "guest.audit", "/nodes/x/guests/x"),
     ("GET", "vms/{node}/{uuid}/ssh", "guest.audit", "/nodes/x/guests/x"),
@@ -311,6 +312,8 @@ fn each_operation_requires_its_documented_privilege() {
             let checks_items = checks_items || path.starts_with("vm-backups");
             // Its handler accepts a privilege on the node, or on any of its VMs.
             let checks_items = checks_items || path.ends_with("vm-host") || path.ends_with("vm-setup");
+            // Its handler accepts either of two privileges on the node.
+            let checks_items = checks_items || path == "hosts/{node}/devices";
             // Its handler accepts any of three privileges on the storage.
             let checks_items = checks_items || (method, path) == ("GET", "images/{storage}");
             assert!(checks_items || !operation.parts().is_empty() || on != "any", "{path}");

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{MigrationPhase, VmErrorKind, VmId};
+use peerage_helper::vms::read_devices;
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::{Domain, Port};
 use peerage_vm::spec::VmSpec;
@@ -27,6 +28,8 @@ use crate::migration_journal;
 use crate::native_io;
 use crate::open_files::check_open_files;
 use crate::ownership::reading::Records;
+use crate::passthrough::start::check_start;
+use crate::passthrough::usb_watcher;
 use crate::seed;
 use crate::snapshot_records::is_rolling_back;
 use crate::start_marks;
@@ -64,10 +67,20 @@ pub fn hook_main(arguments: &[String]) -> Result<()> {
     check_owner(&state, spec, &domain)?;
     if is_preparing {
         prepare(spec, &domain, record.qemu_user)?;
+        check_devices(&state, spec, &domain)?;
         seed::update_before_start(&state, spec, &domain)
     } else {
         finish_start(&state, &id, spec, &domain)
     }
+}
+
+/// Checks the host's devices against the allowlist and the hardware as they are now.
+fn check_devices(state: &StateDir, spec: &VmSpec, domain: &Domain) -> Result<()> {
+    if !domain.devices.has_named() {
+        return Ok(());
+    }
+    let mappings = read_devices(&state.0).map_err(|why| VmErrorKind::NotAllowed.error(why))?;
+    check_start(&LocalSystem, &mappings, spec, &domain.devices)
 }
 
 /// Checks the owner records beside the disks. An incoming VM stays paused until its handover.
@@ -114,6 +127,7 @@ fn finish_start(state: &StateDir, id: &VmId, spec: &VmSpec, domain: &Domain) -> 
     for port in &domain.ports {
         set_vlan(port)?;
     }
+    usb_watcher::spawn(state, id, domain)?;
     start_marks::record_success(&LocalSystem, id);
     let is_firmware_newly_chosen =
         spec.platform.loader.is_none() && domain.platform.loader.is_some();

@@ -11,6 +11,8 @@ uuid=${uuid%%<*}
 if [ -x "$binary" ]; then
     printf %s "$xml" | "$binary" @vm-hook "$state" "$uuid" "$2"
 else
-    # Without peerage a VM still starts, unless it would end up in the wrong VLAN.
+    # Without peerage a VM still starts, unless it would end up in the wrong VLAN, or take
+    # a device that nothing has checked.
+    case $xml in *"'ua-device-"*) echo "its host devices need $binary" >&2 && exit 1 ;; esac
     case $xml in *"'ua-net"?-vlan*) echo "its VLAN tags need $binary" >&2 && exit 1 ;; esac
 fi

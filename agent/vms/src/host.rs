@@ -3,11 +3,13 @@
 //! The planner in `peerage_vm` does no I/O. It asks about the host through [`PlanHost`], which is
 //! implemented here.
 
+use std::cell::OnceCell;
 use std::path::Path;
 
 use peerage_guest::vm::hardware::CpuFlags;
 use peerage_guest::vm::{ImageFormat, ImageRef, StorageUse, VmHost, VmId};
 use peerage_vm::capabilities::{Capabilities, Limits, flag_probe_xml};
+use peerage_vm::passthrough::{Inventory, NamedInventory};
 use peerage_vm::plan::{Bridge, ImageFile, PlanHost};
 use peerage_vm::spec::{Disk, FileRef, VmSpec, Volume};
 use peerage_vm::storage::VolumeId;
@@ -17,6 +19,7 @@ use tracing::warn;
 
 use crate::bridges::HostBridge;
 use crate::memory::{free_memory, total_memory};
+use crate::passthrough::sysfs::read_named;
 use crate::storage::cleanup_marks::check_unmarked;
 use crate::storage::{chain, files, image_files, locations};
 use crate::worker::{Worker, is_listed};
@@ -34,6 +37,8 @@ pub(crate) struct Host<'w> {
     /// The series of names that the volumes of that VM are in.
     name_series: usize,
     pub(crate) capabilities: Capabilities,
+    /// The PCI and USB devices, which are read only for a VM that has one.
+    inventory: OnceCell<Result<Inventory>>,
 }
 
 impl<'w> Host<'w> {
@@ -48,7 +53,13 @@ impl<'w> Host<'w> {
                 Err(error) => warn!(%error, "cannot list the flags of the processor"),
             }
         }
-        Ok(Self { worker, replaced: Vec::new(), name_series: 0, capabilities })
+        Ok(Self {
+            worker,
+            replaced: Vec::new(),
+            name_series: 0,
+            capabilities,
+            inventory: OnceCell::new(),
+        })
     }
 
     /// Makes new volumes avoid the names of the volumes of `current`.
@@ -175,6 +186,17 @@ impl PlanHost for Host<'_> {
         let bridge = self.worker.system.find_bridge(name)?;
         self.check_bridge(&bridge)?;
         Ok(Bridge { mtu: bridge.mtu, is_vlan_aware: bridge.is_vlan_aware })
+    }
+
+    fn may_pass_devices(&self) -> bool {
+        self.worker.context.may_pass_devices
+    }
+
+    fn devices(&self) -> Result<NamedInventory<'_>> {
+        let mappings = &self.worker.policy.devices;
+        let read = self.inventory.get_or_init(|| read_named(self.worker.system.root(), mappings));
+        let inventory = read.as_ref().map_err(Clone::clone)?;
+        Ok(NamedInventory { inventory, mappings })
     }
 
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {

@@ -54,6 +54,16 @@ impl Libvirt {
         self.call(async |admin| admin.request_shutdown(id).await)
     }
 
+    /// Adds a device to a running domain.
+    pub(crate) fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.attach_device(id, xml).await)
+    }
+
+    /// Removes a device from a running domain.
+    pub(crate) fn detach_device(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.detach_device(id, xml).await)
+    }
+
     /// Runs `call` on the connection, with the default timeout.
     fn call<T>(
         &self,

@@ -27,7 +27,7 @@ use crate::storage::drivers::HostDrivers;
 use crate::storage::qemu_img::QemuImgTool;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{backup, log, migration, ownership, snapshots, takeover};
+use crate::{backup, log, migration, ownership, passthrough, snapshots, takeover};
 
 /// How long a cancelled operation may take to undo its work. A recovery does the rest.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
@@ -112,6 +112,7 @@ pub(crate) fn dispatch(
         }
         VmRequest::ListImages(storage) => images::list(worker, &storage).map(VmOutcome::Images),
         VmRequest::ListUsage => usage::list(worker).map(VmOutcome::Usage),
+        VmRequest::ListDevices => passthrough::listing::list(worker).map(VmOutcome::Devices),
         VmRequest::AddImage { image, size, sha256 } => {
             let order = upload::verbatim_order(&image, size, sha256.as_deref())?;
             upload::receive(worker, &order, frames).map(VmOutcome::Image)

@@ -46,8 +46,9 @@
 use peerage_guest::vm::{VmError, VmId};
 use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
+use peerage_vm::passthrough::{Inventory, NamedInventory};
 use peerage_vm::plan::Plan;
-use peerage_vm::render::domain_xml;
+use peerage_vm::render::assigned_domain_xml;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
@@ -58,6 +59,7 @@ use crate::error::interrupted;
 use crate::hypervisor::parse_live_domain;
 use crate::ownership;
 use crate::ownership::local::LocalOwnership;
+use crate::passthrough::sysfs::read_addresses;
 use crate::seed;
 use crate::staged_snapshots::record_staged;
 use crate::state::{Record, SEED};
@@ -382,7 +384,14 @@ pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
 
 /// Like [`define`], for a VM that already has the cloud-init disk that it runs with.
 pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let xml = domain_xml(spec, &worker.state.path(&spec.id, SEED));
+    let inventory = if spec.devices.is_empty() {
+        Inventory::default()
+    } else {
+        read_addresses(worker.system.root())?
+    };
+    let devices = NamedInventory { inventory: &inventory, mappings: &worker.policy.devices };
+    let seed_path = worker.state.path(&spec.id, SEED);
+    let xml = assigned_domain_xml(spec, &seed_path, &devices.assignments(spec));
     let hypervisor = &worker.hypervisor;
     hypervisor.define(&xml)?;
     if hypervisor.state(&spec.id)?.is_some_and(|state| state.autostart != spec.onboot) {

@@ -13,6 +13,7 @@ use peerage_vm::{Result, fail};
 use crate::hypervisor::parse_live_domain;
 use crate::migration_journal::find_lock;
 use crate::ownership::local::LocalOwnership;
+use crate::passthrough::start::definition_warning;
 use crate::storage::{direct_io, locations, volumes};
 use crate::worker::Worker;
 use crate::{seed, selinux};
@@ -191,6 +192,9 @@ impl Vm {
 
         warnings.extend(self.storage_warnings(worker));
         warnings.extend(self.network_warnings(worker));
+        if let Some(domain) = &self.defined {
+            warnings.extend(definition_warning(worker, &self.spec, &domain.devices));
+        }
         let system = worker.system.as_ref();
         warnings.extend(selinux::boolean_warnings(system, &self.spec));
         for warning in direct_io::find_on_zfs(system, &system.mount_table(), &self.spec) {

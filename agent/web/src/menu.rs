@@ -270,6 +270,14 @@ impl View {
                 is_current
                     && self.denial_reason(Privilege::NodeAudit.on(Resource::Node(id))).is_none(),
             ),
+            (
+                "devices",
+                self.messages().passthrough.devices,
+                Icon::HARDWARE,
+                is_current
+                    && self.can_open(Page::Guests)
+                    && self.denial_reason(Privilege::NodeAudit.on(Resource::Node(id))).is_none(),
+            ),
             ("network", labels.network, Icon::NETWORK, is_current && self.can_open(Page::Network)),
             (
                 "updates",

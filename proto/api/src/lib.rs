@@ -28,6 +28,7 @@ pub mod compat;
 pub mod consoles;
 pub mod description;
 mod detailed;
+pub mod devices;
 pub mod doctor;
 pub mod duplex;
 pub mod encoding;

@@ -56,6 +56,7 @@ macro_rules! operations {
             $crate::Detailed<$crate::guests::TagGuest>,
             $crate::consoles::ListConsoles,
             $crate::vms::GetVmHost,
+            $crate::devices::ListHostDevices,
             $crate::vm_setup::GetVmSetup,
             $crate::vms::GetVm,
             $crate::vm_ssh::GetVmSsh,

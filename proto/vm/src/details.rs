@@ -27,6 +27,7 @@ impl VmSpec {
             spice_port: platform.settings.spice_port.map(|port| port.to_string()),
             disks: self.disks.iter().map(disk_details).collect(),
             nets: self.nics.iter().map(nic_details).collect(),
+            devices: self.devices.iter().map(|device| self.device_details(device)).collect(),
             iso: self.cd.as_ref().map(FileRef::label),
             cds: self.cd_drives().iter().map(cd_details).collect(),
             boot: self.boot.clone(),

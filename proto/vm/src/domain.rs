@@ -14,6 +14,7 @@ pub use crate::hardware::disk::Drive;
 use crate::hardware::disk::source;
 use crate::models::DiskBus;
 use crate::obstacles::find_obstacles;
+use crate::passthrough::DomainDevices;
 use crate::render::{SEED_ALIAS, domain_xml};
 use crate::spec::{CdDrive, Disk, FileRef, Nic, Platform, VmSpec, cd_name};
 use crate::xml::{number, parse, select, text, value};
@@ -39,6 +40,8 @@ pub struct Domain {
     pub cds: BTreeMap<u8, Drive>,
     /// Its network cards.
     pub ports: Vec<Port>,
+    /// The devices of its host.
+    pub devices: DomainDevices,
     /// The paths of all disks, media and backing files.
     pub sources: BTreeSet<String>,
     /// The elements that a spec cannot express, as tags.
@@ -91,6 +94,7 @@ impl Domain {
             has_seed: disk_nodes.iter().copied().any(is_seed),
             cds: index_cd_drives(parse_drives(&disk_nodes, "cdrom")),
             ports: parse_ports(root),
+            devices: DomainDevices::read(root),
             sources: source_paths(&disk_nodes),
             obstacles: find_obstacles(root),
             is_incoming: !select(root, "metadata/incoming").is_empty(),
@@ -150,6 +154,9 @@ impl Domain {
                 kind: "network",
                 order: port.boot_order,
             });
+        }
+        for (name, order) in self.devices.boot_orders() {
+            devices.push(BootDevice { name, kind: "hostdev", order });
         }
         devices
     }
@@ -214,6 +221,7 @@ impl Domain {
             cloud_init: spec.cloud_init.clone().filter(|_| self.has_seed),
             ..spec.clone()
         };
+        running.devices.retain(|device| self.devices.declares(&device.name));
         let find_image = |path: &str| spec.cd_images().find(|image| image.path() == path).cloned();
         self.copy_cd_drives(&mut running, find_image);
         self.complete_from(&mut running, spec);
@@ -285,6 +293,7 @@ impl Domain {
             let configured = spec.nics.iter().find(|other| other.index == nic.index);
             items.insert(HardwareItem::Named(nic.name()), nic.summary(configured));
         }
+        items.extend(self.devices.summary());
         items
     }
 }

@@ -48,6 +48,7 @@ impl VmSpec {
             || matches!(platform.cpu, CpuModel::Level(_))
             || self.cd_port.is_some()
             || !self.further_cds.is_empty()
+            || !self.devices.is_empty()
             || self.nics.iter().any(|nic| nic.queues.is_some())
             || lowest_format_of(&self.disks) >= HARDWARE_FORMAT
     }

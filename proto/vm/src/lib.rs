@@ -21,6 +21,7 @@ pub mod mounts;
 mod name_series;
 mod obstacles;
 pub mod ownership;
+pub mod passthrough;
 mod paths;
 pub mod plan;
 pub mod relocation;

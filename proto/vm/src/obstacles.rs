@@ -1,7 +1,7 @@
 //! Finds what a spec cannot express in a domain's definition, and would therefore discard.
 //!
 //! peerage rebuilds a VM's libvirt XML from its spec. An *obstacle* is a part of the XML that would
-//! be lost that way, such as a passed-through device in a VM that peerage is asked to adopt. The
+//! be lost that way, such as a shared directory in a VM that peerage is asked to adopt. The
 //! tables list what is accepted, as comma-separated words.
 
 use peerage_guest::vm::hardware::{HyperV, SMBIOS_STRINGS, Smbios};
@@ -17,9 +17,13 @@ const CHILDREN: &[(&str, &str)] = &[
     (
         "domain",
         "name,uuid,genid,title,description,metadata,memory,currentMemory,vcpu,iothreads,resource,\
-         sysinfo,os,features,cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel",
+         sysinfo,os,features,cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel,\
+         override",
     ),
-    ("metadata", "libosinfo,template"),
+    ("metadata", "libosinfo,template,passthrough"),
+    ("override", "device"),
+    ("device", "frontend"),
+    ("frontend", "property"),
     ("sysinfo", "bios,system,baseBoard,chassis"),
     ("bios", "entry"),
     ("system", "entry"),
@@ -39,7 +43,7 @@ const CHILDREN: &[(&str, &str)] = &[
     (
         "devices",
         "emulator,disk,controller,interface,serial,console,channel,input,tpm,graphics,sound,audio,\
-         video,redirdev,watchdog,memballoon,rng",
+         video,redirdev,hostdev,watchdog,memballoon,rng",
     ),
     ("disk", "driver,source,backingStore,target,readonly,serial,boot,alias,address"),
     ("driver", "metadata_cache"),
@@ -53,7 +57,7 @@ const CHILDREN: &[(&str, &str)] = &[
 /// The elements whose children are not checked. peerage replaces them with its own defaults, and
 /// the VM loses no function by that.
 const REPLACEABLE: &str = "libosinfo,resource,firmware,clock,pm,controller,serial,console,channel,\
-    input,graphics,sound,video,redirdev,watchdog,memballoon,rng,metadata_cache";
+    input,graphics,sound,video,redirdev,watchdog,memballoon,rng,metadata_cache,hostdev,passthrough";
 
 /// The values that a text or an attribute may have, if it is present.
 struct ValueRule {
@@ -109,6 +113,8 @@ const VALUES: &[ValueRule] = &[
     ValueRule { element: "graphics", path: "@type", allowed: "vnc,spice" },
     ValueRule { element: "sound", path: "@model", allowed: "ich9,ich6,ac97" },
     ValueRule { element: "audio", path: "@type", allowed: "none,spice" },
+    ValueRule { element: "hostdev", path: "@type", allowed: "pci,usb" },
+    ValueRule { element: "property", path: "@name", allowed: "x-vga" },
     ValueRule { element: "redirdev", path: "@type", allowed: "spicevmc" },
     ValueRule { element: "watchdog", path: "@model", allowed: "itco,i6300esb" },
 ];

@@ -6,6 +6,7 @@
 use peerage_guest::vm::snapshot::Snapshot;
 
 use crate::domain::Domain;
+use crate::plan::repair_boot_order;
 use crate::spec::{Disk, VmSpec};
 use crate::xml::{Element, element, number, parse, select, text, value};
 use crate::{Result, fail};
@@ -68,7 +69,8 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
 /// time of the snapshot, with only the disks that are in the snapshot.
 ///
 /// The hardware comes from `saved`, while the name and the options stay as in `current`. A disk
-/// that was added after the snapshot is detached, and keeps its data.
+/// that was added after the snapshot is detached, and keeps its data. A device of the host that
+/// was removed since does not come back, because adding one needs a privilege.
 ///
 /// # Errors
 /// The VM no longer has a disk of the snapshot.
@@ -86,8 +88,25 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
             None => disks.push(Disk { is_detached: true, ..disk.clone() }),
         }
     }
-    let VmSpec { platform, nics, cd, cd_port, further_cds, boot, .. } = saved.clone();
-    Ok(VmSpec { platform, nics, cd, cd_port, further_cds, boot, disks, ..current.clone() })
+    let VmSpec { platform, nics, devices, cd, cd_port, further_cds, boot, .. } = saved.clone();
+    let mut spec = VmSpec {
+        platform,
+        nics,
+        devices,
+        cd,
+        cd_port,
+        further_cds,
+        boot,
+        disks,
+        ..current.clone()
+    };
+    spec.retain_devices(|device| {
+        current.device(&device.name).is_some_and(|own| own.kind == device.kind)
+    });
+    if spec.devices.len() < saved.devices.len() {
+        repair_boot_order(&mut spec, saved);
+    }
+    Ok(spec)
 }
 
 /// Checks that the VM still has each saved disk, with the same volume, index and backing files.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
+use crate::passthrough::HostDevice;
 use crate::settings::{DiskSettings, MachineSettings, is_default};
 
 /// The name of the first CD drive.
@@ -50,6 +51,9 @@ pub struct VmSpec {
     pub disks: Vec<Disk>,
     /// Its network cards, by index.
     pub nics: Vec<Nic>,
+    /// The PCI and USB devices of its host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<HostDevice>,
     /// The image in its first CD drive.
     pub cd: Option<FileRef>,
     /// Where that drive is, unless it is in the chipset's usual place.

@@ -13,6 +13,8 @@ const GET_AUTOSTART: u32 = 15;
 const LOOKUP_BY_UUID: u32 = 24;
 const SET_AUTOSTART: u32 = 29;
 const IS_PERSISTENT: u32 = 151;
+const ATTACH_DEVICE: u32 = 160;
+const DETACH_DEVICE: u32 = 161;
 const UPDATE_DEVICE: u32 = 174;
 const HAS_MANAGED_SAVE: u32 = 183;
 const COUNT_SNAPSHOTS: u32 = 187;
@@ -153,6 +155,16 @@ impl LibvirtAdmin {
         self.call(UPDATE_DEVICE, domain(id).put_string(xml).put_u32(UPDATE_LIVE_FORCED))
             .await
             .map(drop)
+    }
+
+    /// Adds a device to a running domain, but not to its definition.
+    pub async fn attach_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(ATTACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await.map(drop)
+    }
+
+    /// Removes a device from a running domain.
+    pub async fn detach_device(&mut self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(DETACH_DEVICE, domain(id).put_string(xml).put_u32(AFFECT_LIVE)).await.map(drop)
     }
 
     /// Sets the size of a running domain's disk. libvirt would also shrink it.

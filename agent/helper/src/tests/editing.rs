@@ -138,3 +138,24 @@ async fn bridge_is_added_once_and_keeps_the_other_bridges() {
     assert!(!open(&TestHelper::with_allowlist(custom)).allow_bridge("br0").unwrap());
     assert!(open(&TestHelper::with_allowlist("")).allow_bridge("br0").is_err());
 }
+
+#[tokio::test]
+async fn naming_and_removing_a_device_leaves_the_rest_of_the_file() {
+    let original = "# Mine.\n[vms]\nbridges = ['br0']\n";
+    let host = TestHelper::with_allowlist(original);
+    let name = "gpu".parse().unwrap();
+    let set = |table: Option<&str>| {
+        let mapping = table.map(|text| toml::from_str(text).unwrap());
+        let mut editor = open(&host);
+        editor.set_device(&name, mapping.as_ref()).unwrap();
+        editor.save().unwrap();
+        assert_eq!(open(&host).devices().unwrap().get(&name), mapping.as_ref());
+    };
+    set(Some("pci = '01:00'\nid = '10de:1b80'\nrom = '/roms/\"a\".rom'"));
+    set(Some("usb = '3-8'"));
+    set(None);
+    assert_eq!(host.read_file("helper.toml"), original);
+
+    let inline = TestHelper::with_allowlist("device = { gpu.usb = '3-8', key.usb = '3-9' }\n");
+    assert!(matches!(open(&inline).set_device(&name, None), Err(AllowlistError::Layout { .. })));
+}

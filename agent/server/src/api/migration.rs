@@ -4,6 +4,7 @@
 //! request plays no further part.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -66,9 +67,18 @@ impl Serve<MigrateGuest> for Agent {
         let bwlimit = visibility.authorize_bwlimit(bwlimit, settings.migration.bwlimit)?;
 
         let name = guest.name.clone();
+        let may_pass_devices =
+            |node: &NodeId| visibility.authorize_passthrough(&node.to_string(), Some(&key)).is_ok();
+        let device_nodes =
+            membership.roster().others(membership.me).filter(may_pass_devices).collect();
         // Without a target, this node is a placeholder until a candidate is chosen.
-        let mut order =
-            MigrationOrder { guest, target: target.unwrap_or(membership.me), storage, bwlimit };
+        let mut order = MigrationOrder {
+            guest,
+            target: target.unwrap_or(membership.me),
+            storage,
+            bwlimit,
+            device_nodes: Arc::new(device_nodes),
+        };
         let candidates = match target {
             Some(target) => {
                 visibility.authorize_arrival(&target, engine, &key)?;

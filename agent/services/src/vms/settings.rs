@@ -140,6 +140,7 @@ impl VmSettings {
             unused_macs: Vec::new(),
             is_dry_run: false,
             expected_images: Vec::new(),
+            may_pass_devices: false,
         }
     }
 

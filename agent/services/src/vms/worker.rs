@@ -39,6 +39,7 @@ impl QueryLimits {
     fn semaphore_for(&self, request: &VmRequest) -> Arc<Semaphore> {
         let key = match request {
             VmRequest::ListImages(storage) => storage.clone(),
+            VmRequest::ListDevices => "devices:".to_owned(),
             VmRequest::CheckDisks(location) => format!("disks:{location}"),
             VmRequest::AddImage { image, .. } | VmRequest::RemoveImage(image) => {
                 image.storage().to_owned()

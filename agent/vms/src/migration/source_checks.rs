@@ -16,9 +16,12 @@ use crate::storage::dependents;
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
 
-/// Returns the checks whose results do not depend on the target.
+/// Returns the checks that need nothing of the target.
 pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
     let name = &vm.spec.name;
+    if let Some(refusal) = check_devices(worker, vm) {
+        return vec![refusal];
+    }
     let state_check = match check_state(worker, vm) {
         Ok(check) => check,
         Err(why) => CheckKind::State.failed_with(&why),
@@ -31,6 +34,22 @@ pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
         CheckKind::Snapshots.ok("the VM has no snapshots")
     };
     vec![state_check.for_any_target(), snapshots_check.for_any_target()]
+}
+
+/// Returns why the VM's host devices forbid the migration. The target checks that it has them.
+fn check_devices(worker: &Worker, vm: &Vm) -> Option<MigrationCheck> {
+    let name = &vm.spec.name;
+    if vm.live.as_ref().is_some_and(|live| !live.devices.is_empty()) {
+        let message =
+            format!("{name} runs with a device of its host, so it moves only while it is stopped");
+        return Some(CheckKind::State.failed(message).for_any_target());
+    }
+    if !vm.spec.devices.is_empty() && !worker.context.may_pass_devices {
+        return Some(CheckKind::Permission.failed(format!(
+            "{name} would get devices of the target, which needs guest.passthrough on that node"
+        )));
+    }
+    None
 }
 
 /// Checks that the VM matches its spec, and that it is stopped, running or safely paused.

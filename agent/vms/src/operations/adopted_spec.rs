@@ -9,10 +9,12 @@ use peerage_engines::DomainState;
 use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, StorageBackend, StorageUse, VmId};
 use peerage_vm::domain::{Domain, Drive};
 use peerage_vm::mounts::Mount;
+use peerage_vm::passthrough::NamedInventory;
 use peerage_vm::plan::{DISKS_MAX, NICS_MAX};
 use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
+use crate::passthrough::sysfs::read_addresses;
 use crate::state::SEED;
 use crate::storage::{dependents, direct_io, files, locations, lvm, volumes};
 use crate::worker::Worker;
@@ -48,6 +50,7 @@ pub(super) fn derive_spec(
         platform: domain.platform.clone(),
         disks,
         nics: domain.ports.iter().map(|port| port.nic.clone()).collect(),
+        devices: Vec::new(),
         cd: None,
         cd_port: None,
         further_cds: Vec::new(),
@@ -62,7 +65,8 @@ pub(super) fn derive_spec(
     if let Some(old) = old {
         domain.complete_from(&mut spec, old);
     }
-    if let Err(why) = spec.check_hardware() {
+    let adopted = adopt_devices(worker, &mut domain, &mut spec, old);
+    if let Err(why) = adopted.and_then(|()| spec.check_hardware()) {
         fail!(Refused, "{} cannot be adopted: {}", domain.name, why);
     }
 
@@ -76,6 +80,20 @@ pub(super) fn derive_spec(
         spec.platform.nvram.get_or_insert(FirmwareFile { path, format: None });
     }
     Ok(spec)
+}
+
+fn adopt_devices(
+    worker: &Worker,
+    domain: &mut Domain,
+    spec: &mut VmSpec,
+    old: Option<&VmSpec>,
+) -> Result<()> {
+    if domain.devices.is_empty() {
+        return Ok(());
+    }
+    let inventory = read_addresses(worker.system.root())?;
+    let devices = NamedInventory { inventory: &inventory, mappings: &worker.policy.devices };
+    devices.adopt(&mut domain.devices, spec, old)
 }
 
 /// Returns the VM's disks, or fails with all obstacles of the domain and of its disks at once.

@@ -78,6 +78,15 @@ fn remove(worker: &Worker, id: &VmId, name: &str) -> Result<()> {
 }
 
 fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
+    let runs_with_devices = vm.live.as_ref().is_some_and(|live| !live.devices.is_empty());
+    if snapshot.memory && (runs_with_devices || !vm.spec.devices.is_empty()) {
+        fail!(
+            Refused,
+            "{} has a device of its host, whose state cannot be saved: take the snapshot without \
+             the memory",
+            vm.spec.name
+        );
+    }
     let spec = vm.used_spec(worker)?;
     let id = &vm.spec.id;
     let name = &snapshot.name;
@@ -216,6 +225,15 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
             "{} is not in the snapshot, so it is detached and keeps its data",
             disk.name()
         ));
+    }
+    for device in vm.spec.devices.iter().chain(&snapshot_spec.devices) {
+        if new_spec.device(&device.name).is_none() {
+            worker.channel.warn(format_args!(
+                "the VM is rolled back without the device {0}: add it with `peerage guest set \
+                 --add-device {0}`",
+                device.name
+            ));
+        }
     }
     intent::begin(worker, id, Action::Rollback, name)?;
     // The owner record shows a takeover whether the disks may be from different times.

@@ -19,7 +19,7 @@ const ROOTS: &str = "Claim FreezeMark Intent Journal Manifest Record SavedVm Sta
 
 /// The containers, and the types that are stored as plain strings or numbers.
 const LEAVES: &str = "BTreeMap BTreeSet Option Vec \
-    BackupName ByteSize IpAddr MigrationId PciAddress String VmId \
+    BackupName ByteSize DeviceName IpAddr MigrationId PciAddress String VmId \
     CpuFlags HyperV PciAddresses PciControllers Smbios";
 
 /// The files that declare all other stored types.
@@ -36,11 +36,13 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/guest/src/vm/hardware/choices.rs"),
     include_str!("../../../../proto/guest/src/vm/migration.rs"),
     include_str!("../../../../proto/guest/src/vm/options.rs"),
+    include_str!("../../../../proto/guest/src/vm/passthrough/listing.rs"),
     include_str!("../../../../proto/vm/src/backup/manifest.rs"),
     include_str!("../../../../proto/vm/src/capabilities.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/models.rs"),
+    include_str!("../../../../proto/vm/src/passthrough/device.rs"),
     include_str!("../../../../proto/vm/src/settings.rs"),
     include_str!("../../../../proto/vm/src/spec.rs"),
 ];

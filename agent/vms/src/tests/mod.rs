@@ -10,6 +10,7 @@ mod host_kinds;
 mod observations;
 mod operations;
 mod owner_guards;
+mod passthrough;
 mod recovery;
 mod relocation;
 mod syncs;

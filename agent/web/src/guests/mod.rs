@@ -3,6 +3,7 @@
 mod components;
 mod guest;
 mod health;
+mod host_devices;
 mod list;
 mod load;
 mod maintenance;
@@ -27,6 +28,7 @@ use peerage_server::api::Agent;
 pub(super) fn routes() -> Router<Agent> {
     Router::new()
         .merge(vms::routes())
+        .route("/nodes/{node}/devices", get(host_devices::show_devices))
         .route("/guests", get(list::show_guest_list))
         .route(crate::page::VM_HEALTH_PATH, get(health::show_health).post(health::acknowledge))
         .route(power::PATH, post(power::preview_or_run_bulk_action).get(list::show_guest_list))

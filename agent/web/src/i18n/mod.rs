@@ -39,6 +39,7 @@ mod join;
 mod lists;
 mod migration;
 mod nodes;
+mod passthrough;
 mod permissions;
 mod reachability;
 mod realms;
@@ -188,6 +189,7 @@ pub(super) struct MessageCatalog {
     pub(super) migration: migration::Migration,
     pub(super) vm_backups: vm_backups::VmBackups,
     pub(super) vm_recovery: vm_recovery::VmRecovery,
+    pub(super) passthrough: passthrough::Passthrough,
     pub(super) vm_health: vm_health::VmHealth,
 }
 
@@ -224,6 +226,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     migration: migration::ENGLISH,
     vm_backups: vm_backups::ENGLISH,
     vm_recovery: vm_recovery::ENGLISH,
+    passthrough: passthrough::ENGLISH,
     vm_health: vm_health::ENGLISH,
 };
 
@@ -260,6 +263,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     migration: migration::CHINESE,
     vm_backups: vm_backups::CHINESE,
     vm_recovery: vm_recovery::CHINESE,
+    passthrough: passthrough::CHINESE,
     vm_health: vm_health::CHINESE,
 };
 

@@ -9,6 +9,7 @@ use super::hardware::{CacheMode, HardwareSettings, PciLocation};
 use super::hardware_item::HardwareItem;
 use super::names::{ImageName, VmId};
 use super::options::{Firmware, OsType};
+use super::passthrough::DeviceDetails;
 use super::size::ByteSize;
 
 /// The engine's status of a template in the list of guests.
@@ -52,6 +53,9 @@ pub struct VmDetails {
     pub disks: Vec<DiskDetails>,
     /// Its network cards.
     pub nets: Vec<NicDetails>,
+    /// The PCI and USB devices of its host that it has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<DeviceDetails>,
     /// The image in its CD drive.
     pub iso: Option<String>,
     /// Its CD drives, of which the first has `iso`. A node of version 0.3 reports none.

@@ -21,6 +21,7 @@ mod migration;
 mod names;
 pub mod options;
 mod ownership;
+pub mod passthrough;
 mod protocol;
 mod size;
 pub mod snapshot;

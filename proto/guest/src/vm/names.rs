@@ -12,6 +12,7 @@ use super::catalog::{self, CatalogEntry};
 const VM_NAME_BYTES_MAX: usize = 63;
 const IMAGE_NAME_BYTES_MAX: usize = 128;
 const SNAPSHOT_NAME_BYTES: RangeInclusive<usize> = 2..=40;
+const DEVICE_NAME_BYTES_MAX: usize = 32;
 const UUID_HEX_DIGITS: usize = 32;
 
 /// The length of the cluster's short ID at the end of a backup's name.
@@ -51,6 +52,12 @@ pub enum NameError {
     /// An invalid [`BackupName`].
     #[error("{0:?} is not the name of a backup: see `peerage guest backup list`")]
     Backup(String),
+    /// An invalid [`DeviceName`].
+    #[error(
+        "{0:?} is not the name of a device: use up to 32 lower-case letters, digits and hyphens, \
+         starting with a letter; `peerage device list` shows the names"
+    )]
+    Device(String),
 }
 
 /// Declares a string newtype. Parsing or deserializing it fails with `NameError::$error` unless the
@@ -121,6 +128,10 @@ name! {
 name! {
     /// The name of a backup, such as `2027-01-31T020000Z-1a2b3c4d`.
     BackupName, Backup, is_backup_name
+}
+name! {
+    /// The name that root has given a PCI or USB device of a host.
+    DeviceName, Device, is_device_name
 }
 
 impl VmId {
@@ -213,6 +224,12 @@ fn is_image_name(text: &str) -> bool {
 fn is_image_ref(text: &str) -> bool {
     let Some((storage, name)) = text.split_once('/') else { return catalog::find(text).is_some() };
     is_word(storage, "._-") && (is_image_name(name) || catalog::find(name).is_some())
+}
+
+fn is_device_name(text: &str) -> bool {
+    text.len() <= DEVICE_NAME_BYTES_MAX
+        && text.starts_with(|first: char| first.is_ascii_lowercase())
+        && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
 }
 
 /// Applies the rule of Proxmox VE. The name must start with a letter, because QEMU would take a

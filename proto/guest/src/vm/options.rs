@@ -12,6 +12,7 @@ use super::devices::{
 };
 use super::hardware::{HardwareSettings, Smbios};
 use super::names::{ImageRef, VmName};
+use super::passthrough::{DeviceName, DeviceOptions};
 use super::size::ByteSize;
 
 /// The usable VLAN IDs of IEEE 802.1Q.
@@ -39,6 +40,9 @@ pub struct VmOptions {
     pub disks: Vec<DiskOptions>,
     /// The network cards. If null, the VM gets one, preferably on a network that gives an address.
     pub nets: Option<Vec<NicOptions>>,
+    /// The PCI and USB devices of the host. They need `guest.passthrough` on the node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<DeviceOptions>,
     /// The memory. The default is 2 GiB, or 4 GiB for Windows.
     pub memory: Option<ByteSize>,
     /// The number of cores, in all sockets together. The default is 1, or 2 for Windows.
@@ -77,6 +81,7 @@ impl VmOptions {
             || self.hardware_revision.is_some()
             || self.drivers.is_some()
             || !self.cds.is_empty()
+            || !self.devices.is_empty()
             || self.disks.iter().any(DiskOptions::has_settings)
             || self.nets.iter().flatten().any(NicOptions::has_settings)
     }
@@ -220,6 +225,13 @@ pub struct VmChanges {
     pub set_nets: Vec<NicChange>,
     /// The network cards to remove.
     pub remove_nets: Vec<String>,
+    /// The PCI and USB devices of the host to add, or whose options change. They need
+    /// `guest.passthrough` on the node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub add_devices: Vec<DeviceOptions>,
+    /// The devices of the host to remove.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remove_devices: Vec<DeviceName>,
     /// The image to put into the CD drive.
     pub iso: Option<ImageRef>,
     /// Whether to empty the CD drive.
@@ -273,6 +285,8 @@ impl VmChanges {
             || !self.add_cds.is_empty()
             || !self.set_cds.is_empty()
             || !self.remove_cds.is_empty()
+            || !self.add_devices.is_empty()
+            || !self.remove_devices.is_empty()
             || self.add_disks.iter().any(DiskOptions::has_settings)
             || nics.any(NicOptions::has_settings)
     }

@@ -19,6 +19,7 @@ use super::migration::{
 use super::names::{ImageRef, VmId, VmName};
 use super::options::{CloneOptions, VmChanges, VmOptions};
 use super::ownership::{OwnerReport, OwnershipRequest, StoredVm};
+use super::passthrough::HostDevices;
 use super::size::ByteSize;
 use super::snapshot::{SnapshotChange, SnapshotList};
 use super::storage::VmStorage;
@@ -49,6 +50,9 @@ pub struct VmContext {
     /// The images that a dry run takes to exist, because its job would fetch them first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expected_images: Vec<ExpectedImage>,
+    /// Whether the user may give host devices to the VM: on this node, or on a migration's target.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_pass_devices: bool,
 }
 
 /// An image that is not on this node yet. Its sizes are zero if they are unknown.
@@ -98,6 +102,8 @@ pub enum VmRequest {
     ListImages(String),
     /// Returns [`VmOutcome::Usage`]. It touches no storage.
     ListUsage,
+    /// Returns [`VmOutcome::Devices`].
+    ListDevices,
     /// Receives a file after [`VmEvent::Ready`], unpacks and converts it, and returns
     /// [`VmOutcome::Image`].
     ImportImage(ImageImport),
@@ -188,6 +194,7 @@ impl VmRequest {
                 | Self::ListImages(_)
                 | Self::SendImage(_)
                 | Self::ListUsage
+                | Self::ListDevices
                 | Self::ListMigrations
                 | Self::Ownership(OwnershipRequest::List(_))
                 | Self::ListSnapshots(_)
@@ -219,6 +226,8 @@ pub enum VmOutcome {
     Image(Image),
     /// What each VM of the host uses.
     Usage(Vec<VmUsage>),
+    /// The PCI and USB devices of the host.
+    Devices(HostDevices),
     /// The checks of a migration, which has taken place unless one has failed or it was a dry run.
     Checked(MigrationChecks),
     /// The records of migrations.

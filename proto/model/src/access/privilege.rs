@@ -111,6 +111,9 @@ privileges! {
     /// Taking over the VM of a dead host, which destroys its data if that host still runs it.
     GuestRecover: "guest.recover", Guest, Action,
         roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
+    /// Giving VMs the PCI and USB devices that root has named on a node.
+    GuestPassthrough: "guest.passthrough", Guest, Action,
+        roles [], also_denied_by [GuestOperator, Operator, VmAdministrator];
 }
 
 /// A row of the table.

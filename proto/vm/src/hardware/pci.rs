@@ -14,6 +14,7 @@ use peerage_guest::vm::hardware::{
 
 use super::pci_xml::Q35_CHIPSET_SLOT;
 use crate::models::DiskBus;
+use crate::passthrough::DEVICE_FIELD;
 use crate::spec::{DISKS_MAX, NICS_MAX, PciAddress, SEED_ADDRESS, VmSpec};
 use crate::{Result, fail_at};
 
@@ -41,6 +42,16 @@ impl VmSpec {
     pub(crate) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
         // The search wraps around after the last slot.
         self.first_free_slot(SLOTS.skip(position.into()).chain(SLOTS))
+    }
+
+    /// Returns the address on the root bus that disks and cards would take last.
+    pub(crate) fn last_free_slot(&self) -> Option<PciAddress> {
+        self.first_free_slot(SLOTS.rev().chain(SPARE_SLOTS))
+    }
+
+    /// Returns the buses on which a device has an address.
+    pub(crate) fn used_buses(&self) -> Vec<u8> {
+        self.placed_devices().iter().map(|device| device.address[0]).collect()
     }
 
     fn first_free_slot(&self, mut slots: impl Iterator<Item = u8>) -> Option<PciAddress> {
@@ -137,6 +148,10 @@ impl VmSpec {
         for nic in &self.nics {
             add(nic.name(), nic.address, "net_address");
         }
+        for device in self.pci_devices() {
+            add(device.name.item(), Some(device.address), DEVICE_FIELD);
+        }
+        add("usb1".to_owned(), self.usb_device_controller(), DEVICE_FIELD);
         devices
     }
 

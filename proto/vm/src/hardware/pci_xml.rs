@@ -64,7 +64,9 @@ fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
         ("watchdog", _) => BuiltInDevice::Watchdog,
         ("sound", _) => BuiltInDevice::Sound,
         ("disk", _) if value(node, "alias@name") == Some(SEED_ALIAS) => BuiltInDevice::CloudInit,
-        ("controller", Some("usb")) if node.attribute("model") == Some("qemu-xhci") => {
+        ("controller", Some("usb"))
+            if index == 0 && node.attribute("model") == Some("qemu-xhci") =>
+        {
             BuiltInDevice::Usb
         }
         ("controller", Some("virtio-serial")) => BuiltInDevice::Serial,

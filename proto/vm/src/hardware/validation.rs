@@ -36,6 +36,7 @@ impl VmSpec {
         if drives.iter().any(|drive| !drive.port.bus.has_ports()) {
             fail_at!("cd_bus", Invalid, "a CD drive must be on SATA, IDE or SCSI");
         }
+        self.check_devices()?;
         self.check_ports()
     }
 

@@ -35,6 +35,7 @@ pub fn plan_change(
     change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
     change_cds(&mut draft, changes)?;
+    draft.change_devices(spec, changes)?;
 
     // The boot order comes after the devices, since it may name new devices.
     match &changes.boot {
@@ -277,6 +278,7 @@ fn bootable_devices(spec: &VmSpec) -> Vec<String> {
     let mut devices = attached_disk_names(spec);
     devices.extend(spec.cd_drives().iter().map(CdDrive::name));
     devices.extend(spec.nics.iter().map(Nic::name));
+    devices.extend(spec.pci_devices().map(|device| device.name.item()));
     devices
 }
 

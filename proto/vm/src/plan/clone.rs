@@ -6,6 +6,7 @@
 use peerage_guest::vm::hardware::HardwareSettings;
 use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
 
+use super::change::repair_boot_order;
 use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
 use super::host::{PlanHost, host_facts};
@@ -54,6 +55,8 @@ pub fn plan_clone(
         draft.spec.disks.push(Disk { chain, ..disk.clone() });
     }
     clone_nics(&mut draft, source)?;
+    draft.admit_inherited_devices(None);
+    repair_boot_order(&mut draft.spec, source);
 
     if source.cloud_init.is_some() || options.cloud_init != CloudInitOptions::default() {
         draft.set_cloud_init(name, &options.cloud_init)?;

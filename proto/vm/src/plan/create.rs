@@ -25,6 +25,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         platform: Platform::new(options, host_facts(host))?,
         disks: Vec::new(),
         nics: Vec::new(),
+        devices: Vec::new(),
         cd: None,
         cd_port: None,
         further_cds: Vec::new(),
@@ -65,6 +66,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         }
     }
     draft.place_built_in_devices(None, &options.hardware)?;
+    draft.add_devices(&options.devices)?;
     draft.warn_of_idle_settings(&options.hardware);
     if !draft.spec.platform.kvm {
         draft.warnings.push(EMULATION_WARNING.to_owned());

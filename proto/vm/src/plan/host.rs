@@ -9,6 +9,7 @@ use peerage_guest::vm::{ByteSize, ImageFormat, ImageRef, VmId};
 use crate::Result;
 use crate::capabilities::{Capabilities, Limits};
 use crate::hardware::platform::HostFacts;
+use crate::passthrough::NamedInventory;
 use crate::spec::{Chain, FileRef, Volume};
 
 /// What planning needs to know of a host. Each lookup applies the allowlist.
@@ -31,6 +32,10 @@ pub trait PlanHost {
     fn check_cpu_flags(&self, flags: &CpuFlags) -> Result<()>;
     /// Looks up a bridge.
     fn bridge(&self, name: &str) -> Result<Bridge>;
+    /// Returns whether the user may give devices of the host to the VM.
+    fn may_pass_devices(&self) -> bool;
+    /// Returns the PCI and USB devices, with the names that root has given them.
+    fn devices(&self) -> Result<NamedInventory<'_>>;
     /// Returns the volume that a new disk would get. It does not exist yet.
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume>;
     /// Looks up an image, and inspects it.

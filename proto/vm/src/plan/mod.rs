@@ -11,6 +11,7 @@ mod draft;
 mod host;
 mod machine;
 mod nics;
+mod passthrough;
 mod restore;
 
 pub use change::plan_change;
@@ -19,6 +20,7 @@ pub use clone::plan_clone;
 pub use create::plan_creation;
 pub use draft::{EMULATION_WARNING, Fill, Plan};
 pub use host::{Bridge, ImageFile, PlanHost};
+pub(crate) use passthrough::admit_existing;
 pub use restore::{RestoreSource, plan_restore};
 
 pub use crate::spec::{DISKS_MAX, NICS_MAX};

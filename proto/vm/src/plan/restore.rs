@@ -57,6 +57,7 @@ pub fn plan_restore(
     };
     restore_disks(&mut draft, source, current_disks, options)?;
     restore_nics(&mut draft, saved, current, options)?;
+    draft.admit_inherited_devices(current);
     keep_other_disks(&mut draft, source, current_disks)?;
     // The order may name a disk that is excluded from backups, or a card that is left out.
     let restored = draft.spec.clone();
@@ -103,6 +104,7 @@ fn initial_spec(
     }
 
     spec.boot.clone_from(&saved.boot);
+    spec.devices.clone_from(&saved.devices);
     spec.disks.clear();
     spec.nics.clear();
     Ok(spec)

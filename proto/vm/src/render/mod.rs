@@ -11,31 +11,51 @@
 mod common;
 mod devices;
 mod drives;
+mod passthrough;
 mod platform;
 
 pub(crate) use devices::VLAN_MARK;
 pub use drives::medium_xml;
 pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS};
+pub use passthrough::usb_hostdev_xml;
 pub(crate) use platform::enlightenment_name;
 
 use self::devices::devices_element;
 use self::drives::IoThreads;
+use self::passthrough::{declarations, pci_hostdevs, usb_device_controller, vga_override};
 use self::platform::{clock_element, cpu_element, features_element, os_element, sysinfo_element};
 use crate::Result;
+use crate::passthrough::Assignment;
 use crate::spec::VmSpec;
 use crate::xml::{Element, element, parse, select};
 
-/// Returns the definition of a VM, whose cloud-init disk is at `seed_path`.
+/// Returns the definition of a VM, whose cloud-init disk is at `seed_path`. It declares the devices
+/// of the host, but assigns none.
 pub fn domain_xml(spec: &VmSpec, seed_path: &str) -> String {
-    const TEMPLATE: &str = "<metadata><peerage:template xmlns:peerage='urn:peerage'/></metadata>";
-    domain_element(spec, seed_path).markup_if(spec.template, TEMPLATE).to_string()
+    assigned_domain_xml(spec, seed_path, &[])
+}
+
+/// Like [`domain_xml`], with the PCI functions that the devices are on this host.
+pub fn assigned_domain_xml(
+    spec: &VmSpec,
+    seed_path: &str,
+    assignments: &[Assignment<'_>],
+) -> String {
+    const TEMPLATE: &str = "<peerage:template xmlns:peerage='urn:peerage'/>";
+    let has_metadata = spec.template || !spec.devices.is_empty();
+    let metadata =
+        element("metadata").markup_if(spec.template, TEMPLATE).children(declarations(spec));
+    domain_element(spec, seed_path, assignments)
+        .children(has_metadata.then_some(metadata))
+        .children(vga_override(spec, assignments))
+        .to_string()
 }
 
 /// Returns the XML with which the target of a migration starts the VM. Its metadata tells the hook
 /// that this is not an ordinary start.
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
     const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
-    domain_element(spec, seed_path).markup(INCOMING).to_string()
+    domain_element(spec, seed_path, &[]).markup(INCOMING).to_string()
 }
 
 /// Returns `xml` with the `<cpu>` of `migratable_xml`, which libvirt prints for a running domain.
@@ -58,7 +78,10 @@ pub fn with_running_cpu(xml: &str, migratable_xml: &str) -> Result<String> {
     Ok(result)
 }
 
-fn domain_element(spec: &VmSpec, seed_path: &str) -> Element {
+fn domain_element(spec: &VmSpec, seed_path: &str, assignments: &[Assignment<'_>]) -> Element {
+    let devices = devices_element(spec, seed_path)
+        .children(usb_device_controller(spec))
+        .children(assignments.iter().flat_map(|assignment| pci_hostdevs(spec, assignment)));
     let platform = &spec.platform;
     let settings = &platform.settings;
     element("domain")
@@ -75,5 +98,5 @@ fn domain_element(spec: &VmSpec, seed_path: &str) -> Element {
         .children([os_element(platform), features_element(platform)])
         .children([cpu_element(platform), clock_element(platform)])
         .markup("<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>")
-        .child(devices_element(spec, seed_path))
+        .child(devices)
 }

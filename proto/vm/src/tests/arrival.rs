@@ -376,3 +376,16 @@ fn limits_of_the_target_apply_as_to_a_new_vm() {
         Target::new().assert_refuses(&offer, kind, "the target allows");
     }
 }
+
+#[test]
+fn vm_with_a_host_device_arrives_only_stopped_and_where_its_name_exists() {
+    let mut offer = stopped(json!({"devices": [{"name": "gpu"}]}));
+    Target::new().assert_check(&offer, CheckKind::Machine, CheckResult::Ok, "device named gpu");
+    Target::new().accept(&offer);
+    Target::new().assert_refuses(&start(offer.clone()), CheckKind::Machine, "while it is stopped");
+
+    for (name, why) in [("other", "no device named other"), ("key", "that is a USB device")] {
+        offer.spec.devices[0].name = name.parse().unwrap();
+        Target::new().assert_refuses(&offer, CheckKind::Machine, why);
+    }
+}

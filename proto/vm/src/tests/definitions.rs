@@ -98,12 +98,12 @@ fn pending_changes_are_the_differences_from_the_running_domain() {
 #[test]
 fn what_a_spec_cannot_express_is_listed() {
     let xml = "<domain xmlns:q='q'><os><kernel>/k</kernel></os>\
-        <devices><hostdev/><graphics type='rdp'/><graphics type='spice' passwd='x'/>
+        <devices><hostdev type='scsi'/><graphics type='rdp'/><graphics type='spice' passwd='x'/>
         <disk type='file' device='disk'><target dev='hda' bus='usb'/><shareable/></disk>
         <interface type='direct'/></devices><q:commandline/></domain>";
     assert_eq!(
         Domain::parse(xml).unwrap().obstacles.join(" "),
-        "<os><kernel> <hostdev> <graphics>[rdp] <disk><shareable> <interface>[direct] \
+        "<os><kernel> <hostdev>[scsi] <graphics>[rdp] <disk><shareable> <interface>[direct] \
          <commandline> <disk>[hda,bus=usb] <graphics>[passwd]"
     );
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, from_value, json};
 
 use crate::capabilities::{Capabilities, Limits, QemuUser};
 use crate::domain::Domain;
+use crate::passthrough::NamedInventory;
 use crate::plan::{Bridge, ImageFile, Plan, PlanHost, plan_change, plan_clone, plan_creation};
 use crate::render::domain_xml;
 use crate::spec::{FileRef, LogicalVolume, StorageDir, VmSpec, Volume};
@@ -69,6 +70,14 @@ impl TestHost {
 impl PlanHost for TestHost {
     fn capabilities(&self) -> &Capabilities {
         &self.0
+    }
+
+    fn may_pass_devices(&self) -> bool {
+        true
+    }
+
+    fn devices(&self) -> Result<NamedInventory<'_>> {
+        Ok(super::passthrough::test_devices())
     }
 
     fn limits(&self) -> Limits {

@@ -11,5 +11,6 @@ mod handover;
 mod hardware;
 mod hardware_copies;
 mod headers;
+mod passthrough;
 mod plans;
 mod transfer;

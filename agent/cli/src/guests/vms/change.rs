@@ -3,6 +3,7 @@
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use peerage_api::ApiError;
+use peerage_api::devices::{DeviceName, DeviceOptions};
 use peerage_api::vms::{
     CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange,
     NicOptions, VmChanges, VmDetails,
@@ -59,6 +60,13 @@ pub struct SetArgs {
     /// Remove a network card, such as net1
     #[arg(long, value_name = "CARD", value_delimiter = ',')]
     remove_net: Vec<String>,
+    /// Add a PCI or USB device by its name in `peerage device list`, or change its options; the keys
+    /// are pcie, rombar and x-vga, each with =0 or =1
+    #[arg(long, value_name = "NAME[,KEY=VALUE]", alias = "set-device")]
+    add_device: Vec<DeviceOptions>,
+    /// Remove a PCI or USB device
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    remove_device: Vec<DeviceName>,
     /// The image in the CD drive, or none
     #[arg(
         long,
@@ -117,6 +125,8 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
         add_nets: args.add_net,
         set_nets: args.set_net,
         remove_nets: args.remove_net,
+        add_devices: args.add_device,
+        remove_devices: args.remove_device,
         eject: args.iso == Some(OrNone::None),
         iso: args.iso.and_then(OrNone::into_value),
         add_cds: args.add_cd,

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::Args;
+use peerage_api::devices::DeviceOptions;
 use peerage_api::vms::{
     CdOptions, CloneOptions, CloneVm, CloudInitOptions, CreateVm, DiskOptions, ImageRef,
     NicOptions, VmName, VmOptions,
@@ -57,6 +58,10 @@ pub struct CreateArgs {
     /// or none; can be repeated [default: one, preferably on a network that gives an address]
     #[arg(long, value_parser = parse_net_or_none, add = network_completer())]
     net: Vec<OrNone<NicOptions>>,
+    /// A PCI or USB device by its name in `peerage device list`; the keys are pcie, rombar and x-vga,
+    /// each with =0 or =1; can be repeated
+    #[arg(long, value_name = "NAME[,KEY=VALUE]")]
+    device: Vec<DeviceOptions>,
     #[command(flatten)]
     hardware: HardwareFlags<VmOptions>,
     /// Start it whenever its host boots
@@ -143,6 +148,7 @@ pub(super) async fn create_vm(
         cds: args.cd,
         disks: args.disk,
         nets,
+        devices: args.device,
         cloud_init: args.cloud_init.read(console)?,
         onboot: args.onboot,
         start: args.start || args.ready.wait_ready,

@@ -73,6 +73,9 @@ fn hardware_table(node: &str, vm: &VmDetails) -> Table {
     for net in &vm.nets {
         add(&net.name, &format_net(net));
     }
+    for device in &vm.devices {
+        add(&device.name.item(), &device.to_string());
+    }
 
     add("boot", &vm.boot.join(","));
     add("onboot", &vm.onboot.to_string());

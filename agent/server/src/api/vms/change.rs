@@ -36,6 +36,9 @@ impl Handle<ChangeVm> for Agent {
         if onboot_after(&vm, &request.changes) != vm.onboot {
             visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
         }
+        if !request.changes.add_devices.is_empty() {
+            visibility.authorize_passthrough(&self.id(), Some(request.uuid.as_str()))?;
+        }
         // A new login gives root in the guest, as the console does.
         if request.changes.changes_login() {
             visibility.authorize(Privilege::GuestConsole.on(request.resource()))?;

@@ -48,6 +48,9 @@ impl Agent {
     ) -> RequestResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
         self.visibility_filter(caller).authorize_new_vm(node, starts)?;
+        if !request.options.devices.is_empty() {
+            self.visibility_filter(caller).authorize_passthrough(node, None)?;
+        }
         if let Target::There(other) = self.resolve_target(node)? {
             if request.options.cloud_init.raw_user_data {
                 self.check_cloud_init_feature(&other.id)?;

@@ -20,6 +20,7 @@ mod names;
 mod networks;
 mod node_changes;
 mod orphans;
+mod passthrough;
 mod placement;
 mod planner;
 mod recover;

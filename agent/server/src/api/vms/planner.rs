@@ -9,7 +9,7 @@ mod images;
 
 use std::cmp::Reverse;
 
-use peerage_api::vms::{DiskOptions, ImageRef, NicOptions, VmDetails, VmHost, VmTask};
+use peerage_api::vms::{DiskOptions, ImageRef, NicOptions, VmDetails, VmHost, VmId, VmTask};
 use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
@@ -67,7 +67,8 @@ impl<'a> Planner<'a> {
     ) -> ApiResult<Self> {
         let settings = agent.vms.settled(paths).await?;
         let visibility = agent.visibility_filter(caller);
-        let context = settings.context();
+        let mut context = settings.context();
+        context.may_pass_devices = visibility.authorize_passthrough(&agent.id(), None).is_ok();
         Ok(Self {
             agent,
             visibility,
@@ -93,13 +94,27 @@ impl<'a> Planner<'a> {
         paths.extend(used_storages.iter().copied().map(storage_path));
 
         let mut planner = Self::new(agent, caller, &paths).await?;
-        planner.context = planner.settings.context_with(|id| used_storages.contains(&id));
+        planner.context.storages =
+            planner.settings.context_with(|id| used_storages.contains(&id)).storages;
+        planner.apply_deny_rules_of(&vm.id);
         Ok(planner)
     }
 
     /// Gives the worker a storage that it only reads, even if the storage is full or read-only.
-    pub(super) fn with_source_storage(self, storage: &str) -> Self {
-        Self { context: self.settings.context_with(|id| id == storage), ..self }
+    pub(super) fn with_source_storage(mut self, storage: &str) -> Self {
+        self.context.storages = self.settings.context_with(|id| id == storage).storages;
+        self
+    }
+
+    /// Keeps the worker from giving host devices to a VM for which a rule denies that.
+    pub(super) fn apply_deny_rules_of(&mut self, vm: &VmId) {
+        if self.visibility.authorize_passthrough(&self.agent.id(), Some(vm.as_str())).is_err() {
+            self.withhold_devices();
+        }
+    }
+
+    pub(super) fn withhold_devices(&mut self) {
+        self.context.may_pass_devices = false;
     }
 
     /// Returns what the host offers to VMs, with only the storages and networks that root allows,

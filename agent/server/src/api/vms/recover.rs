@@ -54,6 +54,10 @@ impl Handle<RecoverVm> for Agent {
         let candidate = self.find_candidate(&visibility, &request.uuid).await?;
         candidate.authorize(&visibility)?;
         let mut planner = Planner::new(self, caller, &[ALL_NETWORKS.to_owned()]).await?;
+        planner.apply_deny_rules_of(&request.uuid);
+        if candidate.check_not_denied(&visibility, Privilege::GuestPassthrough).is_err() {
+            planner.withhold_devices();
+        }
         self.check_owner_is_gone(&candidate, &request)?;
         planner.notes.extend(self.check_not_cut_off(&candidate, &request, &visibility)?);
 

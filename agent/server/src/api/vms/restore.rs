@@ -28,8 +28,9 @@ impl Handle<RestoreVm> for Agent {
         let backup_id =
             self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
-        let planner =
+        let mut planner =
             Planner::new(self, caller, &sections).await?.with_source_storage(&backup_id.storage);
+        planner.apply_deny_rules_of(&backup_id.uuid);
         if let Some(storage) = &options.storage {
             planner.check_disk_storage(storage).await?;
         }

@@ -4,7 +4,7 @@
 //! maintenance. Their code calls this module through the [`Migrator`] trait.
 
 use std::collections::BTreeMap;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,7 +34,13 @@ impl WeakVms {
     async fn build_order(&self, guest: &Guest, target: NodeId) -> Result<MigrationOrder, String> {
         let settings = self.upgrade()?.settings().await.map_err(|error| error.message)?;
         let bwlimit = settings.migration.bwlimit;
-        Ok(MigrationOrder { guest: guest.clone(), target, storage: None, bwlimit })
+        Ok(MigrationOrder {
+            guest: guest.clone(),
+            target,
+            storage: None,
+            bwlimit,
+            device_nodes: Arc::default(),
+        })
     }
 }
 

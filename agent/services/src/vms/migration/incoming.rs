@@ -184,7 +184,13 @@ impl Vms {
     async fn return_guest(&self, guest: &GuestKey, control: &Control, by: String) -> Returned {
         let guest = self.0.guests.local_guest(guest).await?;
         let bwlimit = self.settings().await?.migration.bwlimit;
-        let order = MigrationOrder { guest, target: control.bulk.peer, storage: None, bwlimit };
+        let order = MigrationOrder {
+            guest,
+            target: control.bulk.peer,
+            storage: None,
+            bwlimit,
+            device_nodes: Arc::default(),
+        };
         let job = self.start_migration(order, &by);
         tokio::select! {
             result = job.clone().wait() => result.map(drop),

@@ -4,6 +4,8 @@
 //! that can migrate, move their guests themselves. A check takes the same path as a migration, as a
 //! dry run. So both return a list of checks, and a failed migration is a failed check.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use peerage_api::migration::{CheckKind, MigrationChecks, MigrationResult};
@@ -40,6 +42,8 @@ pub struct MigrationOrder {
     pub storage: Option<String>,
     /// The bandwidth limit, in KiB/s.
     pub bwlimit: Option<u64>,
+    /// The nodes whose PCI and USB devices the user may give to the guest.
+    pub device_nodes: Arc<BTreeSet<NodeId>>,
 }
 
 /// The statistics that the migration of a libvirt VM fills in while it runs.

@@ -132,6 +132,7 @@ impl Vms {
         };
         let mut context = settings.context_with_inactive();
         context.is_dry_run = is_dry_run;
+        context.may_pass_devices = order.device_nodes.contains(&order.target);
 
         self.0.guests.helper().start_vm_worker(VmRequest::Send(departure), context).await
     }

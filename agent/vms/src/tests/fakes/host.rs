@@ -169,6 +169,7 @@ fn policy(machine: &Machine) -> VmPolicy {
     VmPolicy {
         vms: AllowedVms { storages: storages.clone(), max_cores: Some(8), ..AllowedVms::default() },
         backups: AllowedBackups { storages, ..AllowedBackups::default() },
+        devices: Default::default(),
         folders: vec![machine.root.clone().into()],
         types: ["dir", "lvm", "lvmthin"].map(str::to_owned).into(),
     }

@@ -8,3 +8,4 @@ pub(super) mod images;
 pub(super) mod log;
 mod lvm;
 pub(super) mod machine;
+pub(crate) mod sysfs;

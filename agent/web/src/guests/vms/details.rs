@@ -15,6 +15,7 @@ use peerage_api::vms::{
 
 use super::cloud_init_edit::join;
 use super::fields::{row_label, value_label};
+use super::passthrough::device_rows;
 use super::widgets::render_warning;
 use crate::view::View;
 
@@ -135,6 +136,7 @@ pub(super) fn hardware_rows(view: &View, vm: &VmDetails, stage: VmStage) -> Vec<
         let label = format!("{} ({})", labels.card, card.name);
         rows.push(named_row(&card.name, &label, render_card(view, card, stage)));
     }
+    rows.extend(device_rows(view, vm));
     rows
 }
 

@@ -15,6 +15,7 @@ use super::edit_kind::{EditKind, FormLabels};
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
 use super::offers::ImageOffers;
+use super::passthrough::fetch_offers;
 use super::target::VmView;
 use super::widgets::Widgets;
 use crate::page::with_error_status;
@@ -81,12 +82,19 @@ async fn load_form(
         }
         _ => ImageOffers::default(),
     };
+    let devices = match kind {
+        EditKind::AddDevice => match fetch_offers(page).await {
+            Ok(devices) => devices,
+            Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
+        },
+        _ => Vec::new(),
+    };
 
     let labels = &view.messages().vms;
     let FormLabels { title, button } = kind.labels(view, vm);
     let form = Widgets::render_form(view, entries, error, |widgets| {
         let body = html! {
-            (render_fields(page, kind, widgets, &host, &images))
+            (render_fields(page, kind, widgets, &host, &images, &devices))
             @if offers_force(entries, error) { (widgets.field("force", labels.force).checkbox()) }
         };
         render_form_element(page, kind, &body, button)
@@ -106,8 +114,13 @@ fn offers_force(entries: &Entries, error: Option<&EntryError>) -> bool {
 
 fn render_form_element(page: &VmView, kind: EditKind<'_>, body: &Markup, button: &str) -> Markup {
     let VmView { view, vm, .. } = page;
-    let is_removal =
-        matches!(kind, EditKind::RemoveDisk(_) | EditKind::RemoveCard(_) | EditKind::RemoveCd(_));
+    let is_removal = matches!(
+        kind,
+        EditKind::RemoveDisk(_)
+            | EditKind::RemoveCard(_)
+            | EditKind::RemoveDevice(_)
+            | EditKind::RemoveCd(_)
+    );
     // A change to the hardware of a running VM may have to wait for the VM's next start.
     let is_hardware = !matches!(
         kind,

@@ -4,6 +4,7 @@
 //! input of a field, and `get` returns its current value as text.
 
 use maud::{Markup, html};
+use peerage_api::devices::NamedDevice;
 use peerage_api::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row,
 };
@@ -17,6 +18,7 @@ use super::edit_kind::{
 };
 use super::fields::{device_controls, is_prefilled, value_label};
 use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
+use super::passthrough::{render_new_device_fields, render_option_fields};
 use super::target::VmView;
 use super::widgets::Widgets;
 
@@ -26,6 +28,7 @@ pub(super) fn render_fields(
     widgets: &Widgets<'_>,
     host: &VmHost,
     images: &ImageOffers,
+    devices: &[NamedDevice],
 ) -> Markup {
     let view = &page.view;
     let vm = &page.vm;
@@ -102,6 +105,9 @@ pub(super) fn render_fields(
             }
         }
         EditKind::SetCard(card) => render_card_fields(widgets, host, Some(card)),
+        EditKind::AddDevice => render_new_device_fields(page, widgets, devices),
+        EditKind::SetDevice(_) => render_option_fields(widgets),
+        EditKind::RemoveDevice(_) => html! { p { (view.messages().passthrough.remove_means) } },
         EditKind::RemoveCard(card) => {
             html! {
                 p { (labels.remove_card_means) }

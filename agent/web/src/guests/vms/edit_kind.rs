@@ -5,6 +5,7 @@
 //! Simple fields, such as memory and cores, need no code here. The tables `VM_FIELDS` and
 //! `NIC_FIELDS` describe them, with functions that `get` and `set` their values as text.
 
+use peerage_api::devices::{DeviceDetails, DeviceKind};
 use peerage_api::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
 use peerage_api::vms::{
     ByteSize, CdChange, CdDetails, CdOptions, DiskChange, DiskDetails, DiskGrowth, DiskOptions,
@@ -14,6 +15,7 @@ use peerage_api::vms::{
 use super::cloud_init_edit;
 use super::entries::{Entries, EntryError};
 use super::fields::{is_prefilled, item_label, row_label};
+use super::passthrough;
 use crate::view::View;
 
 /// The hidden field that carries the [`removal_fingerprint`].
@@ -43,6 +45,9 @@ pub(super) enum EditKind<'e> {
     AddCard,
     SetCard(&'e NicDetails),
     RemoveCard(&'e NicDetails),
+    AddDevice,
+    SetDevice(&'e DeviceDetails),
+    RemoveDevice(&'e DeviceDetails),
 }
 
 /// The heading of a form, and the label of its submit button.
@@ -56,7 +61,9 @@ pub(super) fn boot_devices(vm: &VmDetails) -> Vec<String> {
     let disks = vm.disks.iter().filter(|disk| !disk.detached).map(|disk| disk.name.as_str());
     let cards = vm.nets.iter().map(|card| card.name.as_str());
     let further_cds = vm.cds.iter().skip(1).map(|cd| cd.name.as_str());
-    disks.chain(["cdrom"]).chain(further_cds).chain(cards).map(str::to_owned).collect()
+    let own = disks.chain(["cdrom"]).chain(further_cds).chain(cards).map(str::to_owned);
+    let of_host = vm.devices.iter().filter(|device| device.kind == DeviceKind::Pci);
+    own.chain(of_host.map(|device| device.name.item())).collect()
 }
 
 /// Returns the name of the field for a place in the boot order, counted from 1.
@@ -77,6 +84,7 @@ impl<'e> EditKind<'e> {
         let disk = vm.disks.iter().find(|disk| disk.name == device);
         let card = vm.nets.iter().find(|card| card.name == device);
         let cd = vm.cds.iter().find(|cd| cd.name == device);
+        let of_host = vm.devices.iter().find(|other| other.name.item() == device);
         Some(match segment {
             "cdrom" => Self::Cdrom,
             "boot" => Self::Boot,
@@ -97,6 +105,9 @@ impl<'e> EditKind<'e> {
             "add-net" => Self::AddCard,
             "set-net" => Self::SetCard(card?),
             "remove-net" => Self::RemoveCard(card?),
+            "add-device" => Self::AddDevice,
+            "set-device" => Self::SetDevice(of_host?),
+            "remove-device" => Self::RemoveDevice(of_host?),
             _ => {
                 let mut changeable = VM_FIELDS.iter().filter(|field| field.change.is_some());
                 let field = changeable.find(|field| field.row.as_str() == segment)?;
@@ -136,6 +147,11 @@ impl<'e> EditKind<'e> {
             Self::AddDisk => add(labels.add_disk),
             Self::SetDisk(disk) => save(&format!("{} ({})", labels.disk, disk.name)),
             Self::AddCard => add(labels.add_card),
+            Self::AddDevice => add(messages.passthrough.add_device),
+            Self::SetDevice(device) => {
+                save(&format!("{} ({})", messages.passthrough.host_device, device.name))
+            }
+            Self::RemoveDevice(device) => on_device(messages.lists.remove, device.name.as_str()),
             Self::GrowDisk(disk) => on_device(labels.grow, &disk.name),
             Self::AttachDisk(disk) => on_device(labels.attach, &disk.name),
             Self::RemoveDisk(disk) => on_device(messages.lists.remove, &disk.name),
@@ -165,6 +181,9 @@ impl<'e> EditKind<'e> {
         entries.set("secrets", vm.store_secrets);
         for (index, device) in vm.boot.iter().enumerate() {
             entries.set(&boot_field(index + 1), device);
+        }
+        if let Self::SetDevice(device) = self {
+            passthrough::prefill(device, &mut entries);
         }
         if let Self::SetCard(card) = self {
             entries.set("network", &card.network);
@@ -240,6 +259,14 @@ impl<'e> EditKind<'e> {
                 changes.set_nets.push(change);
             }
             Self::RemoveCard(card) => changes.remove_nets.push(card.name.clone()),
+            Self::AddDevice => {
+                let name = entries.require("device", labels.enter_value)?;
+                changes.add_devices.push(passthrough::parse_options(name, entries)?);
+            }
+            Self::SetDevice(device) => {
+                changes.add_devices.push(passthrough::parse_options(device.name.clone(), entries)?);
+            }
+            Self::RemoveDevice(device) => changes.remove_devices.push(device.name.clone()),
         }
         Ok(changes)
     }

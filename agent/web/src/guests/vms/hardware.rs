@@ -5,6 +5,7 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use peerage_api::devices::DeviceKind;
 use peerage_api::guests::{Engine, Guest};
 use peerage_api::text::url_encoded;
 use peerage_api::vms::fields::fields_in_row;
@@ -17,6 +18,7 @@ use super::details::{
 };
 use super::fields::item_label;
 use super::job::fetch_job_warnings;
+use super::passthrough::may_pass_devices;
 use super::target::VmView;
 use crate::icons::Icon;
 use crate::state::guest_url;
@@ -101,6 +103,11 @@ fn render_header_buttons(page: &VmView, may_modify: bool) -> Markup {
                 a.btn href={ (url) "/add-net" } { (Icon::PLUS) (labels.add_card) }
                 @if has_all_settings(vm) {
                     a.btn href={ (url) "/add-cd" } { (Icon::PLUS) (labels.add_cd) }
+                    @if may_pass_devices(page) {
+                        a.btn href={ (url) "/add-device" } {
+                            (Icon::PLUS) (view.messages().passthrough.add_device)
+                        }
+                    }
                 }
             }
             (render_vm_menu(view, guest, vm.template))
@@ -242,6 +249,12 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     }
     if vm.cds.iter().any(|cd| cd.name == name) {
         return vec![button("set-cd", lists.edit), button("remove-cd", lists.remove)];
+    }
+    if let Some(of_host) = vm.devices.iter().find(|other| other.name.item() == name) {
+        let has_form = of_host.kind == DeviceKind::Pci && may_pass_devices(page);
+        let mut buttons = Vec::from_iter(has_form.then(|| button("set-device", lists.edit)));
+        buttons.push(button("remove-device", lists.remove));
+        return buttons;
     }
     if vm.nets.iter().any(|card| card.name == name) {
         return vec![button("set-net", lists.edit), button("remove-net", lists.remove)];

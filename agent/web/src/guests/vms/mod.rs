@@ -28,6 +28,7 @@ mod job;
 mod kept_password;
 mod node_choice;
 mod offers;
+mod passthrough;
 mod recover;
 mod remove;
 mod restore;

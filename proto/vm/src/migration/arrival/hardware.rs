@@ -13,6 +13,7 @@ use super::checklist::Checklist;
 use super::cpu::{check_host_cpu, check_vendor, has_all_flags};
 use super::inputs::{ArrivalHost, Offer};
 use crate::models::CpuModel;
+use crate::passthrough::{HostDevice, check_kind};
 use crate::paths::is_firmware_path;
 use crate::plan::{ImageFile, NICS_MAX};
 use crate::spec::{CDROM, CdDrive, DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
@@ -45,6 +46,9 @@ pub(super) fn localize_hardware(
         (CheckKind::Memory, checker.check_memory(spec.platform.memory)),
         (CheckKind::Network, checker.check_nics(&spec.nics)),
     ];
+    for device in &spec.devices {
+        results.push((CheckKind::Machine, checker.check_device(device)));
+    }
     let names: Vec<String> = spec.cd_drives().iter().map(CdDrive::name).collect();
     for (name, cd) in names.iter().zip(spec.cd_contents()) {
         results.push((CheckKind::Cd, checker.localize_cd(name, cd)));
@@ -187,6 +191,24 @@ impl HardwareChecker<'_> {
         let format = platform.nvram.take().and_then(|nvram| nvram.format);
         let path = format!("{}/{id}_VARS.fd", self.host.plan_host().nvram_dir());
         platform.nvram = Some(FirmwareFile { path, format });
+        Ok(())
+    }
+
+    /// Checks that the target has a device of the same name. The source has checked the privilege.
+    fn check_device(&mut self, device: &HostDevice) -> Result<()> {
+        let name = &device.name;
+        if self.offer.is_live() && self.hardware == Hardware::OnArrival {
+            fail!(
+                Refused,
+                "the VM runs with the device {name}, so it moves only while it is stopped"
+            );
+        }
+        let (mapping, problem) = self.host.plan_host().devices()?.look_up(name)?;
+        check_kind(device, mapping)?;
+        self.report_if_on_arrival(match problem {
+            Some(problem) => CheckKind::Machine.warning(problem),
+            None => CheckKind::Machine.ok(format!("the target has a device named {name}")),
+        });
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use super::checklist::Checklist;
 use super::hardware::{Hardware, localize_hardware};
 use super::inputs::{ArrivalHost, Offer};
 use crate::paths::is_plain_path;
-use crate::plan::{DISKS_MAX, PlanHost, repair_boot_order};
+use crate::plan::{DISKS_MAX, PlanHost, admit_existing, repair_boot_order};
 use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, VmSpec, Volume};
 use crate::{Result, fail, fail_at};
 
@@ -59,6 +59,7 @@ pub fn plan_takeover(
         }
         warnings.push(format!("the VM is recovered without {devices}"));
     }
+    warnings.extend(admit_devices(plan_host, &mut spec, options)?);
     repair_boot_order(&mut spec, recorded);
 
     let recorded_cds: Vec<Option<FileRef>> = spec.cd_contents().map(Option::take).collect();
@@ -72,6 +73,29 @@ pub fn plan_takeover(
     }
     warnings.dedup();
     Ok((spec, warnings))
+}
+
+/// Takes out the host devices that the user could not add here, and returns warnings about them.
+fn admit_devices(
+    host: &dyn PlanHost,
+    spec: &mut VmSpec,
+    options: &TakeoverOptions,
+) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for device in spec.devices.clone() {
+        let Err(why) = admit_existing(host, &device) else { continue };
+        let name = &device.name;
+        if !options.skip_missing {
+            fail_at!(
+                "skip_missing",
+                Refused,
+                "{why}; --skip-missing recovers the VM without the device {name}"
+            );
+        }
+        warnings.push(format!("the device {name} is left out: {why}"));
+        spec.retain_devices(|other| other.name != *name);
+    }
+    Ok(warnings)
 }
 
 /// Checks the text that libvirt or the cloud-init disk would refuse only after the takeover.

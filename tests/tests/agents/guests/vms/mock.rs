@@ -174,7 +174,22 @@ impl HostState {
         json!({"images": Vec::from_iter(names.map(describe))})
     }
 
+    /// Returns a keyboard, and a GPU that every VM has.
+    fn list_devices(&self) -> Value {
+        let user = |vm: &Value| json!({"id": vm["id"], "name": vm["name"], "attached": true});
+        let gpu = json!({
+            "name": "gpu", "kind": "pci", "selector": "0000:01:00", "description": "", "in_use": true,
+            "vms": Vec::from_iter(self.vms.values().map(user)),
+        });
+        let keyboard =
+            json!({"port": "1-1", "id": "413c:2003", "description": "Keyboard", "names": []});
+        json!({"devices": {"missing": [], "named": [gpu], "pci": [], "usb": [keyboard]}})
+    }
+
     fn execute(&mut self, request: &Value, context: &Value, is_job: bool) -> Result<Value, Value> {
+        if request == "list_devices" {
+            return Ok(self.list_devices());
+        }
         if request == "list_usage" {
             return Ok(json!({"usage": []}));
         }
@@ -316,7 +331,9 @@ fn new_id() -> Value {
 fn new_vm(name: &str, options: &Value) -> Value {
     let disk = |it: &Value| json!({"name": "disk0", "storage": it["storage"], "path": "/", "size": 1, "detached": false});
     let net = |it: &Value| json!({"name": "net0", "network": it["network"], "mac": MAC});
+    let device = |device: &Value| json!({"name": device["name"], "kind": "pci", "pcie": true, "rombar": true, "x_vga": false});
     json!({
+        "devices": Vec::from_iter(items(&options["devices"]).map(device)),
         "id": new_id(), "name": name, "running": options["start"], "memory": 1, "cores": 1,
         "cpu": "Westmere", "machine": "q35", "kvm": true, "os": "linux", "firmware": "bios",
         "disks": Vec::from_iter(items(&options["disks"]).map(disk)), "iso": options["iso"],

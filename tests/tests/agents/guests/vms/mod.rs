@@ -8,6 +8,7 @@ mod jobs;
 mod mock;
 mod names;
 mod node_changes;
+mod passthrough;
 mod permissions;
 mod placement;
 mod recovery;

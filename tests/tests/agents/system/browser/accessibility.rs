@@ -19,6 +19,7 @@ const PAGES: &[(&str, &str)] = &[
     ("backup", "/backup"),
     ("node-logs", "/nodes/pve-2/logs"),
     ("node-disks", "/nodes/pve-2/disks"),
+    ("node-devices", "/nodes/pve-2/devices"),
     ("node-network", "/nodes/pve-2/network"),
     ("node-guests", "/nodes/pve-2/guests"),
     ("options", "/options"),

@@ -1,0 +1,65 @@
+//! Lists the PCI and USB devices of a node, and decides who may give them to a VM.
+
+use peerage_api::RequestResult;
+use peerage_api::devices::{HostDevices, ListHostDevices};
+use peerage_api::vms::vm_resource;
+use peerage_guest::vm::{VmOutcome, VmRequest};
+use peerage_model::access::{Caller, Privilege, Resource};
+use peerage_model::guests::Engine;
+use peerage_services::vms::unexpected_outcome;
+
+use super::AUDIT;
+use crate::api::{Agent, ApiResult, Handle, Target, VisibilityFilter};
+
+impl Handle<ListHostDevices> for Agent {
+    async fn handle(
+        &self,
+        caller: &Caller,
+        request: ListHostDevices,
+    ) -> RequestResult<HostDevices> {
+        if let Target::There(other) = self.resolve_target(&request.node)? {
+            let request = ListHostDevices { node: other.id.to_string() };
+            return self.forward(caller, other, &request).await;
+        }
+
+        let visibility = self.visibility_filter(caller);
+        let node = self.id();
+        let node_audit = visibility.authorize(Privilege::NodeAudit.on(Resource::Node(&node)));
+        let may_see_hardware = node_audit.is_ok();
+        if visibility.authorize_passthrough(&node, None).is_err() {
+            node_audit?;
+        }
+
+        let context = self.vms.settings().await?.context();
+        let VmOutcome::Devices(mut devices) =
+            self.vms.query(VmRequest::ListDevices, context).await?
+        else {
+            return Err(unexpected_outcome().into());
+        };
+        if !may_see_hardware {
+            devices.pci.clear();
+            devices.usb.clear();
+        }
+        for device in &mut devices.named {
+            device
+                .vms
+                .retain(|vm| visibility.authorize(AUDIT.on(vm_resource(&node, &vm.id))).is_ok());
+        }
+        Ok(devices)
+    }
+}
+
+impl VisibilityFilter {
+    /// Checks that the caller may give the devices of a node to the VM with this UUID, or to a new
+    /// one. The devices belong to the node, so a grant on the VM is not enough.
+    pub(in crate::api) fn authorize_passthrough(
+        &self,
+        node: &str,
+        uuid: Option<&str>,
+    ) -> ApiResult<()> {
+        let vm =
+            Resource::Guest { node, engine: Engine::Libvirt.as_str(), key: uuid.unwrap_or("*") };
+        self.authorize(Privilege::GuestPassthrough.on(Resource::Node(node)))?;
+        self.check_not_denied(Privilege::GuestPassthrough.on(vm))
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds the disks and network interfaces that this host uses, and the devices that they are behind.
+//!
+//! sysfs nests each disk and interface below its controller, so a PCI or USB device is in use if
+//! its directory contains one that is.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use peerage_vm::Result;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+
+use super::attributes::{entries, file_name, link_name, read_hex, read_text};
+
+/// `IFF_UP` in the `flags` of an interface.
+const INTERFACE_UP: u32 = 1;
+
+/// The mode bit of a link in `/proc/PID/fd` whose descriptor is open for writing.
+const OPEN_FOR_WRITING: u32 = 0o200;
+
+/// The directories in sysfs of all that the host uses, each with a description of the use.
+#[derive(Default)]
+pub(super) struct HostUse(Vec<(PathBuf, String)>);
+
+impl HostUse {
+    /// Looks at the interfaces, and at the disks whose directory `is_relevant`.
+    pub(super) fn read(root: &Path, is_relevant: impl Fn(&Path) -> bool) -> Result<Self> {
+        let mut uses = Vec::new();
+        for link in entries(&root.join("sys/class/net"))? {
+            if let Ok(path) = link.canonicalize()
+                && let Some(why) = interface_use(&path)
+            {
+                uses.push((path, why));
+            }
+        }
+
+        let disks = DiskUsers::read(root)?;
+        for link in entries(&root.join("sys/class/block"))? {
+            let Ok(path) = link.canonicalize() else { continue };
+            let places = physical_places(&path)?;
+            if places.iter().any(|place| is_relevant(place))
+                && let Some(why) = disks.describe_use(&path)?
+            {
+                uses.extend(places.into_iter().map(|place| (place, why.clone())));
+            }
+        }
+        // A mounted partition says more than the claim that it causes on its disk.
+        uses.reverse();
+        Ok(Self(uses))
+    }
+
+    /// Returns how the host uses the device with this directory in sysfs.
+    pub(super) fn of_device(&self, device: &Path) -> Option<String> {
+        if let Some((_, why)) = self.0.iter().find(|(path, _)| path.starts_with(device)) {
+            return Some(why.clone());
+        }
+        if read_text(&device.join("sriov_numvfs")).is_some_and(|count| count != "0") {
+            return Some("it has virtual functions, which depend on its driver".to_owned());
+        }
+        // sysfs hides the interfaces of other network namespaces, but not their directory.
+        let has_hidden_interface =
+            fs::read_dir(device.join("net")).is_ok_and(|mut listing| listing.next().is_none());
+        if has_hidden_interface {
+            return Some("a container or another network namespace has its interface".to_owned());
+        }
+        None
+    }
+}
+
+/// An interface that is up counts even without an address, because at boot a VM can start before
+/// DHCP has answered.
+fn interface_use(path: &Path) -> Option<String> {
+    let name = file_name(path);
+    if let Some(master) = link_name(&path.join("master")) {
+        return Some(format!("the host's interface {name} is a port of {master}"));
+    }
+    let flags = read_hex(&path.join("flags"))?;
+    if flags & INTERFACE_UP != 0 {
+        return Some(format!("the host's interface {name} is up"));
+    }
+    None
+}
+
+/// Returns the directories that tie a block device to hardware. A loop or LVM device has none.
+fn physical_places(block_device: &Path) -> Result<Vec<PathBuf>> {
+    let is_below = |name: &str| block_device.iter().any(|component| component == name);
+    if !is_below("virtual") {
+        return Ok(vec![block_device.to_owned()]);
+    }
+
+    // With native multipath, an NVMe namespace is below its subsystem, which links to the controllers.
+    let is_subsystem =
+        |path: &&Path| path.parent().is_some_and(|up| up.ends_with("nvme-subsystem"));
+    let Some(subsystem) = block_device.ancestors().find(is_subsystem) else {
+        return Ok(Vec::new());
+    };
+    let links = entries(subsystem)?.into_iter().filter(|path| path.is_symlink());
+    Ok(links.filter_map(|link| link.canonicalize().ok()).collect())
+}
+
+/// What uses the block devices, by their names in `/dev`.
+struct DiskUsers {
+    dev: PathBuf,
+    mount_points: BTreeMap<String, String>,
+    /// The programs that have a device open for writing, as QEMU has a raw disk.
+    writers: BTreeMap<String, String>,
+}
+
+impl DiskUsers {
+    fn read(root: &Path) -> Result<Self> {
+        let mut mount_points = BTreeMap::new();
+        for line in read_text(&root.join("proc/mounts")).unwrap_or_default().lines().rev() {
+            let mut fields = line.split(' ');
+            if let Some(name) = fields.next().and_then(|source| source.strip_prefix("/dev/"))
+                && let Some(mount_point) = fields.next()
+            {
+                mount_points.insert(name.to_owned(), mount_point.to_owned());
+            }
+        }
+        Ok(Self { dev: root.join("dev"), mount_points, writers: find_writers(root)? })
+    }
+
+    fn describe_use(&self, block_device: &Path) -> Result<Option<String>> {
+        let name = file_name(block_device);
+        if let Some(mount_point) = self.mount_points.get(&name) {
+            return Ok(Some(format!("the host has mounted {name} on {mount_point}")));
+        }
+        if let Some(holder) = entries(&block_device.join("holders"))?.first() {
+            let holder = read_text(&holder.join("dm/name")).unwrap_or_else(|| file_name(holder));
+            return Ok(Some(format!("the host's disk {name} is a part of {holder}")));
+        }
+        if let Some(program) = self.writers.get(&name) {
+            return Ok(Some(format!("the host's program {program} writes to the disk {name}")));
+        }
+
+        // One path of a multipath namespace, and a drive without a medium, cannot be opened.
+        let has_value = |file, value| read_text(&block_device.join(file)).as_deref() == Some(value);
+        if has_value("hidden", "1") || has_value("size", "0") {
+            return Ok(None);
+        }
+        Ok(self.describe_claim(&name))
+    }
+
+    /// Finds the uses that only the kernel knows: swap, ZFS, the other devices of a Btrfs, and
+    /// mounts in other namespaces. Each makes an exclusive open fail (open(2), `O_EXCL`).
+    fn describe_claim(&self, name: &str) -> Option<String> {
+        let path = self.dev.join(name.replace('!', "/"));
+        let flags = OFlags::RDONLY | OFlags::EXCL | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let open = || rustix::fs::open(&path, flags, Mode::empty());
+        // The first attempt may have met the same probe of another process.
+        match open().or_else(|_| open()) {
+            Ok(_) | Err(Errno::NOMEDIUM) => None,
+            Err(Errno::BUSY) => {
+                Some(format!("the host uses the disk {name} for a file system, a pool or swap"))
+            }
+            Err(error) => Some(format!("it is unknown whether the host uses {name}: {error}")),
+        }
+    }
+}
+
+fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
+    let mut writers = BTreeMap::new();
+    for process in entries(&root.join("proc"))? {
+        // Other entries are no processes, and a process can end at any moment.
+        let Ok(descriptors) = fs::read_dir(process.join("fd")) else { continue };
+        for link in descriptors.flatten().map(|entry| entry.path()) {
+            if let Ok(target) = fs::read_link(&link)
+                && let Ok(name) = target.strip_prefix("/dev")
+                && let Ok(metadata) = link.symlink_metadata()
+                && metadata.permissions().mode() & OPEN_FOR_WRITING != 0
+                && let Some(program) = read_text(&process.join("comm"))
+            {
+                writers.insert(name.to_string_lossy().into_owned(), program);
+            }
+        }
+    }
+    Ok(writers)
+}

@@ -1,0 +1,79 @@
+//! Checks the device that root wants to name, for `peerage device add`.
+
+use std::path::Path;
+
+use peerage_guest::vm::passthrough::{
+    DeviceMapping, DeviceName, DeviceSelector, PciSelector, UsbSelector,
+};
+use peerage_vm::passthrough::Inventory;
+use peerage_vm::{Result, fail};
+
+use super::sysfs::read_inventory;
+
+/// What to write into the allowlist.
+#[derive(Debug)]
+pub struct NewMapping {
+    /// The device, with the ID that it has now.
+    pub mapping: DeviceMapping,
+    /// What must still happen before a VM gets the device.
+    pub warnings: Vec<String>,
+}
+
+/// Looks a device up on the host whose file system is at `root`. `rom` is an absolute path.
+///
+/// # Errors
+/// There is no such PCI device, or the host uses the device.
+pub fn map_device(
+    root: &Path,
+    name: &DeviceName,
+    selector: &DeviceSelector,
+    rom: Option<&str>,
+) -> Result<NewMapping> {
+    let inventory = read_inventory(root)?;
+    match selector {
+        DeviceSelector::Pci(address) => map_pci(&inventory, name, *address, rom),
+        DeviceSelector::Usb(_) if rom.is_some() => {
+            fail!(Invalid, "only a PCI device can have a ROM file")
+        }
+        DeviceSelector::Usb(selector) => map_usb(&inventory, name, selector),
+    }
+}
+
+fn map_pci(
+    inventory: &Inventory,
+    name: &DeviceName,
+    address: PciSelector,
+    rom: Option<&str>,
+) -> Result<NewMapping> {
+    let functions = inventory.functions(address);
+    let Some(first) = functions.first() else {
+        fail!(
+            NotFound,
+            "this host has no PCI device at {address} that a VM could have: see `peerage device list`"
+        );
+    };
+    inventory.check_unused(name, &functions)?;
+    if let Some(path) = rom
+        && !Path::new(path).is_file()
+    {
+        fail!(NotFound, "the ROM file {path} does not exist");
+    }
+
+    let mut warnings = inventory.missing.clone();
+    let together: Vec<PciSelector> = functions.iter().map(|function| function.address).collect();
+    if warnings.is_empty()
+        && let Err(why) = inventory.check_assignable(name, &functions, &together)
+    {
+        warnings.push(why.message);
+    }
+    let mapping = DeviceMapping::Pci { address, id: first.id, rom: rom.map(str::to_owned) };
+    Ok(NewMapping { mapping, warnings })
+}
+
+fn map_usb(inventory: &Inventory, name: &DeviceName, selector: &UsbSelector) -> Result<NewMapping> {
+    let mut warnings = Vec::new();
+    if inventory.resolve_usb(name, selector)?.is_none() {
+        warnings.push(format!("the device {name} is not plugged in"));
+    }
+    Ok(NewMapping { mapping: DeviceMapping::Usb(selector.clone()), warnings })
+}

@@ -1,0 +1,91 @@
+//! The rows and the forms of the Hardware page for the PCI and USB devices of a VM's host.
+
+use maud::{Markup, html};
+use peerage_api::devices::{
+    DeviceDetails, DeviceKind, DeviceName, DeviceOptions, ListHostDevices, NamedDevice,
+};
+use peerage_api::vms::{HardwareItem, VmDetails};
+use peerage_model::access::{Privilege, Resource};
+use peerage_server::api::ApiResult;
+
+use super::choices::Choices;
+use super::details::Row;
+use super::entries::{Entries, EntryError};
+use super::target::VmView;
+use super::widgets::{Widgets, render_warning};
+use crate::view::View;
+
+pub(super) fn may_pass_devices(page: &VmView) -> bool {
+    let requirement = Privilege::GuestPassthrough.on(Resource::Node(&page.guest.node_id));
+    page.view.denial_reason(requirement).is_none()
+}
+
+pub(super) fn device_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
+    let label = view.messages().passthrough.host_device;
+    let row = |device: &DeviceDetails| Row {
+        item: HardwareItem::Named(device.name.item()),
+        label: format!("{label} ({})", device.name),
+        value: html! { (device) },
+    };
+    vm.devices.iter().map(row).collect()
+}
+
+/// Returns the named devices of the VM's node that the VM does not have.
+pub(super) async fn fetch_offers(page: &VmView) -> ApiResult<Vec<NamedDevice>> {
+    let request = ListHostDevices { node: page.guest.node_id.clone() };
+    let mut named = page.view.call(request).await?.named;
+    named.retain(|offer| page.vm.devices.iter().all(|device| device.name != offer.name));
+    Ok(named)
+}
+
+pub(super) fn render_new_device_fields(
+    page: &VmView,
+    widgets: &Widgets<'_>,
+    offers: &[NamedDevice],
+) -> Markup {
+    let labels = &page.view.messages().passthrough;
+    let mut choices = Choices::from_names(&[]);
+    for NamedDevice { name, kind, description, in_use, .. } in offers {
+        let state = if *in_use { format!(" ({})", labels.in_use) } else { String::new() };
+        let label = format!("{name}: {} {description}{state}", kind.label());
+        choices = choices.option(name.as_str(), &label);
+    }
+    let nothing_offered = html! {
+        (labels.none_offered) " "
+        a href={ "/nodes/" (page.guest.node_id) "/devices" } { (labels.devices) }
+    };
+    html! {
+        @if offers.is_empty() { (render_warning(&nothing_offered)) }
+        (widgets.field("device", labels.device).help(labels.device_help).select(&choices))
+        @if offers.iter().any(|offer| offer.kind == DeviceKind::Pci) { (render_option_fields(widgets)) }
+    }
+}
+
+pub(super) fn render_option_fields(widgets: &Widgets<'_>) -> Markup {
+    let labels = &widgets.view.messages().passthrough;
+    let choices =
+        Choices::blank(labels.default).option("true", labels.on).option("false", labels.off);
+    html! {
+        (widgets.field("pcie", labels.pcie).help(labels.pcie_help).select(&choices))
+        (widgets.field("rombar", labels.rombar).help(labels.rombar_help).select(&choices))
+        (widgets.field("x_vga", labels.x_vga).help(labels.x_vga_help).select(&choices))
+    }
+}
+
+pub(super) fn prefill(device: &DeviceDetails, entries: &mut Entries) {
+    entries.set("pcie", device.pcie);
+    entries.set("rombar", device.rombar);
+    entries.set("x_vga", device.x_vga);
+}
+
+pub(super) fn parse_options(
+    name: DeviceName,
+    entries: &Entries,
+) -> Result<DeviceOptions, EntryError> {
+    Ok(DeviceOptions {
+        name,
+        pcie: entries.parse("pcie")?,
+        rombar: entries.parse("rombar")?,
+        x_vga: entries.parse("x_vga")?,
+    })
+}
