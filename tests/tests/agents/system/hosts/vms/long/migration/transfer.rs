@@ -48,6 +48,7 @@ fn data_goes_over_tcp_or_else_over_quic() {
     let Some(site) = migration_site(2) else { return };
     let (first, second) = (&site[0], &site[1]);
     let mut serial = start_counter(first, "pve-1/a", "nas1", "");
+    serial.type_text("f+").expect("=0002;");
     let filter = |rule: &str| {
         let chain = "add table inet test; flush table inet test
             add chain inet test input { type filter hook input priority 0; }";
@@ -75,7 +76,7 @@ fn data_goes_over_tcp_or_else_over_quic() {
         assert_eq!(output.matches("over UDP").count(), 1, "{output}");
         let output = wait_for_end(second, &start_migration(second, "pve-2/a pve-1"));
         assert!(output.contains("a was migrated") && !output.contains("over UDP"), "{output}");
-        wait_for_counter(&mut serial, 1);
+        wait_for_counter(&mut serial, 2);
     }
     for host in site.iter() {
         wait_for(host, transfer_threads, "0");
