@@ -74,7 +74,7 @@ fn disks_on_zfs_lose_direct_io_and_the_arc_counts_as_free() {
     refuse_pipes_through_dbus(host);
     fs::write(host.path("/srv/prefix"), ON_ZFS).unwrap();
     let created = run(host, "peerage guest create b --disk nas1:8M --memory 4G --net backend");
-    assert!(!created.contains("free memory"), "{created}");
+    assert!(created.contains("6244 MiB") && !created.contains("has only"), "{created}");
     assert_eq!(cache("b"), "cache='writeback'");
 
     let correction = "peerage guest set a --protection false";
