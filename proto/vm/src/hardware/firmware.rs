@@ -56,7 +56,7 @@ const BUILDS: &[Build] = &[
 ];
 
 impl Platform {
-    /// Returns the size of the UEFI firmware, if a build has been chosen and its name tells.
+    /// Returns the size of the UEFI firmware, if a build has been chosen and its name shows that.
     pub(crate) fn firmware_size(&self) -> Option<FirmwareSize> {
         let (_, name) = self.loader.as_ref()?.path.rsplit_once('/')?;
         if name.to_ascii_lowercase().contains("4m") {

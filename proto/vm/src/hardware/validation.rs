@@ -41,7 +41,7 @@ impl VmSpec {
     }
 
     /// Returns whether the port or the PCI address of another disk exists, and is free.
-    pub(crate) fn has_room_for(&self, disk: &Disk) -> bool {
+    pub(crate) fn can_attach(&self, disk: &Disk) -> bool {
         let mut with_disk = self.clone();
         with_disk.disks.push(Disk { is_detached: false, ..disk.clone() });
         with_disk.check_ports().is_ok() && with_disk.check_pci_addresses(Some(self)).is_ok()

@@ -63,7 +63,7 @@ impl Draft<'_> {
     }
 
     /// Moves each drive that the user has not `placed` away from a port that a disk has been given.
-    pub(super) fn make_room_for_disks(&mut self, placed: &[String]) -> Result<()> {
+    pub(super) fn move_displaced_cds(&mut self, placed: &[String]) -> Result<()> {
         for mut drive in self.spec.cd_drives() {
             let is_taken =
                 self.spec.attached_disks().any(|disk| disk.port().as_ref() == Some(&drive.port));

@@ -101,7 +101,7 @@ fn change_cds(draft: &mut Draft<'_>, changes: &VmChanges) -> Result<()> {
             placed.push(change.cd.clone());
         }
     }
-    draft.make_room_for_disks(&placed)?;
+    draft.move_displaced_cds(&placed)?;
     for cd in &changes.add_cds {
         draft.add_cd(cd)?;
     }

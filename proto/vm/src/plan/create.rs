@@ -97,7 +97,7 @@ fn add_disks(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
 
 /// Fills the first CD drive, and adds one for the drivers and each further one.
 fn add_cds(draft: &mut Draft<'_>, options: &VmOptions) -> Result<()> {
-    draft.make_room_for_disks(&[])?;
+    draft.move_displaced_cds(&[])?;
     if let Some(iso) = &options.iso {
         draft.spec.cd = Some(draft.cd_image(iso)?);
     }

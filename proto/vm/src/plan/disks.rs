@@ -192,7 +192,7 @@ impl Draft<'_> {
         if is_name_taken {
             disk.index = self.unused_disk_index()?;
         }
-        if is_name_taken || !self.spec.has_room_for(&disk) {
+        if is_name_taken || !self.spec.can_attach(&disk) {
             disk.is_detached = true;
             if disk.bus == DiskBus::Ide && self.spec.platform.is_q35() {
                 disk.bus = DiskBus::Sata;
