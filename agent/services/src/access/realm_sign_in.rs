@@ -11,13 +11,10 @@ use peerage_types::id::{SessionId, UserId};
 
 use super::passwords::Overloaded;
 use super::sessions::ClientInfo;
-use super::sign_in::{IssuedTicket, SignIn, SignInError, lock_ignoring_poison};
+use super::sign_in::{IssuedTicket, PASSWORD_EXPIRED, SignIn, SignInError, lock_ignoring_poison};
 use crate::realms::{
     Callback, Claims, Flow, PasswordCheck, RealmError, RealmErrorKind, Replication, UserQuery,
 };
-
-pub(super) const PASSWORD_EXPIRED: &str =
-    "the password has expired or is temporary: change it in the directory first";
 
 /// What a sign-in with OpenID Connect has shown about the realm's configuration.
 struct Observation {

@@ -21,11 +21,13 @@ use tracing::debug;
 use super::host_user::HostUser;
 use super::login_links::LoginLinks;
 use super::passwords::{Overloaded, PasswordHashPool};
-use super::realm_sign_in::PASSWORD_EXPIRED;
 use super::rights::Rights;
 use super::sessions::{ClientInfo, SessionRecord, Sessions};
 use super::totp::{self, TotpError};
 use crate::realms::{PasswordCheck, RealmService, UserQuery};
+
+pub(super) const PASSWORD_EXPIRED: &str =
+    "the password has expired or is temporary: change it in the directory first";
 
 /// Maximum number of API tokens whose last use is cached, to avoid writing the same last-use time
 /// twice.
