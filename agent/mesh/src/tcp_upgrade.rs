@@ -22,6 +22,7 @@ use std::{fmt, io};
 use peerage_types::id::NodeId;
 use peerage_types::links::canonical;
 use quinn::{Connection, RecvStream, SendStream, StreamId};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Mutex;
@@ -32,7 +33,12 @@ use crate::wire::buffers::are_buffers_capped;
 use crate::wire::tls::{self, ALPN_BULK_TCP, Identity};
 
 /// How long the TCP handshake may take. A firewall that drops it delays a transfer by this much.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Linux repeats a lost SYN after one second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The interval of TCP's keepalive. A mirror's connection is idle while the guest writes nothing,
+/// and a firewall would forget it.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the TLS handshake and the probe may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -83,9 +89,22 @@ pub enum TcpError {
     /// The TLS handshake or the probe has timed out.
     #[error("large packets do not arrive, so check the MTU of the path")]
     Stalled,
-    /// The connection was refused or has failed.
+    /// A firewall has answered in place of the listener.
+    #[error("it is rejected, so check the firewalls")]
+    Rejected,
+    /// The connection has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl TcpError {
+    fn of_connect(error: io::Error) -> Self {
+        use io::ErrorKind::{ConnectionRefused, HostUnreachable, PermissionDenied};
+        match error.kind() {
+            ConnectionRefused | HostUnreachable | PermissionDenied => Self::Rejected,
+            _ => Self::Io(error),
+        }
+    }
 }
 
 /// The first message of the negotiation: one byte for each field.
@@ -211,7 +230,7 @@ impl TcpUpgrade {
             socket.bind(source)?;
         }
         let connected = timeout(CONNECT_TIMEOUT, socket.connect(address)).await;
-        let socket = connected.map_err(|_| TcpError::Silent)??;
+        let socket = connected.map_err(|_| TcpError::Silent)?.map_err(TcpError::of_connect)?;
 
         let handshake = async {
             let config = self.identity.tcp_client_config(self.peer).map_err(io::Error::other)?;
@@ -324,6 +343,9 @@ pub(crate) fn is_negotiated(connection: &Connection) -> bool {
 fn buffered(socket: TcpStream) -> io::Result<BufReader<TcpStream>> {
     // Nagle's algorithm would delay NBD's small requests and replies.
     socket.set_nodelay(true)?;
+    let keepalive =
+        TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+    SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
     Ok(BufReader::with_capacity(BUFFER_BYTES, socket))
 }
 
@@ -348,4 +370,20 @@ async fn read_probe(stream: &mut TcpDataStream, expected: &[u8]) -> io::Result<(
     let mut probe = vec![0; expected.len()];
     stream.read_exact(&mut probe).await?;
     if probe == expected { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn data_connection_has_a_keepalive_and_a_refusal_names_the_firewalls() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = buffered(socket).unwrap();
+        assert!(SockRef::from(stream.get_ref()).keepalive().unwrap());
+
+        let error = TcpError::of_connect(io::ErrorKind::HostUnreachable.into());
+        assert!(error.to_string().contains("firewalls"));
+    }
 }
