@@ -40,8 +40,13 @@ pub(super) fn find_mismatch(
     Some(RealmErrorKind::Claim.error(message, REMEDY))
 }
 
+/// Two names with different paths or domains are different groups, and no misspelling.
 fn is_similar(rule: &str, group: &str) -> bool {
-    bare_name(rule).eq_ignore_ascii_case(bare_name(group))
+    let rule = rule.trim_start_matches('/');
+    let group = group.trim_start_matches('/');
+    rule.eq_ignore_ascii_case(group)
+        || rule.eq_ignore_ascii_case(bare_name(group))
+        || group.eq_ignore_ascii_case(bare_name(rule))
 }
 
 /// Returns a group's name without a path before it and a domain after it.
@@ -69,6 +74,13 @@ mod tests {
             assert_eq!(warning(&[], &["admins", group]), "");
         }
         assert!(warning(&[], &["coders"]).contains("the rule for /coders"));
+    }
+
+    #[test]
+    fn group_with_another_path_or_domain_is_no_misspelling() {
+        assert!(!is_similar("/prod/admins", "/dev/admins"));
+        assert!(!is_similar("admins@a.example", "admins@b.example"));
+        assert!(is_similar("prod/admins", "/prod/admins"));
     }
 
     #[test]
