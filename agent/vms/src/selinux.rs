@@ -67,7 +67,7 @@ pub(crate) fn boolean_warnings(system: &dyn HostSystem, spec: &VmSpec) -> Vec<St
         return Vec::new();
     }
     let mount_table = system.mount_table();
-    let read_only_files = spec.bases().chain(&spec.cd).map(FileRef::path);
+    let read_only_files = spec.bases().chain(spec.cd_images()).map(FileRef::path);
     let mut booleans = BTreeSet::new();
     for path in spec.attached_disks().map(Disk::path).chain(read_only_files) {
         let Some(mount) = Mount::containing(&mount_table, &path) else { continue };

@@ -270,6 +270,22 @@ fn firmware_locations(worker: &Worker, spec: &VmSpec) -> Vec<(Kind, FileRef)> {
     files
 }
 
+/// Deletes the UEFI variables and the TPM's state that only `discarded` has. libvirt would keep
+/// them even after the VM's removal, and use them again for a later firmware or TPM.
+pub(crate) fn remove_unused_firmware(
+    worker: &Worker,
+    discarded: &VmSpec,
+    kept: &VmSpec,
+) -> Result<()> {
+    let kept_files = firmware_locations(worker, kept);
+    for (_, file) in firmware_locations(worker, discarded) {
+        if kept_files.iter().all(|(_, other)| other.path() != file.path()) {
+            durable::unlink(&file.path())?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns a file below a directory that is not a storage.
 fn local_file(root: &str, file: &str) -> FileRef {
     StorageDir { storage: None, root: root.to_owned(), mount_point: None }.file(file)

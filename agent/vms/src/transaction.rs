@@ -266,12 +266,7 @@ fn apply_spec(
         warn!(vm = %id, %error, "cannot update the owner record yet");
     }
     delete_garbage(worker, discarded, Some(&spec))?;
-    // A change of the firmware leaves its variables behind.
-    if let Some(nvram) = &discarded.platform.nvram
-        && spec.platform.nvram.as_ref().is_none_or(|kept| kept.path != nvram.path)
-    {
-        durable::unlink(&nvram.path)?;
-    }
+    state_files::remove_unused_firmware(worker, discarded, &spec)?;
 
     // An interrupted growth may have left the data of deleted volumes in a disk's new space.
     for disk in volumes::unzeroed(&spec, discarded) {

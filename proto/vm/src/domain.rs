@@ -109,7 +109,7 @@ impl Domain {
     /// A document is not well-formed.
     pub fn parse_running(xml: &str, migratable_xml: &str) -> Result<Self> {
         let mut domain = Self::parse(xml)?;
-        domain.platform.use_cpu_of(parse(migratable_xml)?.root_element());
+        domain.platform.use_requested_values(parse(migratable_xml)?.root_element());
         Ok(domain)
     }
 

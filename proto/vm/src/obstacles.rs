@@ -8,9 +8,9 @@ use peerage_guest::vm::hardware::{HyperV, SMBIOS_STRINGS, Smbios};
 use roxmltree::Node;
 
 use crate::models::DiskBus;
-use crate::render::SEED_ALIAS;
+use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
-use crate::xml::{number, select, value};
+use crate::xml::{find, number, select, value};
 
 /// The children that an element may have. An element that is not listed may have no children.
 const CHILDREN: &[(&str, &str)] = &[
@@ -186,10 +186,30 @@ fn collect_controller_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>)
 
 /// Reports the values that the settings of a spec cannot hold, although they have such an element.
 fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
-    // A spec is copied to storages, so it cannot keep a password, and the port would be open.
+    // A spec holds no password, and nothing else that protects SPICE's port or restricts its use.
     for graphics in select(root, "devices/graphics") {
-        if graphics.attribute("type") == Some("spice") && graphics.has_attribute("passwd") {
+        if graphics.attribute("type") != Some("spice") {
+            continue;
+        }
+        if graphics.has_attribute("passwd") {
             obstacles.push("<graphics>[passwd]".to_owned());
+        }
+        for name in ["defaultMode", "tlsPort"] {
+            if graphics.attribute(name).is_some_and(|value| !list_contains("any,-1", value)) {
+                obstacles.push(format!("<graphics>[{name}]"));
+            }
+        }
+        for name in ["channel", "clipboard", "filetransfer"] {
+            if !select(graphics, name).is_empty() {
+                obstacles.push(format!("<graphics><{name}>"));
+            }
+        }
+    }
+    for driver in select(root, "devices/interface/driver") {
+        for attribute in driver.attributes() {
+            if !list_contains("name,queues", attribute.name()) {
+                obstacles.push(format!("<interface><driver>[{}]", attribute.name()));
+            }
         }
     }
     for watchdog in select(root, "devices/watchdog") {
@@ -201,23 +221,49 @@ fn collect_setting_obstacles(root: Node<'_, '_>, obstacles: &mut Vec<String>) {
         }
     }
 
-    let numa_nodes = select(root, "cpu/numa/cell").len();
-    let sockets = number(root, "cpu/topology@sockets").or_else(|| number(root, "vcpu"));
-    if numa_nodes > 0 && sockets != Some(numa_nodes) {
+    if !has_equal_numa_nodes(root) {
         obstacles.push("<cpu><numa>".to_owned());
+    }
+    // A spec has no such setting. It only widens the addresses of a VM that needs that.
+    let memory_kib: u64 = number(root, "memory").unwrap_or(0);
+    let needs_wide_addresses = memory_kib > Q35_MEMORY_IN_40_BITS.0 / 1024;
+    if !select(root, "cpu/maxphysaddr").is_empty() && !needs_wide_addresses {
+        obstacles.push("<cpu><maxphysaddr>".to_owned());
     }
 
     let vendor = value(root, "features/hyperv/vendor_id@value");
     if vendor.is_some_and(|vendor| HyperV::default().set_vendor_id(vendor).is_err()) {
         obstacles.push("<hyperv><vendor_id>".to_owned());
     }
-    for block in ["bios", "system", "baseBoard", "chassis"] {
-        let entries = select(root, &format!("sysinfo/{block}/entry"));
-        let is_refused = |text| Smbios::default().set(&SMBIOS_STRINGS[0], text).is_err();
-        if entries.iter().filter_map(Node::text).any(is_refused) {
-            obstacles.push(format!("<sysinfo><{block}>"));
+    for string in SMBIOS_STRINGS {
+        let entry = find(root, &format!("sysinfo/{}/entry", string.block), "name", string.entry);
+        if let Some(text) = entry.and_then(|entry| entry.text())
+            && Smbios::default().set(string, text).is_err()
+        {
+            obstacles.push(format!("<sysinfo>[{}]", string.key));
         }
     }
+}
+
+/// Returns whether the domain has no NUMA nodes, or one for each socket with an equal share.
+fn has_equal_numa_nodes(root: Node<'_, '_>) -> bool {
+    let cells = select(root, "cpu/numa/cell");
+    let Some(last_cell) = cells.last() else { return true };
+    let cores: usize = number(root, "vcpu").unwrap_or(1);
+    if number(root, "cpu/topology@sockets").unwrap_or(cores) != cells.len() {
+        return false;
+    }
+
+    let cores_per_node = (cores / cells.len()).max(1);
+    let memory = |cell| number::<u64>(cell, "@memory").unwrap_or(0);
+    // The first node also has the mebibytes that cannot be divided. libvirt prints KiB.
+    let tolerance = cells.len() as u64 * 1024;
+    cells.iter().enumerate().all(|(node, cell)| {
+        let first = node * cores_per_node;
+        let expected = [format!("{first}-{}", first + cores_per_node - 1), first.to_string()];
+        expected.iter().any(|cpus| cell.attribute("cpus") == Some(cpus.as_str()))
+            && memory(*cell).abs_diff(memory(*last_cell)) <= tolerance
+    })
 }
 
 /// Reports the drives in a place that a spec cannot describe, the disks that are read-only, and the

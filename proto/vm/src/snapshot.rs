@@ -100,6 +100,9 @@ pub fn rolled_back_spec(current: &VmSpec, saved: &VmSpec) -> Result<VmSpec> {
         disks,
         ..current.clone()
     };
+    // Only root can open a port, by adopting a VM.
+    spec.platform.settings.spice_port =
+        current.platform.settings.spice_port.filter(|_| spec.platform.settings.spice);
     spec.retain_devices(|device| {
         current.device(&device.name).is_some_and(|own| own.kind == device.kind)
     });

@@ -18,6 +18,7 @@ use crate::host::Host;
 use crate::open_files::check_open_files;
 use crate::ownership;
 use crate::ownership::local::{LocalOwnership, set_stores_secrets};
+use crate::secure_boot;
 use crate::seed;
 use crate::selinux;
 use crate::state::LockMode;
@@ -39,6 +40,9 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
 
     let host = Host::new(worker)?.replacing(Some(old));
     let mut plan = plan_change(&host, old, live, changes)?;
+    if plan.spec.platform.firmware != old.platform.firmware {
+        plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
+    }
     space::check_plan(worker, &mut plan, Some(old))?;
     check_data_loss(worker, &vm, &plan.spec, changes)?;
     let warnings = removal_warnings(&vm, &plan.spec, changes);

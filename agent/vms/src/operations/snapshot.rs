@@ -212,6 +212,16 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
 
     // A recorded rollback cannot be undone, so everything is checked first.
     check_limits(&host, &vm.spec, &new_spec)?;
+    // libvirt resumes the memory with the definition of that time.
+    let old_port = snapshot_spec.platform.settings.spice_port;
+    let opens_port = old_port.is_some() && old_port != new_spec.platform.settings.spice_port;
+    if opens_port && read_snapshot(worker, id, name)?.memory {
+        fail!(
+            Refused,
+            "the snapshot {name} would open a SPICE port that the VM no longer has: as root, add \
+             that port with `virsh edit`, and run `peerage guest adopt`"
+        );
+    }
     check_disks(&editor, &snapshot_spec, name)?;
     let volumes: Vec<_> = snapshot_spec.disks.iter().map(|disk| &disk.chain.volume).collect();
     dependents::check_unused(worker, &volumes, Some(id))?;

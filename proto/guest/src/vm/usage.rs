@@ -59,12 +59,13 @@ pub enum RelocationStep {
 
 impl From<VmDetails> for VmUsage {
     fn from(vm: VmDetails) -> Self {
+        let images: Vec<ImageRef> = vm.cd_images().filter_map(|iso| iso.parse().ok()).collect();
         let mut usage = Self { id: Some(vm.id), name: vm.name, ..Self::default() };
         for disk in vm.disks {
             let path = Some(disk.path);
             usage.volumes.push(VolumeUsage { storage: disk.storage, path, ..Default::default() });
         }
-        if let Some(Ok(image)) = vm.iso.as_deref().map(str::parse::<ImageRef>) {
+        for image in images {
             let storage = Some(image.storage().to_owned());
             usage.volumes.push(VolumeUsage { storage, is_cd: true, ..Default::default() });
         }

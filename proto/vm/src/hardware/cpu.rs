@@ -1,5 +1,6 @@
 //! The CPU of a VM: its model, its flags and its topology.
 
+use peerage_guest::vm::OsType;
 use peerage_guest::vm::hardware::{CpuFlags, FIRST_REVISION, HardwareSettings};
 use roxmltree::Node;
 
@@ -61,8 +62,9 @@ impl Platform {
     /// Applies the requested topology. The number of cores has just changed from `old_cores`.
     pub(super) fn set_topology(&mut self, requested: &HardwareSettings, old_cores: u32) {
         let settings = &mut self.settings;
-        // A domain without a topology has a socket for each core, which an adoption keeps.
-        let had_socket_per_core = settings.sockets == old_cores;
+        // A domain without a topology has a socket for each core, which an adoption keeps. Windows
+        // would not use more sockets.
+        let had_socket_per_core = settings.sockets == old_cores && self.os != OsType::Windows;
         if had_socket_per_core && !self.cores.is_multiple_of(settings.sockets) {
             settings.sockets = self.cores;
         }

@@ -24,7 +24,7 @@ struct Files {
     variables: &'static str,
 }
 
-/// The builds of Debian and Ubuntu, and then those of Fedora and RHEL.
+/// The builds of Debian, Ubuntu and Fedora whose names show their size.
 const BUILDS: &[Build] = &[
     Build {
         size: FourMib,
@@ -47,22 +47,17 @@ const BUILDS: &[Build] = &[
         plain: Files { code: "OVMF_CODE.fd", variables: "OVMF_VARS.fd" },
         secure: Files { code: "OVMF_CODE.ms.fd", variables: "OVMF_VARS.ms.fd" },
     },
-    Build {
-        size: TwoMib,
-        directory: "/usr/share/edk2/ovmf",
-        plain: Files { code: "OVMF_CODE.fd", variables: "OVMF_VARS.fd" },
-        secure: Files { code: "OVMF_CODE.secboot.fd", variables: "OVMF_VARS.secboot.fd" },
-    },
 ];
 
 impl Platform {
     /// Returns the size of the UEFI firmware, if a build has been chosen and its name shows that.
     pub(crate) fn firmware_size(&self) -> Option<FirmwareSize> {
-        let (_, name) = self.loader.as_ref()?.path.rsplit_once('/')?;
-        if name.to_ascii_lowercase().contains("4m") {
+        let path = &self.loader.as_ref()?.path;
+        if path.to_ascii_lowercase().contains("4m") {
             return Some(FourMib);
         }
-        name.starts_with("OVMF_CODE.").then_some(TwoMib)
+        // RHEL has a build of 4 MiB under such a name, in another directory.
+        path.starts_with("/usr/share/OVMF/OVMF_CODE.").then_some(TwoMib)
     }
 
     /// Chooses a build of this size. The platform must already have the path of its variables.

@@ -1,5 +1,7 @@
 //! Applies a user's [`HardwareSettings`] to a platform, reports them, and checks them.
 
+use std::ops::RangeInclusive;
+
 use peerage_guest::vm::hardware::Enlightenment::{
     self, Ipi, Relaxed, Reset, Runtime, Spinlocks, Stimer, Synic, Time, Vapic, Vpindex,
 };
@@ -23,7 +25,9 @@ const FULL_HYPERV: &[Enlightenment] =
     &[Relaxed, Vapic, Spinlocks, Time, Vpindex, Runtime, Synic, Stimer, Reset, Ipi];
 
 const USB_REDIRECTIONS_MAX: u8 = 4;
-const DISPLAY_MEMORY_MAX: u32 = 512;
+
+/// The least memory of a VM.
+pub(super) const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 
 /// A setting that a host cannot provide.
 pub(crate) struct Unsupported {
@@ -244,6 +248,9 @@ impl Platform {
                 "a minimum of memory and free page reporting need the balloon: add --balloon true"
             );
         }
+        if settings.min_memory.is_some_and(|minimum| minimum < MEMORY_MIN) {
+            fail_at!("min_memory", Invalid, "the minimum must be 0, or at least {MEMORY_MIN}");
+        }
         if let Some(minimum) = settings.min_memory
             && minimum > self.memory
         {
@@ -261,16 +268,15 @@ impl Platform {
     fn check_display_settings(&self) -> Result<()> {
         let settings = &self.settings;
         let memory = settings.display_memory;
-        let is_memory_valid = memory == DEFAULT_DISPLAY_MEMORY
-            || (has_adjustable_memory(settings.display)
-                && memory.is_power_of_two()
-                && memory <= DISPLAY_MEMORY_MAX);
-        if !is_memory_valid {
+        let sizes = display_memory_sizes(settings.display);
+        if !memory.is_power_of_two() || !sizes.contains(&memory) {
             fail_at!(
                 "display_memory",
                 Invalid,
-                "the display memory must be a power of two up to {DISPLAY_MEMORY_MAX} MiB, and \
-                 only vga, qxl, vmvga and bochs can have another size than {DEFAULT_DISPLAY_MEMORY}"
+                "the memory of the display {model} must be a power of two from {least} to {most} MiB",
+                model = settings.display,
+                least = sizes.start(),
+                most = sizes.end()
             );
         }
         let redirections_max = if settings.spice { USB_REDIRECTIONS_MAX } else { 0 };
@@ -335,7 +341,16 @@ fn remove_incomplete(hyperv: &mut HyperV) {
     }
 }
 
+/// Returns the sizes in MiB that QEMU gives a graphics card without changing them.
+fn display_memory_sizes(model: DisplayModel) -> RangeInclusive<u32> {
+    match model {
+        DisplayModel::Vga | DisplayModel::Vmvga => 1..=512,
+        DisplayModel::Qxl => 8..=256,
+        DisplayModel::Bochs => 4..=256,
+        _ => DEFAULT_DISPLAY_MEMORY..=DEFAULT_DISPLAY_MEMORY,
+    }
+}
+
 pub(super) fn has_adjustable_memory(model: DisplayModel) -> bool {
-    use DisplayModel::{Bochs, Qxl, Vga, Vmvga};
-    matches!(model, Vga | Qxl | Vmvga | Bochs)
+    display_memory_sizes(model).count() > 1
 }

@@ -39,9 +39,14 @@ struct Placed {
 impl VmSpec {
     /// Returns the address on the root bus at this position in [`SLOTS`], or the next free one. A
     /// VM that was defined outside peerage can have its devices in any slot.
-    pub(crate) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
+    pub(crate) fn unused_pci_address(
+        &self,
+        position: u8,
+        reserved: &[PciAddress],
+    ) -> Option<PciAddress> {
         // The search wraps around after the last slot.
-        self.first_free_slot(SLOTS.skip(position.into()).chain(SLOTS))
+        let slots = SLOTS.skip(position.into()).chain(SLOTS);
+        self.first_free_slot(slots.filter(|slot| !reserved.contains(&[0, *slot, 0])))
     }
 
     /// Returns the address on the root bus that disks and cards would take last.

@@ -9,14 +9,12 @@ use peerage_guest::vm::hardware::{
 use peerage_guest::vm::{ByteSize, Firmware, HardwareItem, OsType, VmChanges, VmOptions};
 
 use super::cpu::default_cpu;
-use super::machine::Unsupported;
+use super::machine::{MEMORY_MIN, Unsupported};
 use crate::capabilities::{Capabilities, Limits};
 use crate::models::CpuModel;
 use crate::settings::MachineSettings;
 use crate::spec::Platform;
 use crate::{Result, fail, fail_at};
-
-const MEMORY_MIN: ByteSize = ByteSize::mib(32);
 
 /// The default hardware for an operating system.
 struct Preset {

@@ -57,9 +57,12 @@ impl Platform {
         platform
     }
 
-    /// Replaces the CPU with that of another `<domain>`.
-    pub(crate) fn use_cpu_of(&mut self, root: Node<'_, '_>) {
-        (self.cpu, self.settings.cpu_flags) = parse_cpu(root);
+    /// Replaces what libvirt completes at a start with what was requested, which the migratable
+    /// `<domain>` still has.
+    pub(crate) fn use_requested_values(&mut self, migratable: Node<'_, '_>) {
+        (self.cpu, self.settings.cpu_flags) = parse_cpu(migratable);
+        let spice = find(migratable, "devices/graphics", "type", "spice");
+        self.settings.spice_port = spice.and_then(parse_spice_port);
     }
 
     /// Completes a parsed platform with what XML does not show of the `configured` one.
@@ -120,6 +123,9 @@ impl Platform {
             (HardwareItem::PciControllers, controllers.to_string()),
             (HardwareItem::PciAddresses, addresses.to_string()),
         ]);
+        if let Some(port) = settings.spice_port {
+            items.insert(HardwareItem::Named("spice_port".to_owned()), port.to_string());
+        }
         if let Some(id) = &settings.generation_id {
             items.insert(HardwareItem::GenerationId, id.to_string());
         }
@@ -129,13 +135,14 @@ impl Platform {
         let is_expanded = configured.cpu == CpuModel::HostModel
             && matches!(self.cpu, CpuModel::Named(_))
             && settings.cpu_flags.get("hypervisor").is_some();
-        let (cpu, flags) = if is_expanded {
-            (&configured.cpu, &configured.settings.cpu_flags)
-        } else {
-            (&self.cpu, &settings.cpu_flags)
-        };
+        let mut cpu = &self.cpu;
+        let mut flags = settings.cpu_flags.clone();
+        if is_expanded {
+            cpu = &configured.cpu;
+            flags.retain(|name, _| configured.settings.cpu_flags.get(name).is_some());
+        }
         items.insert(HardwareItem::Cpu, cpu.to_string());
-        items.insert(HardwareItem::CpuFlags, without_removed_flags(flags).to_string());
+        items.insert(HardwareItem::CpuFlags, without_removed_flags(&flags).to_string());
         items
     }
 }

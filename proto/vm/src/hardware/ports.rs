@@ -70,7 +70,7 @@ impl DrivePort {
 }
 
 impl VmSpec {
-    /// Returns the name and the port of each CD drive, and of each of these disks that has a port.
+    /// Returns the name and the port of each CD drive, and then of each of these disks that has a port.
     fn drive_ports<'d>(
         &self,
         disks: impl IntoIterator<Item = &'d Disk>,
@@ -115,9 +115,10 @@ impl VmSpec {
     /// Checks that each drive has a port of its own, on a bus that the chipset has.
     pub(super) fn check_ports(&self) -> Result<()> {
         let ports = self.drive_ports(self.attached_disks());
+        let cd_count = self.cd_drives().len();
         for (position, (name, place)) in ports.iter().enumerate() {
             let DrivePort { bus, port } = place;
-            let is_disk = name.starts_with("disk");
+            let is_disk = position >= cd_count;
             let field = if is_disk { "port" } else { "cd_port" };
             if *bus == DiskBus::Ide && self.platform.is_q35() {
                 fail_at!(

@@ -30,6 +30,11 @@ pub fn plan_change(
     draft.spec.platform.change(changes, host_facts(host))?;
     draft.check_cpu_flags(requested)?;
     draft.change_firmware(spec, requested, running_domain.is_some())?;
+    draft.reserve_addresses(&changes.add_disks, &changes.add_nets);
+    draft.reserve_addresses(
+        changes.set_disks.iter().map(|change| &change.to),
+        changes.set_nets.iter().map(|change| &change.to),
+    );
     draft.follow_chipset(spec)?;
     remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;

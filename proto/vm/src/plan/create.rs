@@ -44,6 +44,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     draft.select_firmware(&options.hardware)?;
     draft.check_cpu_flags(&options.hardware)?;
 
+    draft.reserve_addresses(&options.disks, options.nets.iter().flatten());
     add_disks(&mut draft, options)?;
     for nic in options.nets.iter().flatten() {
         let mut nic = nic.clone();

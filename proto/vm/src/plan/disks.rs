@@ -109,16 +109,19 @@ impl Draft<'_> {
             disk.address = Some(address.0);
         }
 
+        let may_shorten_serial = serial.is_some() || bus.is_some();
         if let Some(serial) = serial {
-            if serial.len() > SHORT_SERIAL_BYTES_MAX && disk.bus != DiskBus::Scsi {
-                fail_at!(
-                    "serial",
-                    Invalid,
-                    "the guest would see only {SHORT_SERIAL_BYTES_MAX} characters of the serial \
-                     number: shorten it, or use bus=scsi"
-                );
-            }
             disk.settings.serial = Some(serial).filter(|serial| serial != "none");
+        }
+        let serial_bytes = disk.settings.serial.as_ref().map_or(0, String::len);
+        if may_shorten_serial && serial_bytes > SHORT_SERIAL_BYTES_MAX && disk.bus != DiskBus::Scsi
+        {
+            fail_at!(
+                "serial",
+                Invalid,
+                "the guest would see only {SHORT_SERIAL_BYTES_MAX} characters of the serial \
+                 number: shorten it, or use bus=scsi"
+            );
         }
         if let Some(mode) = cache {
             disk.set_cache(mode);
@@ -152,7 +155,7 @@ impl Draft<'_> {
         disk.set_port(None);
         if disk.bus == DiskBus::Virtio {
             // The slots of disks follow those of the network cards.
-            disk.address = self.spec.unused_pci_address(NICS_MAX + disk.index);
+            disk.address = self.unused_pci_address(NICS_MAX + disk.index);
         } else {
             let port = self.spec.unused_port(&disk.name(), &disk.bus, disk.default_port())?;
             disk.set_port(Some(port));

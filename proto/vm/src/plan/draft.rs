@@ -4,8 +4,10 @@
 //! draft step by step, and finishes it into a [`Plan`]. Nothing on the host changes until that plan
 //! is carried out. `disks.rs`, `cds.rs`, `nics.rs` and `machine.rs` have the steps for the hardware.
 
+use peerage_guest::vm::{DiskOptions, NicOptions};
+
 use super::host::PlanHost;
-use crate::spec::{Chain, FirmwareFile, VmSpec};
+use crate::spec::{Chain, FirmwareFile, PciAddress, VmSpec};
 use crate::storage::VolumeId;
 use crate::{Result, fail_at};
 
@@ -43,11 +45,35 @@ pub(super) struct Draft<'h> {
     pub(super) spec: VmSpec,
     pub(super) warnings: Vec<String>,
     pub(super) fills: Vec<(u8, Fill)>,
+    /// The PCI addresses that the request names, which no other device may be given.
+    requested_addresses: Vec<PciAddress>,
 }
 
 impl<'h> Draft<'h> {
     pub(super) fn new(host: &'h dyn PlanHost, spec: VmSpec) -> Self {
-        Self { host, spec, fills: Vec::new(), warnings: Vec::new() }
+        Self {
+            host,
+            spec,
+            fills: Vec::new(),
+            warnings: Vec::new(),
+            requested_addresses: Vec::new(),
+        }
+    }
+
+    /// Keeps the addresses that the user has chosen for these devices free until they are added.
+    pub(super) fn reserve_addresses<'o>(
+        &mut self,
+        disks: impl IntoIterator<Item = &'o DiskOptions>,
+        nics: impl IntoIterator<Item = &'o NicOptions>,
+    ) {
+        let of_disks = disks.into_iter().filter_map(|disk| disk.address);
+        let of_nics = nics.into_iter().filter_map(|nic| nic.address);
+        self.requested_addresses.extend(of_disks.chain(of_nics).map(|address| address.0));
+    }
+
+    /// Returns a free address for the network card or the disk at this position.
+    pub(super) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
+        self.spec.unused_pci_address(position, &self.requested_addresses)
     }
 
     /// Sorts the devices by index, and checks that the hardware fits together.

@@ -46,6 +46,23 @@ impl Draft<'_> {
                 old.name
             );
         }
+        let has_variables =
+            old.platform.nvram.as_ref().is_some_and(|nvram| self.host.has_file(&nvram.path));
+        let is_same_kind = platform.firmware == old.platform.firmware;
+        if is_other_size && is_same_kind && has_variables && old.platform.firmware_size().is_none()
+        {
+            fail_at!(
+                "firmware_size",
+                Refused,
+                "the size of the VM's firmware is unknown, so its variables could be reset for \
+                 nothing: start the VM once, or set --firmware bios first to discard them"
+            );
+        }
+        let loses_variables = is_other_firmware && old.platform.firmware != Firmware::Bios;
+        let loses_tpm = old.platform.tpm && !platform.tpm;
+        if old.protection && (loses_variables || loses_tpm) {
+            fail!(Refused, "{name} is protected: turn its protection off first", name = old.name);
+        }
         if old.platform.tpm && (is_other_firmware || is_other_tpm) {
             self.warnings.push(
                 "a disk that BitLocker has encrypted needs its recovery key after this change"
@@ -88,7 +105,7 @@ impl Draft<'_> {
         for position in 0..self.spec.nics.len() {
             if !self.spec.nics[position].address.is_some_and(VmSpec::is_portable_address) {
                 let index = self.spec.nics[position].index;
-                self.spec.nics[position].address = self.spec.unused_pci_address(index);
+                self.spec.nics[position].address = self.unused_pci_address(index);
             }
         }
         for mut disk in self.spec.disks.clone() {

@@ -16,7 +16,7 @@ impl Draft<'_> {
             fail!(Invalid, "a VM can have at most {NICS_MAX} network cards");
         };
         let mac = self.random_mac();
-        let address = self.spec.unused_pci_address(index);
+        let address = self.unused_pci_address(index);
         let nic = Nic::new(index, self.spec.platform.os, mac, address);
         self.connect_and_add_nic(nic, options)
     }

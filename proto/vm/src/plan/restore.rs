@@ -167,8 +167,8 @@ fn default_storage<'d>(saved_disk: &'d Disk, current_disks: &'d [Disk]) -> Optio
     saved_disk.chain.volume.storage()
 }
 
-/// Keeps the VM's disks that are not in the backup. They are detached, unless they are excluded
-/// from backups and still have their place.
+/// Keeps the VM's disks that are not in the backup, or are excluded from backups. They are detached,
+/// unless they are excluded and still have their place.
 fn keep_other_disks(
     draft: &mut Draft<'_>,
     source: &RestoreSource<'_>,
@@ -178,7 +178,8 @@ fn keep_other_disks(
     let mut to_rename = Vec::new();
     for disk in current_disks {
         let is_in_backup = source.spec.disks.iter().any(|saved| is_same_disk(saved, disk));
-        if is_in_backup {
+        // No later backup has the data of an excluded disk, so an earlier one must not replace it.
+        if is_in_backup && disk.settings.backup {
             continue;
         }
         // A disk is named after its index, which a different disk in the backup may have too.
@@ -197,6 +198,11 @@ fn keep_other_disks(
         let new = draft.add_existing_disk(Disk { is_detached, ..disk.clone() })?;
         let warning = if draft.spec.attached_disks().any(|disk| disk.name() == new) {
             format!("{old} is excluded from backups, so it keeps its current data")
+        } else if source.spec.disks.iter().any(|saved| is_same_disk(saved, disk)) {
+            format!(
+                "{old} was excluded from backups after this one, so its current data is kept as \
+                 the detached {new}"
+            )
         } else if old == new {
             format!("{old} is not in the backup, so it is detached and keeps its data")
         } else {

@@ -18,7 +18,7 @@ pub(crate) use devices::VLAN_MARK;
 pub use drives::medium_xml;
 pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS};
 pub use passthrough::usb_hostdev_xml;
-pub(crate) use platform::enlightenment_name;
+pub(crate) use platform::{Q35_MEMORY_IN_40_BITS, enlightenment_name};
 
 use self::devices::devices_element;
 use self::drives::IoThreads;

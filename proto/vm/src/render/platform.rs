@@ -9,7 +9,7 @@ use crate::xml::{Element, element};
 
 /// The most memory that fits into the 40 bits of a named CPU model's addresses, beside the
 /// chipset's windows for PCI. QEMU refuses to start with more.
-const Q35_MEMORY_IN_40_BITS: ByteSize = ByteSize::gib(990);
+pub(crate) const Q35_MEMORY_IN_40_BITS: ByteSize = ByteSize::gib(990);
 const I440FX_MEMORY_IN_40_BITS: ByteSize = ByteSize::gib(1021);
 
 /// What lies below and above a large VM's memory: on AMD it starts at 1 TiB, and PCI follows it.

@@ -4,6 +4,7 @@ use peerage_guest::vm::ByteSize;
 use serde_json::{Value, json};
 
 use super::fixtures::{TestHost, assert_refused, assert_values, domain};
+use crate::domain::Domain;
 use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT, Stored as _};
 use crate::render::domain_xml;
 use crate::spec::VmSpec;
@@ -278,6 +279,63 @@ fn firmware_changes_only_while_stopped_and_never_reuses_its_variables() {
 }
 
 #[test]
+fn firmware_state_is_kept_if_it_is_protected_or_its_size_is_unknown() {
+    let host = TestHost::new();
+    let mut spec = host.spec(json!({"os": "windows"}));
+    let size = json!({"hardware": {"firmware_size": "4m"}});
+    assert_refused(host.change(&spec, false, size), "is unknown");
+
+    spec.protection = true;
+    for change in [json!({"firmware": "bios"}), json!({"hardware": {"tpm": "none"}})] {
+        assert_refused(host.change(&spec, false, change), "is protected");
+    }
+}
+
+#[test]
+fn no_device_is_given_an_address_that_the_request_names() {
+    let disk = json!({"storage": "nas"});
+    let nets = json!([{"network": "lan", "address": "00:12.0"}]);
+    let spec = TestHost::new().spec(json!({"disks": [disk, disk, disk], "nets": nets}));
+    assert_eq!(spec.disks[2].address, Some([0, 0x13, 0]));
+}
+
+#[test]
+fn long_serial_number_cannot_move_to_a_bus_that_cuts_it() {
+    let host = TestHost::new();
+    let disk = json!({"storage": "nas", "bus": "scsi", "serial": "x".repeat(36)});
+    let spec = host.spec(json!({"disks": [disk]}));
+    let change = json!({"set_disks": [{"disk": "disk0", "to": {"bus": "virtio"}}]});
+    assert_refused(host.change(&spec, false, change), "only 20 characters");
+}
+
+#[test]
+fn flag_that_is_added_to_a_running_host_model_is_pending() {
+    let mut host = TestHost::new();
+    host.0.cpus.push("host-model".to_owned());
+    let spec = host.spec(json!({"cpu": "host-model"}));
+    let expanded = json!({"cpu": "Westmere", "hardware": {"cpu_flags": "+hypervisor,+pcid"}});
+    let running = domain(&host.change(&spec, false, expanded).unwrap().spec);
+    assert_eq!(running.differences(&spec).unwrap(), []);
+
+    let changed = host.change(&spec, true, json!({"hardware": {"cpu_flags": "-pcid"}})).unwrap();
+    assert_eq!(running.differences(&changed.spec).unwrap()[0].item.as_str(), "cpu_flags");
+}
+
+#[test]
+fn settings_that_a_spec_would_drop_are_obstacles() {
+    let xml = "<domain><vcpu>2</vcpu><cpu><maxphysaddr mode='passthrough'/><numa>
+        <cell cpus='0' memory='1048576'/><cell cpus='1' memory='4194304'/></numa></cpu><devices>
+        <interface type='bridge'><driver name='vhost' rx_queue_size='1024'/></interface>
+        <graphics type='spice' defaultMode='secure'><clipboard copypaste='no'/></graphics>
+        </devices></domain>";
+    assert_eq!(
+        Domain::parse(xml).unwrap().obstacles.join(" "),
+        "<graphics>[defaultMode] <graphics><clipboard> <interface><driver>[rx_queue_size] \
+         <cpu><numa> <cpu><maxphysaddr>"
+    );
+}
+
+#[test]
 fn contradictory_settings_are_refused_at_their_field() {
     let mut host = TestHost::new();
     host.0.processor.flags.insert("pcid".to_owned());
@@ -305,6 +363,10 @@ fn contradictory_settings_are_refused_at_their_field() {
         ("display", setting(json!({"display": "qxl"}))),
         ("display_memory", setting(json!({"display_memory": 48}))),
         ("display_memory", setting(json!({"display": "cirrus", "display_memory": 32}))),
+        ("display_memory", setting(json!({"display_memory": 1024}))),
+        ("display_memory", setting(json!({"display": "bochs", "display_memory": 2}))),
+        ("min_memory", setting(json!({"min_memory": 1 << 20}))),
+        ("sockets", setting(json!({"sockets": 0}))),
         ("usb_redirection", setting(json!({"usb_redirection": 1}))),
         ("pci_addresses", setting(json!({"pci_addresses": "sound=00:1b.0"}))),
         ("pci_controllers", setting(json!({"pci_controllers": "pcie-root-port=00:02.1"}))),
@@ -318,7 +380,10 @@ fn contradictory_settings_are_refused_at_their_field() {
         ("serial", disk(json!({"bus": "sata", "serial": "x".repeat(21)}))),
         ("disk_address", disk(json!({"address": "00:1a.0"}))),
         ("queues", card(json!({"model": "e1000", "queues": 2}))),
-        ("net_address", card(json!({"address": "00:10.0"}))),
+        (
+            "net_address",
+            json!({"nets": [{"network": "lan", "address": "00:09.0"}, {"network": "lan", "address": "00:09.0"}]}),
+        ),
         ("net_address", card(json!({"address": "00:1f.3"}))),
         ("net_address", card(json!({"address": "01:01.0"}))),
         ("cd_bus", json!({"cds": [{"bus": "virtio"}]})),

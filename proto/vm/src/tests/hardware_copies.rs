@@ -3,7 +3,7 @@
 use serde_json::{from_value, json};
 
 use super::backups::restore;
-use super::fixtures::{TestHost, assert_refused};
+use super::fixtures::{TestHost, assert_refused, domain};
 use crate::plan::{Plan, RestoreSource, plan_restore};
 use crate::settings::SpicePort;
 use crate::snapshot::rolled_back_spec;
@@ -53,6 +53,13 @@ fn disk_that_is_excluded_from_backups_stays_attached_through_a_restore() {
     assert_eq!(plan.spec.disks[1], current.disks[1]);
     assert!(plan.warnings.concat().contains("disk1 is excluded from backups"));
     assert_eq!(restore(&host, &saved, json!({})).unwrap().spec.boot, ["disk0", "cdrom"]);
+
+    // A backup from before the exclusion has the disk, but not its newer data.
+    let mut earlier = current.clone();
+    earlier.disks[1].settings.backup = true;
+    let plan = restore_in_place(&host, &earlier, &current);
+    assert!(plan.spec.disks[2].is_detached && plan.spec.disks[2].chain == current.disks[1].chain);
+    assert!(plan.warnings.concat().contains("kept as the detached disk2"));
 
     // In an older backup, another device may have had its place.
     let mut older = saved;
@@ -113,4 +120,15 @@ fn rollback_restores_the_drives_but_not_the_choice_of_what_is_backed_up() {
     let mut expected = saved.clone();
     expected.disks[0].settings.backup = false;
     assert_eq!(rolled_back_spec(&current, &saved).unwrap(), expected);
+}
+
+#[test]
+fn closed_spice_port_is_an_edit_and_no_rollback_opens_it() {
+    let closed = TestHost::new().spec(json!({"hardware": {"spice": true}}));
+    let mut open = closed.clone();
+    open.platform.settings.spice_port = Some(SpicePort { address: None, port: Some(5901) });
+
+    assert_eq!(domain(&closed).differences(&open).unwrap()[0].item.as_str(), "spice_port");
+    assert_eq!(domain(&open).differences(&open).unwrap(), []);
+    assert_eq!(rolled_back_spec(&closed, &open).unwrap(), closed);
 }

@@ -6,6 +6,7 @@
 
 use peerage_api::vms::{CreateVm, DiskOptions, ImageRef, VmOptions, VmTask};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
+use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::{OsType, VmRequest, catalog};
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
@@ -44,7 +45,7 @@ impl Agent {
         &self,
         caller: &Caller,
         node: &str,
-        request: CreateVm,
+        mut request: CreateVm,
     ) -> RequestResult<VmTask> {
         let starts = request.options.start || request.options.onboot;
         self.visibility_filter(caller).authorize_new_vm(node, starts)?;
@@ -54,6 +55,10 @@ impl Agent {
         if let Target::There(other) = self.resolve_target(node)? {
             if request.options.cloud_init.raw_user_data {
                 self.check_cloud_init_feature(&other.id)?;
+            }
+            // A node without revisions creates the first one anyway.
+            if self.check_hardware_feature(&other.id).is_err() {
+                request.options.hardware_revision.take_if(|revision| *revision == FIRST_REVISION);
             }
             if request.options.has_new_hardware() {
                 self.check_hardware_feature(&other.id)?;

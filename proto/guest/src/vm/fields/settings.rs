@@ -186,8 +186,8 @@ pub(super) const TPM: VmField = setting! {
     item: Tpm in Firmware,
     flag: "tpm" "MODEL",
     label: literal("TPM"),
-    help: "The interface of an emulated TPM 2.0. Proxmox VE uses tis.",
-    chinese_help: "模擬的 TPM 2.0 的介面。Proxmox VE 使用 tis。",
+    help: "The interface of an emulated TPM 2.0. Removing it deletes its keys.",
+    chinese_help: "模擬的 TPM 2.0 的介面。移除後會刪除其金鑰。",
     input: Input::Choice(&[
         Choice { value: "none", label: translated("None", "無") },
         choice("crb", "CRB"),

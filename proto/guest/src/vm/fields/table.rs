@@ -137,7 +137,10 @@ pub static VM_FIELDS: &[VmField] = &[
         value_name: "FIRMWARE",
         control: Control {
             label: translated("Firmware", "韌體"),
-            help: None,
+            help: Some(translated(
+                "A later change deletes the UEFI variables, with the boot entries.",
+                "之後若變更，會刪除 UEFI 變數與其中的開機項目。",
+            )),
             input: Input::Choice(&[
                 choice("bios", "BIOS"),
                 choice("uefi", "UEFI"),

@@ -41,6 +41,9 @@ pub enum ValueError {
          serial=A1,product=Web, and double each comma within a text"
     )]
     Smbios(String),
+    /// It is not the date or the release of a BIOS.
+    #[error("write bios-date as MM/DD/YYYY, and bios-release as two numbers such as 1.16")]
+    BiosFormat,
     /// It is not a PCI address.
     #[error("{0:?} is not a PCI address: write BUS:SLOT.FUNCTION in hex, such as 00:12.0")]
     PciAddress(String),

@@ -123,7 +123,7 @@ impl HardwareSettings {
     }
 }
 
-/// A VM's generation ID, whose change tells the guest that it was cloned or set back in time.
+/// A VM's generation ID, by whose change the guest notices a clone or a rollback.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GenerationId {
     /// It has none.

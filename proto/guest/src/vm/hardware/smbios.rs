@@ -74,15 +74,32 @@ impl Smbios {
     /// Sets a string.
     ///
     /// # Errors
-    /// The text is empty or too long, or has a control character.
+    /// The text is empty or too long, has a control character, or lacks the form of its string.
     pub fn set(&mut self, string: &SmbiosString, text: &str) -> Result<(), ValueError> {
         let is_valid = (1..=TEXT_BYTES_MAX).contains(&text.len())
             && !text.contains(|letter: char| letter.is_control() || letter >= '\u{fffe}');
         if !is_valid {
             return Err(ValueError::Smbios(shorten(text)));
         }
+        if !has_required_form(string.key, text) {
+            return Err(ValueError::BiosFormat);
+        }
         self.0.insert(string.key, text.to_owned());
         Ok(())
+    }
+}
+
+/// Checks the two strings that libvirt and QEMU parse.
+fn has_required_form(key: &str, text: &str) -> bool {
+    let numbers = |separator| -> Option<Vec<u16>> {
+        text.split(separator).map(|part: &str| part.parse().ok()).collect()
+    };
+    match key {
+        "bios-date" => {
+            matches!(numbers('/').as_deref(), Some([1..=12, 1..=31, 0..=99 | 1900..=9999]))
+        }
+        "bios-release" => matches!(numbers('.').as_deref(), Some([0..=255, 0..=255])),
+        _ => true,
     }
 }
 

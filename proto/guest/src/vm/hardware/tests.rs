@@ -43,12 +43,15 @@ fn hyperv_lists_known_enlightenments_and_a_vendor() {
 #[test]
 fn smbios_text_keeps_its_commas_and_equals_signs() {
     let text = "manufacturer=Acme,, Inc.,,,serial=ds=nocloud;h=a";
+    let bios = "bios-date=01/31/2027,bios-release=1.16";
     assert_syntax::<Smbios>(
-        &[(text, text), ("none", "none")],
+        &[(text, text), (bios, bios), ("none", "none")],
         &[
             "",
             "manufacturer=Acme, Inc.",
             "serail=1",
+            "bios-date=2027-01-31",
+            "bios-release=abc",
             "uuid=1",
             "serial=",
             "serial=a\nb",

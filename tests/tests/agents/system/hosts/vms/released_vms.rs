@@ -240,6 +240,10 @@ mod long {
         refuses(&site[1], "peerage guest set pve-1/a --sockets 1", "runs an older version");
         run(&site[1], "peerage guest create pve-2/c --disk san:8M --memory 64M --net none");
         refuses(&site[1], "peerage guest migrate pve-2/c pve-1", "cannot store all settings");
+        run(
+            &site[1],
+            "peerage guest create pve-1/e --disk san:8M --net none --hardware-revision 1",
+        );
         drop(start_counter(&site[1], "pve-2/d", "san", "--hardware-revision 1"));
         run(&site[1], "peerage guest migrate pve-2/d pve-1; peerage guest migrate pve-1/d pve-2");
         run(&site[1], "peerage guest set pve-2/d --upgrade-hardware");

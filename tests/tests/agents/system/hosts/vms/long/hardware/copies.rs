@@ -105,7 +105,7 @@ fn other_firmware_gets_new_variables_and_a_rollback_brings_the_old_ones_back() {
     drop(start_counter(host, "pve-1/a", "san", "--firmware bios"));
     refuses(host, "peerage guest set a --firmware uefi", "stop it");
     let restart_with = |options: &str| {
-        run(host, &format!("peerage guest kill a; peerage guest set a {options}"));
+        run(host, &format!("peerage guest kill a; peerage guest set a {options} --yes"));
         run(host, "peerage guest start a");
         settled_details(host, "a");
     };
@@ -123,7 +123,13 @@ fn other_firmware_gets_new_variables_and_a_rollback_brings_the_old_ones_back() {
         refuses(host, "peerage guest create b --firmware uefi --firmware-size 2m", "other size");
     }
 
-    restart_with("--firmware bios");
+    refuses(host, "peerage guest kill a; peerage guest set a --firmware bios", "UEFI variables");
+    run(host, "peerage guest start a");
+    restart_with("--tpm tis");
+    let tpm_states = || run(host, "find /var/lib/libvirt/swtpm -name '*.permall' | wc -l");
+    assert_eq!(tpm_states(), "1");
+    restart_with("--firmware bios --tpm none");
+    assert_eq!(tpm_states(), "0");
     wait_for_counter(&mut console(host, "pve-1/a"), 0);
     assert_eq!(sizes(), "");
     run(host, "peerage guest snapshot rollback a uefi --yes");
