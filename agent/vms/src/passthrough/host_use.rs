@@ -59,14 +59,26 @@ impl HostUse {
         if read_text(&device.join("sriov_numvfs")).is_some_and(|count| count != "0") {
             return Some("it has virtual functions, which depend on its driver".to_owned());
         }
-        // sysfs hides the interfaces of other network namespaces, but not their directory.
-        let has_hidden_interface =
-            fs::read_dir(device.join("net")).is_ok_and(|mut listing| listing.next().is_none());
-        if has_hidden_interface {
+        if has_hidden_interface(device) {
             return Some("a container or another network namespace has its interface".to_owned());
         }
         None
     }
+}
+
+/// Returns whether another network namespace has an interface of this device, or of one behind it.
+/// sysfs hides such an interface, but not its directory `net`.
+fn has_hidden_interface(device: &Path) -> bool {
+    let Ok(listing) = fs::read_dir(device) else { return false };
+    // No link is followed, so this ends.
+    let is_directory = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
+    listing.flatten().filter(is_directory).any(|entry| {
+        if entry.file_name() == "net" {
+            fs::read_dir(entry.path()).is_ok_and(|mut interfaces| interfaces.next().is_none())
+        } else {
+            has_hidden_interface(&entry.path())
+        }
+    })
 }
 
 /// An interface that is up counts even without an address, because at boot a VM can start before
@@ -177,4 +189,19 @@ fn find_writers(root: &Path) -> Result<BTreeMap<String, String>> {
         }
     }
     Ok(writers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usb_card_in_a_container_counts_for_its_controller() {
+        let controller = tempfile::tempdir().unwrap();
+        let interfaces = controller.path().join("usb1/1-2/1-2:1.0/net");
+        fs::create_dir_all(interfaces.join("eth1")).unwrap();
+        assert!(!has_hidden_interface(controller.path()));
+        fs::remove_dir(interfaces.join("eth1")).unwrap();
+        assert!(has_hidden_interface(controller.path()));
+    }
 }

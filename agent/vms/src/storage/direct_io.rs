@@ -12,7 +12,7 @@ use std::path::Path;
 
 use peerage_guest::vm::health::VmWarning;
 use peerage_vm::mounts::Mount;
-use peerage_vm::spec::{Chain, VmSpec};
+use peerage_vm::spec::{Chain, VmSpec, Volume};
 
 use crate::host_system::HostSystem;
 use crate::open_files::directly_opened_files;
@@ -84,10 +84,39 @@ fn has_opened_directly(system: &dyn HostSystem, spec: &VmSpec, paths: &[String])
 
 /// Returns the layers of a chain that are on ZFS. QEMU opens all layers in the same mode.
 fn paths_on_zfs(mount_table: &str, chain: &Chain) -> Vec<String> {
-    let mut paths = vec![chain.volume.path()];
-    paths.extend(chain.bases.iter().map(|base| base.file.path()));
-    paths.retain(|path| {
-        Mount::containing(mount_table, path).is_some_and(|mount| mount.type_name == "zfs")
-    });
+    let Volume::File(top) = &chain.volume else { return Vec::new() };
+    let mut paths = Vec::new();
+    for file in [top].into_iter().chain(chain.bases.iter().map(|base| &base.file)) {
+        let path = file.path();
+        let Some(mount) = Mount::containing(mount_table, &path) else { continue };
+        // While a share is not mounted, its path is on the host's own file system.
+        let is_mounted = file.dir.mount_point.as_ref().is_none_or(|point| {
+            Mount::containing(mount_table, point).is_some_and(|share| share.path == *point)
+        });
+        if is_mounted && mount.type_name == "zfs" {
+            paths.push(path);
+        }
+    }
     paths
+}
+
+#[cfg(test)]
+mod tests {
+    use peerage_guest::vm::{ByteSize, ImageFormat};
+    use peerage_vm::spec::StorageDir;
+
+    use super::*;
+
+    #[test]
+    fn share_that_is_not_mounted_is_not_taken_for_the_root_on_zfs() {
+        let chain = |mount_point: Option<&str>| {
+            let mount_point = mount_point.map(str::to_owned);
+            let dir = StorageDir { storage: None, root: "/mnt/nas".to_owned(), mount_point };
+            let volume = Volume::File(dir.file("disk0.qcow2"));
+            Chain { volume, format: ImageFormat::Qcow2, size: ByteSize(0), bases: Vec::new() }
+        };
+        let table = "1 0 0:9 / / rw - zfs rpool rw";
+        assert_eq!(paths_on_zfs(table, &chain(None)), ["/mnt/nas/disk0.qcow2"]);
+        assert_eq!(paths_on_zfs(table, &chain(Some("/mnt/nas"))), [""; 0]);
+    }
 }

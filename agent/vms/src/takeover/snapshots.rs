@@ -68,7 +68,9 @@ impl PlannedSnapshots {
 
 /// Gives the hardware of a snapshot this host's paths, if it passes the same checks as the VM.
 fn localize(host: &dyn ArrivalHost, saved: SavedVm, vm: &VmSpec) -> Option<SavedVm> {
-    let recorded = VmSpec { id: vm.id.clone(), name: vm.name.clone(), ..saved.spec };
+    let mut recorded = VmSpec { id: vm.id.clone(), name: vm.name.clone(), ..saved.spec };
+    // A rollback brings back no host device that the VM has lost, so its snapshots need none.
+    recorded.retain_devices(|device| vm.devices.iter().any(|own| own.name == device.name));
     let volumes = vm.disks.iter().map(|disk| (disk.index, disk.chain.volume.clone())).collect();
     let (mut spec, _warnings) =
         plan_takeover(host, &recorded, &volumes, &TakeoverOptions::default()).ok()?;

@@ -137,7 +137,7 @@ impl VmSpec {
     }
 
     /// Removes the host devices that `keep` rejects, also from the boot order.
-    pub(crate) fn retain_devices(&mut self, keep: impl FnMut(&HostDevice) -> bool) {
+    pub fn retain_devices(&mut self, keep: impl FnMut(&HostDevice) -> bool) {
         self.devices.retain(keep);
         let items: Vec<String> = self.pci_devices().map(|device| device.name.item()).collect();
         self.boot.retain(|item| DeviceName::from_item(item).is_none() || items.contains(item));
