@@ -21,7 +21,7 @@ fn hardware_is_set_and_upgraded_by_clicking() {
     let id = run(host, "virsh domuuid a");
 
     network.run_inside(|| {
-        let browser = Browser::start();
+        let mut browser = Browser::start();
         browser.sign_in_with_link(&host.cli(&["ui", "--json"]).assert_exit(0).json());
         browser.open_page(&format!("/guests/pve-1/libvirt/{id}/hardware"));
         change_devices(&browser);
