@@ -75,7 +75,7 @@ fn preview(
     details.pending.extend(seed::pending_change(&worker.state, &plan.spec, live)?);
     // A CD changes at once, so it does not wait for the next start.
     for (cd, drive) in changed_media(&plan.spec, live, changes) {
-        if drive.port().as_ref() == Some(&cd.port) {
+        if drive.port().as_ref() == Some(&cd.port) && plan.spec.cd_drives().contains(&cd) {
             details.pending.retain(|pending| pending.item != cd_item(cd.index));
         }
     }
@@ -135,11 +135,17 @@ fn changed_media<'d>(
         }
     }
 
+    // A removed drive stays until the next start. Its image is ejected, because nothing would
+    // record that the VM still uses the file.
+    names.extend(changes.remove_cds.iter().map(String::as_str));
+
+    let configured = spec.cd_drives();
     let mut media = Vec::new();
-    for cd in spec.cd_drives() {
-        if names.contains(&cd.name().as_str())
-            && let Some(drive) = live.and_then(|live| live.cds.get(&cd.index))
-        {
+    for (&index, drive) in live.iter().flat_map(|live| &live.cds) {
+        let Some(port) = drive.port() else { continue };
+        let cd = configured.iter().find(|cd| cd.index == index).cloned();
+        let cd = cd.unwrap_or(CdDrive { index, image: None, port });
+        if names.contains(&cd.name().as_str()) {
             media.push((cd, drive));
         }
     }

@@ -68,6 +68,10 @@ pub(super) fn text_in_seed(image: &[u8], start: &str) -> Option<String> {
     Some(String::from_utf8_lossy(text).into_owned())
 }
 
+fn generation_ids(state: &MachineState) -> impl Iterator<Item = &str> {
+    state.domains.values().filter_map(|domain| domain.xml.split("<genid>").nth(1)?.split('<').next())
+}
+
 impl Sweep<'_> {
     fn recover_from(&self, crash: &Crash) {
         let machine = &self.host.machine;
@@ -170,6 +174,13 @@ impl Sweep<'_> {
             };
             if describe(state) != describe(&self.old) {
                 changes.insert(id.to_string(), describe(state));
+            }
+        }
+
+        let old_generations: Vec<&str> = generation_ids(&self.old).collect();
+        for generation in generation_ids(state).filter(|id| !old_generations.contains(id)) {
+            for value in changes.values_mut() {
+                *value = value.replace(generation, "NEW GENERATION");
             }
         }
 

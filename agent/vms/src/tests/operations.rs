@@ -83,6 +83,20 @@ fn live_change_ejects_the_cd_before_it_resizes_a_device() {
 }
 
 #[test]
+fn removed_cd_drive_of_a_running_vm_is_emptied_and_stays_pending() {
+    let host = TestHost::new();
+    let id = host.create("web", "linux", &["dir"]);
+    host.request(&json!({"change": [id, {"add_cds": [{}]}]})).unwrap();
+    host.worker.hypervisor.start(&id).unwrap();
+
+    let request = json!({"change": [id, {"remove_cds": ["cdrom1"]}]});
+    let (_, trace) = host.machine.inject(Fault::None, || host.request(&request).unwrap());
+    assert!(trace.calls.iter().any(|call| call.name == "update_device"));
+    let details = crate::vm::Vm::load(&host.worker, &id).unwrap().details(&host.worker).unwrap();
+    assert!(details.pending.iter().any(|change| change.item.as_str() == "cdrom1"));
+}
+
+#[test]
 fn removal_is_atomic() {
     let host = TestHost::new();
     let id = host.create("web", "windows", &["dir", "thick"]);
@@ -109,7 +123,10 @@ fn rollback_is_atomic() {
 
     sweep(&host, &json!({"change_snapshots": [id, {"rollback": "first"}]}));
     assert_eq!(host.read_as_guest("web"), ["web 0", "web 1", "later 2", "web", "web"]);
-    assert_eq!(host.spec("web").platform, platform);
+    let mut restored = host.spec("web").platform;
+    assert_ne!(restored.settings.generation_id, platform.settings.generation_id);
+    restored.settings.generation_id.clone_from(&platform.settings.generation_id);
+    assert_eq!(restored, platform);
 }
 
 #[test]

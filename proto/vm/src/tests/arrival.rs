@@ -203,7 +203,7 @@ fn target_must_have_the_same_machine_type_and_cpu_model() {
 
     Target::new().accept(&stopped(json!({"cpu": "host"})));
     Target::new().assert_refuses(&running(json!({"cpu": "host"})), CheckKind::Cpu, "own CPU");
-    let is_tied = |offer: &Offer| plan_arrival(&target, offer).checks.fails_for_any_target();
+    let is_tied = |offer: &Offer| plan_arrival(&Target::new(), offer).checks.fails_for_any_target();
     assert!(is_tied(&running(json!({"cpu": "host"}))) && !is_tied(&offer));
     let newer = Offer { qemu_version: 10_000_002, ..offer };
     Target::new().assert_check(

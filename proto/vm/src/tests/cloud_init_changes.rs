@@ -14,7 +14,7 @@ const OTHER_KEY: &str =
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
 
 fn vm(host: &TestHost) -> VmSpec {
-    host.spec(json!({"cloud_init": {
+    host.spec(json!({"hardware_revision": 1, "cloud_init": {
         "user": "ada", "ssh_keys": [KEY], "password": "x", "dns": ["10.0.0.53"],
         "addresses": ["10.0.0.5/24", "fd00::5/64"], "gateways": ["10.0.0.1", "fd00::1"],
     }}))

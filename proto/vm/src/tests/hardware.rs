@@ -51,7 +51,7 @@ fn single_changes() -> Vec<(&'static str, Value)> {
         card(json!({"model": "vmxnet3"})),
         card(json!({"queues": 4})),
         card(json!({"address": "03:00.0"})),
-        ("cdrom1", json!({"add_cds": [{"iso": "nas/a.iso", "bus": "scsi"}]})),
+        ("cdrom1", json!({"add_cds": [{"bus": "scsi"}]})),
         ("cdrom", json!({"set_cds": [{"cd": "cdrom", "to": {"port": 4}}]})),
     ]);
     changes
@@ -172,7 +172,7 @@ fn enlightenment_that_the_host_lacks_is_left_out_with_those_that_need_it() {
     let mut host = TestHost::new();
     host.0.enlightenments = ["relaxed", "vapic", "vpindex", "stimer"].map(String::from).into();
     let spec = host.spec(json!({"os": "windows"}));
-    assert_eq!(spec.platform.hyperv().to_string(), "relaxed,vapic,time,vpindex");
+    assert_eq!(spec.platform.hyperv().to_string(), "relaxed,vapic,spinlocks,time,vpindex");
     let change = json!({"hardware": {"hyperv": "vpindex,ipi"}});
     assert_refused(host.change(&spec, false, change), "lacks Hyper-V's ipi");
 }
