@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn capped_request_is_told_from_a_granted_one() {
+    fn capped_request_differs_from_a_granted_one() {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         assert_eq!(request_buffers(socket.as_fd(), 32 << 10), Ok(32 << 10));
         let too_much = i32::MAX as usize;

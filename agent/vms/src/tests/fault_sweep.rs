@@ -69,7 +69,10 @@ pub(super) fn text_in_seed(image: &[u8], start: &str) -> Option<String> {
 }
 
 fn generation_ids(state: &MachineState) -> impl Iterator<Item = &str> {
-    state.domains.values().filter_map(|domain| domain.xml.split("<genid>").nth(1)?.split('<').next())
+    state
+        .domains
+        .values()
+        .filter_map(|domain| domain.xml.split("<genid>").nth(1)?.split('<').next())
 }
 
 impl Sweep<'_> {

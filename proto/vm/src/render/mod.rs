@@ -51,7 +51,7 @@ pub fn assigned_domain_xml(
         .to_string()
 }
 
-/// Returns the XML with which the target of a migration starts the VM. Its metadata tells the hook
+/// Returns the XML with which the target of a migration starts the VM. Its metadata shows the hook
 /// that this is not an ordinary start.
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
     const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";

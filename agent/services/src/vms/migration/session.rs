@@ -240,7 +240,7 @@ impl Relay<'_> {
         pending().await
     }
 
-    /// Tells the user why the data does not go over TCP, and what else slows it. Never returns.
+    /// Reports why the data does not go over TCP, and what else slows it. Never returns.
     async fn report_fallback(&self, mut fallbacks: mpsc::Receiver<TcpFallback>) -> PeerEnd {
         if let Some(job) = self.role.job()
             && let Some(fallback) = fallbacks.recv().await
@@ -345,7 +345,7 @@ impl Relay<'_> {
         let meter = self.meter.clone();
         let fallbacks = self.fallback.clone();
         async move {
-            // A connection falls back once, so the queue has room unless the session has ended.
+            // A connection falls back once, so the send fails only if the session has ended.
             let on_fallback = |fallback| drop(fallbacks.try_send(fallback));
             let result = proxy::copy(socket, stream, upgrade.as_deref(), &meter, on_fallback).await;
             if let Err(error) = result {
