@@ -197,7 +197,8 @@ impl Inventory {
         if function.host_use.is_some() {
             return function.host_use.clone();
         }
-        self.companions(function).into_iter().find_map(|other| {
+        // A bridge seems used by all that is behind it, which can be in other groups.
+        self.companions(function).into_iter().filter(|other| !other.is_bridge()).find_map(|other| {
             let why = other.host_use.as_ref()?;
             Some(format!("it shares its IOMMU group with {}, and {why}", other.address))
         })

@@ -151,3 +151,11 @@ fn identical_usb_devices_are_named_by_port() {
     site.name("keys", "1-4.2").unwrap();
     assert_eq!(site.problem("keys"), "");
 }
+
+#[test]
+fn bridge_in_a_group_is_not_used_by_what_is_behind_it() {
+    let mut site = DeviceHost::new();
+    let behind_bridge = Path::new("sys/devices/pci0000:00/0000:00:01.0/0000:05:00.0");
+    site.sysfs.write(site.sysfs.add_interface(behind_bridge, "eno1").join("flags"), "0x1003");
+    assert_eq!(site.name("gpu", "01:00"), Ok(Vec::new()));
+}
