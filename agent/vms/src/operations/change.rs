@@ -279,22 +279,30 @@ fn resize_live(worker: &Worker, id: &VmId, disk: &Disk) -> Result<()> {
     worker.hypervisor.resize_disk(id, &disk.source(), disk.chain.size.0)
 }
 
-/// Gives the running VM the changed CDs. Ejects one again if QEMU has opened an unexpected file.
+/// Gives the running VM the changed CDs. Ejects them again if QEMU has opened an unexpected file.
 fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChanges) -> Result<()> {
-    let mut expected = live.clone();
     let media = changed_media(spec, Some(live), changes);
+    if media.is_empty() {
+        return Ok(());
+    }
+    let mut expected = live.clone();
     for (_, drive) in &media {
         expected.sources.remove(&drive.path);
     }
-    for (cd, drive) in media {
-        set_medium(worker, &spec.id, drive, cd.image.as_ref())?;
-        expected.sources.extend(cd.image.map(|image| image.path()));
-        if let Err(error) = check_open_files(worker.system.as_ref(), spec, &expected) {
+    expected.sources.extend(media.iter().filter_map(|(cd, _)| Some(cd.image.as_ref()?.path())));
+
+    // Only after the last change are all the old images closed.
+    let mut changed = 0;
+    let inserted = media.iter().try_for_each(|(cd, drive)| {
+        set_medium(worker, &spec.id, drive, cd.image.as_ref()).map(|()| changed += 1)
+    });
+    let result = inserted.and_then(|()| check_open_files(worker.system.as_ref(), spec, &expected));
+    if result.is_err() {
+        for (_, drive) in &media[..changed] {
             set_medium(worker, &spec.id, drive, None)?;
-            return Err(error);
         }
     }
-    Ok(())
+    result
 }
 
 fn set_medium(worker: &Worker, id: &VmId, drive: &Drive, file: Option<&FileRef>) -> Result<()> {
