@@ -187,6 +187,21 @@ impl Capabilities {
         self.machines.iter().filter(|machine| machine.starts_with("pc-"))
     }
 
+    /// Returns whether QEMU is 9.0 or later, judged by its machine types. Older versions abort when
+    /// an NBD client of a disk with an I/O thread disconnects, as at the end of each backup
+    /// (virtnbdbackup 254).
+    pub fn has_safe_io_threads(&self) -> bool {
+        self.machines.iter().filter_map(|name| name.strip_prefix("pc-q35-")).any(|version| {
+            // These are named after the distribution, which has QEMU 9 from its version 9.6.
+            let (version, minimum) = match version.strip_prefix("rhel") {
+                Some(version) => (version, [9, 6]),
+                None => (version, [9, 0]),
+            };
+            let numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
+            numbers.ge(minimum)
+        })
+    }
+
     pub(crate) fn newest_machine(&self, is_q35: bool) -> Option<&String> {
         if is_q35 { Some(&self.machine) } else { self.i440fx.as_ref() }
     }

@@ -39,6 +39,8 @@ pub struct MachineSettings {
     pub tpm_model: TpmModel,
     /// How SCSI drives share controllers.
     pub scsi_controller: ScsiController,
+    /// Whether the disks use their I/O threads. It follows the host's QEMU, and no guest sees it.
+    pub io_threads: bool,
     /// The graphics card.
     pub display: DisplayModel,
     /// Its memory, in MiB.
@@ -88,6 +90,7 @@ impl Default for MachineSettings {
             free_page_reporting: false,
             tpm_model: TpmModel::Crb,
             scsi_controller: ScsiController::VirtioScsiPci,
+            io_threads: false,
             display: DisplayModel::Vga,
             display_memory: DEFAULT_DISPLAY_MEMORY,
             tablet: true,

@@ -26,6 +26,7 @@ use super::storage_thread::StorageThread;
 use super::transfer::NewBackup;
 use crate::backup_export::Export;
 use crate::disk_metadata::DiskEditor;
+use crate::host::Host;
 use crate::state::LockMode;
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
@@ -107,6 +108,20 @@ fn discard_incomplete(repository: &Repository, catalog: &Catalog, cluster: &str)
     Ok(())
 }
 
+/// Refuses a VM that the export would crash. It can have been started before its adoption.
+fn check_io_threads(worker: &Worker, vm: &Vm) -> Result<()> {
+    let uses_io_threads = vm.live.as_ref().is_some_and(|live| live.platform.settings.io_threads);
+    if uses_io_threads && !Host::new(worker)?.capabilities.has_safe_io_threads() {
+        fail!(
+            Refused,
+            "{name} runs with I/O threads, with which a backup crashes QEMU before 9.0: stop the \
+             VM and start it again, which turns them off",
+            name = vm.spec.name
+        );
+    }
+    Ok(())
+}
+
 /// Exports the disks, copies them and commits the backup. The caller holds the VM's lock.
 fn back_up(
     worker: &Worker,
@@ -115,6 +130,7 @@ fn back_up(
     storage: &StorageThread,
     catalog: &Catalog,
 ) -> Result<BackupName> {
+    check_io_threads(worker, vm)?;
     let spec = spec_to_back_up(worker, vm)?;
     warn_of_omissions(worker, vm, &spec)?;
     let time_ms = wait_for_unused_time(worker, storage)?;

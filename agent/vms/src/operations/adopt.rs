@@ -56,7 +56,9 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     };
     let old_record = worker.state.read(id)?;
     let old = old_record.as_ref().and_then(|record| record.spec.as_ref());
-    let spec = derive_spec(worker, id, &state, old)?;
+    let mut spec = derive_spec(worker, id, &state, old)?;
+    let capabilities = Host::new(worker)?.capabilities;
+    spec.platform.choose_io_threads(&capabilities);
     let warning = format!(
         "from its next start, the VM has no VNC port, and has peerage's USB controller, serial \
          console and guest agent channel; its former definition is kept in {}",
@@ -68,7 +70,7 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     }
 
     worker.channel.warn(warning);
-    let qemu_user = Host::new(worker)?.capabilities.qemu_user;
+    let qemu_user = capabilities.qemu_user;
     worker.system.install_hook(&worker.state)?;
     worker.channel.check_cancelled()?;
     if !worker.state.has(id, ORIGINAL_XML)? {

@@ -170,6 +170,12 @@ impl Platform {
         Ok(())
     }
 
+    /// Lets the disks use their I/O threads if the revision has them, and the host's QEMU allows it.
+    pub fn choose_io_threads(&mut self, capabilities: &Capabilities) {
+        self.settings.io_threads =
+            self.revision != FIRST_REVISION && capabilities.has_safe_io_threads();
+    }
+
     /// Checks a clone's copy of a platform against the limits for new VMs, by passing its
     /// values through the setters again. That also rounds the memory up to whole mebibytes.
     pub(crate) fn prepare_clone(&mut self, host: HostFacts<'_>) -> Result<()> {

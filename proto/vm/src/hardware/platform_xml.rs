@@ -123,6 +123,9 @@ impl Platform {
             (HardwareItem::PciControllers, controllers.to_string()),
             (HardwareItem::PciAddresses, addresses.to_string()),
         ]);
+        if settings.io_threads {
+            items.insert(HardwareItem::Named("io_threads".to_owned()), true.to_string());
+        }
         if let Some(port) = settings.spice_port {
             items.insert(HardwareItem::Named("spice_port".to_owned()), port.to_string());
         }
@@ -157,6 +160,8 @@ fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
     let usb = find(root, "devices/controller", "model", "qemu-xhci");
     let hpet = find(root, "clock/timer", "name", "hpet");
     let is_local = value(root, "clock@offset") == Some("localtime");
+    let drivers = [select(root, "devices/disk/driver"), select(root, "devices/controller/driver")];
+    let drivers = drivers.concat();
     let is_tis = value(root, "devices/tpm@model") == Some("tpm-tis");
 
     MachineSettings {
@@ -170,6 +175,7 @@ fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
         free_page_reporting: is_on("devices/memballoon@freePageReporting"),
         tpm_model: if is_tis { TpmModel::Tis } else { TpmModel::Crb },
         scsi_controller: parse_scsi_controller(root),
+        io_threads: drivers.iter().any(|driver| driver.has_attribute("iothread")),
         display,
         display_memory: parse_display_memory(root, display),
         tablet: find(root, "devices/input", "type", "tablet").is_some(),

@@ -78,7 +78,8 @@ impl<'h> Draft<'h> {
 
     /// Sorts the devices by index, and checks that the hardware fits together.
     pub(super) fn finish(self) -> Result<Plan> {
-        let Self { mut spec, fills, warnings, .. } = self;
+        let Self { host, mut spec, fills, warnings, .. } = self;
+        spec.platform.choose_io_threads(host.capabilities());
         spec.disks.sort_by_key(|disk| disk.index);
         spec.nics.sort_by_key(|nic| nic.index);
         for nic in &spec.nics {

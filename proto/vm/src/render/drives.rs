@@ -1,7 +1,8 @@
 //! The elements of a domain for its disks, its CD drives and their controllers.
 //!
 //! From revision 2 on, each VirtIO disk and each SCSI controller has an I/O thread, so that its
-//! requests do not wait for QEMU's main loop. None of that tuning is visible to the guest.
+//! requests do not wait for QEMU's main loop. None of that tuning is visible to the guest. Where
+//! QEMU is too old, the threads are idle, because a migration cannot change their number.
 
 use peerage_guest::vm::hardware::{BuiltInDevice, CacheMode, FIRST_REVISION};
 use peerage_guest::vm::{ByteSize, ImageFormat};
@@ -33,7 +34,10 @@ enum ThreadUser {
 }
 
 /// The I/O threads of a VM, by their position.
-pub(super) struct IoThreads(Vec<ThreadUser>);
+pub(super) struct IoThreads {
+    users: Vec<ThreadUser>,
+    are_used: bool,
+}
 
 impl IoThreads {
     /// Returns the threads of a VM, or `None` if its revision has none.
@@ -54,16 +58,17 @@ impl IoThreads {
                 users.push(user);
             }
         }
-        Some(Self(users))
+        Some(Self { users, are_used: spec.platform.settings.io_threads })
     }
 
     /// There is always one thread, by which the revision is recognized in the XML.
     pub(super) fn to_element(&self) -> Element {
-        element("iothreads").text(self.0.len().max(1))
+        element("iothreads").text(self.users.len().max(1))
     }
 
     fn id_of(&self, user: &ThreadUser) -> Option<usize> {
-        self.0.iter().position(|other| other == user).map(|position| position + 1)
+        let position = self.users.iter().position(|other| other == user)?;
+        self.are_used.then_some(position + 1)
     }
 }
 

@@ -187,6 +187,15 @@ fn running_disk_is_not_mirrored_to_a_volume_of_another_size() {
     Target::new().assert_refuses(&start(offer), CheckKind::Storage, "grow disk0 to 12 MiB");
 }
 
+#[test]
+fn io_threads_follow_the_qemu_of_the_target() {
+    let mut spec = stopped(json!({}));
+    spec.spec.platform.settings.io_threads = true;
+    let arrival = Target::new().accept(&start(spec));
+    assert!(!arrival.spec.platform.settings.io_threads);
+    assert!(!arrival.running.unwrap().platform.settings.io_threads);
+}
+
 /// Incus 1775: `q35` meant another machine on the target.
 #[test]
 fn target_must_have_the_same_machine_type_and_cpu_model() {

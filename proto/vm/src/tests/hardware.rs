@@ -127,11 +127,39 @@ fn upgrade_adds_the_tuning_and_moves_no_device() {
     assert!(again.warnings[0].contains("already has"));
 }
 
+fn host_with_machine(machine: &str) -> TestHost {
+    let mut host = TestHost::new();
+    host.0.machines.push(machine.to_owned());
+    host
+}
+
+/// virtnbdbackup 254: the end of a backup crashed the VM.
+#[test]
+fn disks_use_io_threads_only_from_qemu_9_on() {
+    let newer = host_with_machine("pc-q35-10.0").spec(json!({}));
+    for (machine, is_used) in [
+        ("pc-q35-8.2", false),
+        ("pc-q35-noble", false),
+        ("pc-q35-rhel9.4.0", false),
+        ("pc-q35-9.0", true),
+        ("pc-q35-rhel9.6.0", true),
+        ("pc-q35-rhel10.0.0", true),
+    ] {
+        let host = host_with_machine(machine);
+        let changed = host.change(&newer, false, json!({"onboot": true})).unwrap().spec;
+        for spec in [host.spec(json!({})), changed] {
+            assert_eq!(domain_xml(&spec, "").contains("iothread='1'"), is_used, "{machine}");
+            assert_eq!(domain(&spec).running_spec(&spec).platform, spec.platform, "{machine}");
+        }
+        assert!(!first_revision(&host, "linux").has_new_hardware());
+    }
+}
+
 #[test]
 fn new_vm_has_io_threads_native_io_and_free_page_reporting() {
     let disks =
         json!([{"storage": "nas"}, {"storage": "nas", "bus": "scsi", "cache": "writeback"}]);
-    let mut spec = TestHost::new().spec(json!({"disks": disks}));
+    let mut spec = host_with_machine("pc-q35-10.0").spec(json!({"disks": disks}));
     spec.disks[0].chain.size = ByteSize::gib(1024);
     let xml = domain_xml(&spec, "");
     assert_values(

@@ -154,6 +154,7 @@ impl HardwareChecker<'_> {
         let capabilities = self.host.plan_host().capabilities();
         let machine = platform.machine.clone();
         platform.check_migration_target(capabilities)?;
+        platform.choose_io_threads(capabilities);
         if platform.settings.spice_port.take().is_some() {
             self.report_if_on_arrival(CheckKind::Machine.warning(
                 "SPICE will listen on no port on the target, because only its root can open one",

@@ -8,6 +8,7 @@ use peerage_vm::spec::VmSpec;
 use serde_json::{Value, json};
 
 use super::{qemu_arguments, settled_details};
+use crate::system::hosts::vms::backup_site::backup_site;
 use crate::system::hosts::vms::migration_site::migration_site;
 use crate::system::hosts::vms::site::{prints, refuses, run, try_run};
 
@@ -63,6 +64,28 @@ fn definitions_for_kvm_satisfy_the_schema_of_libvirt() {
     assert!(define_validated(host, &misspelled).1.contains("schema"));
 }
 
+/// virtnbdbackup 254: with an I/O thread, the end of a backup crashed QEMU before 9.0.
+#[test]
+fn backup_does_not_crash_a_vm_that_was_adopted_with_an_io_thread() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    let xml = DESKTOP.replace("PASSWORD", "").replace("'qcow2'/>", "'qcow2' iothread='1'/>");
+    let xml = xml.replace("dev='sda' bus='sata'", "dev='vda' bus='virtio'");
+    fs::write(host.path("/srv/desktop.xml"), xml).unwrap();
+    run(host, "virsh define /srv/desktop.xml; virsh start desktop");
+    host.wait_for_guest("libvirt", "desktop", |guest| guest["state"] == "running");
+    run(host, "peerage guest adopt desktop");
+
+    let backup = "peerage guest backup desktop --storage san";
+    if !run(host, "qemu-system-x86_64 -machine help").contains("pc-q35-9.0") {
+        refuses(host, backup, "stop the VM and start it again");
+        run(host, "peerage guest kill desktop; peerage guest start desktop");
+    }
+    run(host, backup);
+    prints(host, backup, "incremental");
+    assert_eq!(run(host, "virsh domstate desktop"), "running");
+}
+
 /// The devices of a desktop that virt-manager has made, with SPICE on a port.
 const DESKTOP: &str = "<domain type='qemu'><name>desktop</name><genid/>
     <memory unit='MiB'>64</memory><vcpu>2</vcpu><iothreads>1</iothreads>
@@ -74,7 +97,7 @@ const DESKTOP: &str = "<domain type='qemu'><name>desktop</name><genid/>
     <disk type='file' device='cdrom'><target dev='sdc' bus='sata'/></disk>
     <controller type='usb' model='qemu-xhci' ports='15'/>
     <interface type='bridge'><source bridge='backend'/><model type='virtio'/><driver queues='2'/>
-    </interface>
+        <mtu size='1450'/></interface>
     <channel type='spicevmc'><target type='virtio' name='com.redhat.spice.0'/></channel>
     <graphics type='spice' autoport='yes' listen='127.0.0.1' PASSWORD/><sound model='ich9'/>
     <video><model type='qxl'/></video><redirdev bus='usb' type='spicevmc'/>

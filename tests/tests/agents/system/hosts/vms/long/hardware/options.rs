@@ -5,6 +5,7 @@ use std::fs;
 use peerage_tests::hosts::Site;
 
 use super::{qemu_arguments, settled_details};
+use crate::system::hosts::vms::backup_site::backup_site;
 use crate::system::hosts::vms::migration_site::{migration_site, start_counter, wait_for_counter};
 use crate::system::hosts::vms::site::{console, prints, refuses, run};
 
@@ -31,7 +32,7 @@ const CASES: &[(&str, &[&str])] = &[
             "nodeid=1,cpus=2-3",
             "lun:2,device_id:drive-scsi2",
             "rotation_rate:1",
-            "iothread:iothread3",
+            "id:iothread3",
             "aio:native",
             "serial:data",
             "mq:true",
@@ -75,11 +76,11 @@ const CASES: &[(&str, &[&str])] = &[
 ];
 
 fn site_with_cd() -> Option<Site> {
-    let site = migration_site(2)?;
+    let site = backup_site(2)?;
     site.for_each_parallel(|host| {
         let path = host.path("/etc/peerage/helper.toml");
         let allowlist = fs::read_to_string(&path).unwrap();
-        fs::write(path, allowlist.replace("[vms]\n", "[vms]\nmax_cores = 4\n")).unwrap();
+        fs::write(path, allowlist.replace("\n[vms]\n", "\n[vms]\nmax_cores = 4\n")).unwrap();
     });
     run(&site[0], "peerage image add san /srv/cd.iso");
     Some(site)
@@ -104,6 +105,7 @@ fn vm_with_each_option_starts_and_migrates_there_and_back() {
             assert!(arguments.contains(text), "{options}: {text} is not in {arguments}");
         }
         let before = settled_details(first, &name);
+        run(first, &format!("peerage guest backup {name} --storage san"));
 
         run(first, &format!("peerage guest migrate pve-1/{name} pve-2"));
         assert_eq!(settled_details(second, &name)["hardware"], before["hardware"]);
