@@ -306,6 +306,5 @@ fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChang
 }
 
 fn set_medium(worker: &Worker, id: &VmId, drive: &Drive, file: Option<&FileRef>) -> Result<()> {
-    let xml = medium_xml(file, &drive.target, &drive.bus, drive.boot_order);
-    worker.hypervisor.update_device(id, &xml)
+    worker.hypervisor.update_device(id, &medium_xml(file, drive))
 }

@@ -32,8 +32,8 @@ pub struct Drive {
     pub cd_index: Option<u8>,
     /// Its port and its other settings, as far as the XML states them.
     settings: DiskSettings,
-    /// The index of its SCSI controller.
-    controller: u8,
+    /// Its address on a bus that has ports.
+    pub(crate) drive_address: Option<DriveAddress>,
 }
 
 impl Disk {
@@ -126,7 +126,7 @@ impl Drive {
                 ssd: value(node, "target@rotation_rate") == Some("1"),
                 backup: true,
             },
-            controller: address.map_or(0, |address| address.controller),
+            drive_address: address,
         }
     }
 
@@ -146,8 +146,9 @@ impl Drive {
         if let Some(port) = self.settings.port {
             text += &format!(",port={port}");
         }
-        if self.bus == DiskBus::Scsi && self.controller != 0 {
-            text += &format!(",controller={}", self.controller);
+        let controller = self.drive_address.as_ref().map_or(0, |address| address.controller);
+        if self.bus == DiskBus::Scsi && controller != 0 {
+            text += &format!(",controller={controller}");
         }
         text
     }

@@ -12,6 +12,7 @@ const SATA_PORTS_PER_CONTROLLER: u8 = 6;
 const IDE_PORTS_PER_CHANNEL: u8 = 2;
 
 /// A drive's `<address>`.
+#[derive(Debug, Clone)]
 pub(crate) struct DriveAddress {
     pub(crate) controller: u8,
     pub(crate) channel: u8,
