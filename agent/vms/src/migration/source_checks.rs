@@ -5,7 +5,7 @@ use std::fs;
 
 use peerage_engines::RunState;
 use peerage_guest::vm::{CheckKind, MigrationCheck, VmErrorKind, VmId};
-use peerage_vm::render::{incoming_xml, with_running_cpu};
+use peerage_vm::render::{comparable_xml, incoming_xml};
 use peerage_vm::spec::{VmSpec, Volume};
 use peerage_vm::{Result, fail};
 
@@ -100,10 +100,10 @@ fn check_with_libvirt(worker: &Worker, running_spec: &VmSpec) -> Result<()> {
     Ok(())
 }
 
-/// Returns the target's `xml` as the source's libvirt must see it, with the CPU of its own domain.
+/// Returns the target's `xml` as the source's libvirt must see it.
 pub(super) fn xml_for_source(worker: &Worker, id: &VmId, xml: &str) -> Result<String> {
     match worker.hypervisor.state(id)?.and_then(|state| state.migratable_xml) {
-        Some(migratable_xml) => with_running_cpu(xml, &migratable_xml),
+        Some(migratable_xml) => comparable_xml(xml, &migratable_xml),
         None => Ok(xml.to_owned()),
     }
 }

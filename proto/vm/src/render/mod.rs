@@ -9,11 +9,13 @@
 //! from which cloud-init reads its settings.
 
 mod common;
+mod comparison;
 mod devices;
 mod drives;
 mod passthrough;
 mod platform;
 
+pub use comparison::comparable_xml;
 pub(crate) use devices::VLAN_MARK;
 pub use drives::medium_xml;
 pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS};
@@ -24,10 +26,9 @@ use self::devices::devices_element;
 use self::drives::IoThreads;
 use self::passthrough::{declarations, pci_hostdevs, usb_device_controller, vga_override};
 use self::platform::{clock_element, cpu_element, features_element, os_element, sysinfo_element};
-use crate::Result;
 use crate::passthrough::Assignment;
 use crate::spec::VmSpec;
-use crate::xml::{Element, element, parse, select};
+use crate::xml::{Element, element};
 
 /// Returns the definition of a VM, whose cloud-init disk is at `seed_path`. It declares the devices
 /// of the host, but assigns none.
@@ -56,26 +57,6 @@ pub fn assigned_domain_xml(
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
     const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
     domain_element(spec, seed_path, &[]).markup(INCOMING).to_string()
-}
-
-/// Returns `xml` with the `<cpu>` of `migratable_xml`, which libvirt prints for a running domain.
-///
-/// The source of a migration compares the two documents. libvirt has completed the CPU at the
-/// start, in a way that depends on its version, and the target's libvirt does that again.
-///
-/// # Errors
-/// A document is not well-formed.
-pub fn with_running_cpu(xml: &str, migratable_xml: &str) -> Result<String> {
-    let cpu_range = |xml| -> Result<_> {
-        let document = parse(xml)?;
-        Ok(select(document.root_element(), "cpu").first().map(|cpu| cpu.range()))
-    };
-    let running_cpu = cpu_range(migratable_xml)?.map_or("", |range| &migratable_xml[range]);
-    let mut result = xml.to_owned();
-    if let Some(range) = cpu_range(xml)? {
-        result.replace_range(range, running_cpu);
-    }
-    Ok(result)
 }
 
 fn domain_element(spec: &VmSpec, seed_path: &str, assignments: &[Assignment<'_>]) -> Element {

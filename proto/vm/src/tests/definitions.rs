@@ -7,7 +7,7 @@ use super::fixtures::{TestHost, assert_refused, assert_values, domain};
 use crate::domain::Domain;
 use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::mounts::Mount;
-use crate::render::{domain_xml, with_running_cpu};
+use crate::render::{comparable_xml, domain_xml};
 use crate::xml::{parse, select};
 
 /// cockpit 14330: the installer must not boot again.
@@ -120,7 +120,23 @@ fn flags_that_libvirt_adds_are_no_change_and_are_shown_to_it_again() {
     let running = Domain::parse_running(&live_xml, &migratable_xml).unwrap();
     assert_eq!(running.differences(&spec).unwrap(), []);
     assert_eq!(running.running_spec(&spec), spec);
-    assert_eq!(with_running_cpu(&xml, &migratable_xml).unwrap(), migratable_xml);
+    assert_eq!(comparable_xml(&xml, &migratable_xml).unwrap(), migratable_xml);
+}
+
+#[test]
+fn controllers_are_compared_in_the_order_of_the_running_domain() {
+    let xml = |controllers: &[&str]| {
+        let elements = controllers.iter().map(|text| format!("<controller {text}></controller>"));
+        format!("<domain><devices>{}</devices></domain>", elements.collect::<String>())
+    };
+    let usb = "type='usb'";
+    let sata = "type='sata' index='0'";
+    let port = "type='pci' index='1'";
+    let running = xml(&["type='usb' index='0'", sata, port, "type='scsi' index='0'"]);
+
+    // The SCSI controller stays missing, so that libvirt reports it.
+    let compared = comparable_xml(&xml(&[port, usb]), &running).unwrap();
+    assert_eq!(compared, xml(&[usb, sata, port]));
 }
 
 #[test]
