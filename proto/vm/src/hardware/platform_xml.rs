@@ -60,7 +60,11 @@ impl Platform {
     /// Replaces what libvirt completes at a start with what was requested, which the migratable
     /// `<domain>` still has.
     pub(crate) fn use_requested_values(&mut self, migratable: Node<'_, '_>) {
-        (self.cpu, self.settings.cpu_flags) = parse_cpu(migratable);
+        // libvirt 11.3 also takes back the model that host-model has become, which must stay.
+        let requested = parse_cpu(migratable);
+        if requested.0 != CpuModel::HostModel {
+            (self.cpu, self.settings.cpu_flags) = requested;
+        }
         let spice = find(migratable, "devices/graphics", "type", "spice");
         self.settings.spice_port = spice.and_then(parse_spice_port);
     }

@@ -124,6 +124,18 @@ fn flags_that_libvirt_adds_are_no_change_and_are_shown_to_it_again() {
 }
 
 #[test]
+fn running_host_model_is_the_model_that_it_has_become() {
+    let mut spec = TestHost::new().spec(json!({"hardware_revision": 1}));
+    let live_xml = domain_xml(&spec, "")
+        .replace("</cpu>", "<feature policy='require' name='hypervisor'/></cpu>");
+    let model = std::mem::replace(&mut spec.platform.cpu, crate::models::CpuModel::HostModel);
+
+    let running = Domain::parse_running(&live_xml, &domain_xml(&spec, "")).unwrap();
+    assert_eq!(running.differences(&spec).unwrap(), []);
+    assert_eq!(running.running_spec(&spec).platform.cpu, model);
+}
+
+#[test]
 fn controllers_are_compared_in_the_order_of_the_running_domain() {
     let xml = |controllers: &[&str]| {
         let elements = controllers.iter().map(|text| format!("<controller {text}></controller>"));
