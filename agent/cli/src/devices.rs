@@ -178,11 +178,14 @@ async fn remove_device(
         return Err(error.hint("`peerage device list` shows the names").into());
     }
     // Root must be able to withdraw a device while the agent is down, so this may fail.
-    let listed = find_named(name, client).await.ok().and_then(|(_, device)| device);
+    let listed = find_named(name, client).await;
     allowlist.remove_device(name)?;
     allowlist.save()?;
 
-    for vm in listed.into_iter().flat_map(|device| device.vms) {
+    if let Err(error) = &listed {
+        console.warn(format_args!("it is unknown which VMs have the device: {}", error.message));
+    }
+    for vm in listed.into_iter().filter_map(|(_, device)| device).flat_map(|device| device.vms) {
         console.warn(format_args!(
             "{0} does not start again until you run `peerage guest set {0} --remove-device {name}`",
             vm.name
