@@ -43,7 +43,10 @@ pub(super) fn check(host: &Host) {
     let card = "virsh dumpxml --inactive old | sed -n '/<interface/,/<.interface/p' | grep address";
     let addresses = run(host, card);
     run(host, "peerage guest adopt old");
-    assert_eq!(hardware(host, "old")["pending"], json!([]));
+    // A disk that names no cache mode gets direct I/O at the next start.
+    let pending = hardware(host, "old")["pending"].take();
+    let [change] = pending.as_array().unwrap().as_slice() else { panic!("{pending}") };
+    assert_eq!(change["current"].as_str().unwrap().replace("cache=writeback,", ""), change["next"]);
     run(
         host,
         "peerage guest set pve-1/old --add-disk nas1:4M --grow-disk disk0=8M; virsh destroy old; virsh start old",
