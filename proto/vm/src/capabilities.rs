@@ -8,7 +8,6 @@ use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
 use crate::models::{CpuLevel, CpuModel, LEVEL_BASE_MODEL};
-use crate::render::enlightenment_name;
 use crate::xml::{element, find, parse, select, text, value};
 use crate::{Result, fail};
 
@@ -220,6 +219,29 @@ impl Capabilities {
     pub(crate) fn can_run(&self, cpu: &CpuModel) -> bool {
         self.cpus.iter().any(|usable| usable == cpu.as_str())
     }
+}
+
+/// Returns the name of an enlightenment's element in `<hyperv>`, if it has one there.
+pub(crate) fn enlightenment_name(enlightenment: Enlightenment) -> Option<&'static str> {
+    Some(match enlightenment {
+        Enlightenment::Time | Enlightenment::StimerDirect => return None,
+        Enlightenment::Relaxed => "relaxed",
+        Enlightenment::Vapic => "vapic",
+        Enlightenment::Spinlocks => "spinlocks",
+        Enlightenment::Vpindex => "vpindex",
+        Enlightenment::Runtime => "runtime",
+        Enlightenment::Synic => "synic",
+        Enlightenment::Stimer => "stimer",
+        Enlightenment::Reset => "reset",
+        Enlightenment::Frequencies => "frequencies",
+        Enlightenment::Reenlightenment => "reenlightenment",
+        Enlightenment::Tlbflush => "tlbflush",
+        Enlightenment::Ipi => "ipi",
+        Enlightenment::Evmcs => "evmcs",
+        Enlightenment::Avic => "avic",
+        Enlightenment::EmsrBitmap => "emsr_bitmap",
+        Enlightenment::XmmInput => "xmm_input",
+    })
 }
 
 fn parse_processor(capabilities: Node<'_, '_>) -> Processor {

@@ -217,3 +217,11 @@ impl fmt::Display for NicModel {
         f.pad(self.as_str())
     }
 }
+
+/// A drive's `<address>`.
+#[derive(Debug, Clone)]
+pub(crate) struct DriveAddress {
+    pub(crate) controller: u8,
+    pub(crate) channel: u8,
+    pub(crate) unit: u8,
+}

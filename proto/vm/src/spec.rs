@@ -4,12 +4,12 @@
 //! An *adopted* VM was defined outside peerage, and its spec was derived from its XML.
 
 use peerage_guest::vm::hardware::FIRST_REVISION;
+use peerage_guest::vm::passthrough::{DeviceKind, DeviceName};
 use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
-use crate::passthrough::HostDevice;
 use crate::settings::{DiskSettings, MachineSettings, is_default};
 
 /// The name of the first CD drive.
@@ -221,6 +221,21 @@ pub struct DrivePort {
     pub bus: DiskBus,
     /// The number on that bus.
     pub port: u8,
+}
+
+/// A PCI or USB device of the host. It has nothing that says where the device is on a host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostDevice {
+    /// The name that root has given it.
+    pub name: DeviceName,
+    /// Its bus.
+    pub kind: DeviceKind,
+    /// Its address in the guest. The USB devices all have that of their common controller.
+    pub address: PciAddress,
+    /// Whether the guest sees its option ROM.
+    pub rombar: bool,
+    /// Whether it is the guest's primary GPU.
+    pub x_vga: bool,
 }
 
 /// A CD drive.

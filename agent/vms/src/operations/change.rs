@@ -6,7 +6,6 @@
 use peerage_guest::vm::{VmChanges, VmDetails, VmId};
 use peerage_vm::domain::{Domain, Drive, cd_item};
 use peerage_vm::plan::{Plan, plan_change};
-use peerage_vm::render::medium_xml;
 use peerage_vm::spec::{CDROM, CdDrive, Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
@@ -306,5 +305,5 @@ fn change_media(worker: &Worker, spec: &VmSpec, live: &Domain, changes: &VmChang
 }
 
 fn set_medium(worker: &Worker, id: &VmId, drive: &Drive, file: Option<&FileRef>) -> Result<()> {
-    worker.hypervisor.update_device(id, &medium_xml(file, drive))
+    worker.hypervisor.update_device(id, &drive.medium_xml(file))
 }

@@ -42,7 +42,6 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/models.rs"),
-    include_str!("../../../../proto/vm/src/passthrough/device.rs"),
     include_str!("../../../../proto/vm/src/settings.rs"),
     include_str!("../../../../proto/vm/src/spec.rs"),
 ];

@@ -6,11 +6,10 @@ use peerage_guest::vm::{ImageFormat, OsType};
 use roxmltree::Node;
 
 use super::pci_xml::parse_pci_address;
-use super::ports::DriveAddress;
-use crate::models::DiskBus;
-use crate::render::CD_ALIAS_PREFIX;
+use crate::models::{DiskBus, DriveAddress};
+use crate::render::{CD_ALIAS_PREFIX, medium_xml};
 use crate::settings::DiskSettings;
-use crate::spec::{Chain, Disk, DrivePort, PciAddress, VmSpec};
+use crate::spec::{Chain, Disk, DrivePort, FileRef, PciAddress, VmSpec};
 use crate::xml::{number, text, value};
 
 /// A disk or a CD drive.
@@ -33,7 +32,7 @@ pub struct Drive {
     /// Its port and its other settings, as far as the XML states them.
     settings: DiskSettings,
     /// Its address on a bus that has ports.
-    pub(crate) drive_address: Option<DriveAddress>,
+    drive_address: Option<DriveAddress>,
 }
 
 impl Disk {
@@ -128,6 +127,11 @@ impl Drive {
             },
             drive_address: address,
         }
+    }
+
+    /// Returns the XML that puts `file` into this CD drive of a running VM, or empties it.
+    pub fn medium_xml(&self, file: Option<&FileRef>) -> String {
+        medium_xml(file, &self.target, &self.bus, self.boot_order, self.drive_address.as_ref())
     }
 
     /// Returns its port, if it is on a bus that has ports.

@@ -14,5 +14,5 @@ mod pci;
 mod pci_xml;
 pub(crate) mod platform;
 mod platform_xml;
-pub(crate) mod ports;
+mod ports;
 mod validation;

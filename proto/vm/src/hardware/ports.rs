@@ -4,20 +4,12 @@
 
 use peerage_guest::vm::hardware::ScsiController;
 
-use crate::models::DiskBus;
+use crate::models::{DiskBus, DriveAddress};
 use crate::spec::{Disk, DrivePort, Platform, VmSpec};
 use crate::{Result, fail, fail_at};
 
 const SATA_PORTS_PER_CONTROLLER: u8 = 6;
 const IDE_PORTS_PER_CHANNEL: u8 = 2;
-
-/// A drive's `<address>`.
-#[derive(Debug, Clone)]
-pub(crate) struct DriveAddress {
-    pub(crate) controller: u8,
-    pub(crate) channel: u8,
-    pub(crate) unit: u8,
-}
 
 impl DiskBus {
     /// Returns how many ports it has. VirtIO disks have PCI addresses instead.

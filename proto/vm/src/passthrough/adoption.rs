@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceMapping, DeviceName, UsbSelector};
 
 use super::assignment::NamedInventory;
-use super::device::HostDevice;
+
 use super::domain::{DeclaredDevice, DomainDevices, PciHostdev, UsbHostdev};
-use crate::spec::VmSpec;
+use crate::spec::{HostDevice, VmSpec};
 use crate::{Result, fail};
 
 impl NamedInventory<'_> {

@@ -5,10 +5,9 @@
 
 use peerage_guest::vm::passthrough::{DeviceMapping, DeviceMappings, DeviceName, PciSelector};
 
-use super::device::HostDevice;
 use super::domain::DomainDevices;
 use super::inventory::{Function, Inventory, find_mapping};
-use crate::spec::VmSpec;
+use crate::spec::{HostDevice, VmSpec};
 use crate::{Result, fail};
 
 /// What a PCI device of a spec is on this host.

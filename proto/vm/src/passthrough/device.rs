@@ -2,9 +2,8 @@
 
 use peerage_guest::vm::hardware::{PciController, PciControllerModel, PciLocation};
 use peerage_guest::vm::passthrough::{DeviceDetails, DeviceKind, DeviceName};
-use serde::{Deserialize, Serialize};
 
-use crate::spec::{PciAddress, USB_PORTS_MAX, VmSpec};
+use crate::spec::{HostDevice, PciAddress, USB_PORTS_MAX, VmSpec};
 use crate::{Result, fail_at};
 
 /// Maximum number of PCI devices of a VM, and of its USB devices.
@@ -12,21 +11,6 @@ const DEVICES_MAX: usize = USB_PORTS_MAX as usize;
 
 /// The field of a request that errors about a device refer to.
 pub(crate) const DEVICE_FIELD: &str = "device";
-
-/// A PCI or USB device of the host. It has nothing that says where the device is on a host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostDevice {
-    /// The name that root has given it.
-    pub name: DeviceName,
-    /// Its bus.
-    pub kind: DeviceKind,
-    /// Its address in the guest. The USB devices all have that of their common controller.
-    pub address: PciAddress,
-    /// Whether the guest sees its option ROM.
-    pub rombar: bool,
-    /// Whether it is the guest's primary GPU.
-    pub x_vga: bool,
-}
 
 impl HostDevice {
     /// Returns whether it is a PCI device.

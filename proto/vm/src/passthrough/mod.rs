@@ -10,10 +10,10 @@ mod device;
 mod domain;
 mod inventory;
 
+pub use crate::spec::HostDevice;
 pub(crate) use assignment::check_kind;
 pub use assignment::{Assignment, NamedInventory};
 pub(crate) use device::DEVICE_FIELD;
-pub use device::HostDevice;
 pub(crate) use domain::ALIAS_PREFIX;
 pub use domain::{DeclaredDevice, DomainDevices, PciHostdev, UsbHostdev};
 pub use inventory::{Function, Inventory, Peripheral, find_mapping};

@@ -8,9 +8,7 @@ use peerage_guest::vm::hardware::{BuiltInDevice, CacheMode, FIRST_REVISION};
 use peerage_guest::vm::{ByteSize, ImageFormat};
 
 use super::common::{boot_order, built_in_address, pci_address_element};
-use crate::hardware::disk::Drive;
-use crate::hardware::ports::DriveAddress;
-use crate::models::DiskBus;
+use crate::models::{DiskBus, DriveAddress};
 use crate::spec::{CdDrive, Disk, DrivePort, FileRef, SEED_ADDRESS, VmSpec};
 use crate::storage::DiskSource;
 use crate::xml::{Element, element};
@@ -117,11 +115,17 @@ pub(super) fn controller_elements(spec: &VmSpec) -> Vec<Element> {
 }
 
 /// Returns the XML that changes the medium in the drive of a running VM.
-pub fn medium_xml(file: Option<&FileRef>, drive: &Drive) -> String {
-    cd_drive(file, &drive.target, &drive.bus)
-        .children(drive.boot_order.map(|order| element("boot").set("order", order)))
+pub(crate) fn medium_xml(
+    file: Option<&FileRef>,
+    target: &str,
+    bus: &DiskBus,
+    order: Option<u32>,
+    address: Option<&DriveAddress>,
+) -> String {
+    cd_drive(file, target, bus)
+        .children(order.map(|order| element("boot").set("order", order)))
         // libvirt would derive another address from the name, and refuse to change it.
-        .children(drive.drive_address.as_ref().map(address_element))
+        .children(address.map(address_element))
         .to_string()
 }
 

@@ -17,10 +17,9 @@ mod platform;
 
 pub use comparison::comparable_xml;
 pub(crate) use devices::VLAN_MARK;
-pub use drives::medium_xml;
-pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS};
+pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS, medium_xml};
 pub use passthrough::usb_hostdev_xml;
-pub(crate) use platform::{Q35_MEMORY_IN_40_BITS, enlightenment_name};
+pub(crate) use platform::Q35_MEMORY_IN_40_BITS;
 
 use self::devices::devices_element;
 use self::drives::IoThreads;

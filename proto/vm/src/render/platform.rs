@@ -3,6 +3,7 @@
 use peerage_guest::vm::hardware::{Enlightenment, HyperV, SMBIOS_STRINGS, Smbios};
 use peerage_guest::vm::{ByteSize, Firmware};
 
+use crate::capabilities::enlightenment_name;
 use crate::models::{CpuModel, LEVEL_BASE_MODEL};
 use crate::spec::{FirmwareFile, Platform};
 use crate::xml::{Element, element};
@@ -103,29 +104,6 @@ fn hyperv_element(hyperv: &HyperV) -> Option<Element> {
         features.push(element("vendor_id").set("state", "on").set("value", vendor));
     }
     if features.is_empty() { None } else { Some(element("hyperv").children(features)) }
-}
-
-/// Returns the name of an enlightenment's element in `<hyperv>`, if it has one there.
-pub(crate) fn enlightenment_name(enlightenment: Enlightenment) -> Option<&'static str> {
-    Some(match enlightenment {
-        Enlightenment::Time | Enlightenment::StimerDirect => return None,
-        Enlightenment::Relaxed => "relaxed",
-        Enlightenment::Vapic => "vapic",
-        Enlightenment::Spinlocks => "spinlocks",
-        Enlightenment::Vpindex => "vpindex",
-        Enlightenment::Runtime => "runtime",
-        Enlightenment::Synic => "synic",
-        Enlightenment::Stimer => "stimer",
-        Enlightenment::Reset => "reset",
-        Enlightenment::Frequencies => "frequencies",
-        Enlightenment::Reenlightenment => "reenlightenment",
-        Enlightenment::Tlbflush => "tlbflush",
-        Enlightenment::Ipi => "ipi",
-        Enlightenment::Evmcs => "evmcs",
-        Enlightenment::Avic => "avic",
-        Enlightenment::EmsrBitmap => "emsr_bitmap",
-        Enlightenment::XmmInput => "xmm_input",
-    })
 }
 
 pub(super) fn clock_element(platform: &Platform) -> Element {

@@ -5,6 +5,7 @@
 //! model, share a row, which is named after its *main* field.
 
 use maud::{Markup, html};
+use peerage_api::devices::DeviceDetails;
 use peerage_api::vms::fields::{
     Control, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, Placement, VM_FIELDS, VmField,
     fields_in_row,
@@ -15,7 +16,6 @@ use peerage_api::vms::{
 
 use super::cloud_init_edit::join;
 use super::fields::{row_label, value_label};
-use super::passthrough::device_rows;
 use super::widgets::render_warning;
 use crate::view::View;
 
@@ -39,6 +39,16 @@ fn row(item: HardwareItem, label: &str, value: Markup) -> Row {
 
 fn named_row(name: &str, label: &str, value: Markup) -> Row {
     row(HardwareItem::Named(name.to_owned()), label, value)
+}
+
+fn device_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
+    let label = view.messages().passthrough.host_device;
+    let row = |device: &DeviceDetails| Row {
+        item: HardwareItem::Named(device.name.item()),
+        label: format!("{label} ({})", device.name),
+        value: html! { (device) },
+    };
+    vm.devices.iter().map(row).collect()
 }
 
 /// Returns the row that shows a hardware field and the fields that are related to it.

@@ -4,30 +4,17 @@ use maud::{Markup, html};
 use peerage_api::devices::{
     DeviceDetails, DeviceKind, DeviceName, DeviceOptions, ListHostDevices, NamedDevice,
 };
-use peerage_api::vms::{HardwareItem, VmDetails};
 use peerage_model::access::{Privilege, Resource};
 use peerage_server::api::ApiResult;
 
 use super::choices::Choices;
-use super::details::Row;
 use super::entries::{Entries, EntryError};
 use super::target::VmView;
 use super::widgets::{Widgets, render_warning};
-use crate::view::View;
 
 pub(super) fn may_pass_devices(page: &VmView) -> bool {
     let requirement = Privilege::GuestPassthrough.on(Resource::Node(&page.guest.node_id));
     page.view.denial_reason(requirement).is_none()
-}
-
-pub(super) fn device_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
-    let label = view.messages().passthrough.host_device;
-    let row = |device: &DeviceDetails| Row {
-        item: HardwareItem::Named(device.name.item()),
-        label: format!("{label} ({})", device.name),
-        value: html! { (device) },
-    };
-    vm.devices.iter().map(row).collect()
 }
 
 /// Returns the named devices of the VM's node that the VM does not have.
