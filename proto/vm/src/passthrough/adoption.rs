@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceMapping, DeviceName, UsbSelector};
 
 use super::assignment::NamedInventory;
-
 use super::domain::{DeclaredDevice, DomainDevices, PciHostdev, UsbHostdev};
 use crate::spec::{HostDevice, VmSpec};
 use crate::{Result, fail};
