@@ -191,7 +191,7 @@ impl Capabilities {
     /// (virtnbdbackup 254).
     pub fn has_safe_io_threads(&self) -> bool {
         self.machines.iter().filter_map(|name| name.strip_prefix("pc-q35-")).any(|version| {
-            // These are named after the distribution, which has QEMU 9 from its version 9.6.
+            // RHEL's machine types carry RHEL's version, and RHEL has QEMU 9 from 9.6 on.
             let (version, minimum) = match version.strip_prefix("rhel") {
                 Some(version) => (version, [9, 6]),
                 None => (version, [9, 0]),

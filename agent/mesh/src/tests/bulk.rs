@@ -30,7 +30,10 @@ impl BulkPair {
             socket.bind(node.address()).ok()?;
             Some((node, socket))
         };
-        let (mut listener, reserved_port) = (2..100).find_map(start_with_free_tcp_port).unwrap();
+        // Another program may have the TCP port with the number of a member's UDP port.
+        let member_numbers = 2..100;
+        let mut started = member_numbers.filter_map(start_with_free_tcp_port);
+        let (mut listener, reserved_port) = started.next().expect("a TCP port is free");
         network.faults.limit_mtu_one_way(dialler.address(), listener.address(), mtu);
 
         let dial = dialler.mesh.dial_bulk(listener.id, BulkRoute::Direct);

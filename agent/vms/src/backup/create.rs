@@ -108,7 +108,8 @@ fn discard_incomplete(repository: &Repository, catalog: &Catalog, cluster: &str)
     Ok(())
 }
 
-/// Refuses a VM that the export would crash. It can have been started before its adoption.
+/// Refuses a VM whose I/O threads would crash QEMU at the end of the backup. On such a QEMU, a VM
+/// has them only if it was already running when it was adopted.
 fn check_io_threads(worker: &Worker, vm: &Vm) -> Result<()> {
     let uses_io_threads = vm.live.as_ref().is_some_and(|live| live.platform.settings.io_threads);
     if uses_io_threads && !Host::new(worker)?.capabilities.has_safe_io_threads() {

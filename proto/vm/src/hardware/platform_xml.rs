@@ -60,7 +60,7 @@ impl Platform {
     /// Replaces what libvirt completes at a start with what was requested, which the migratable
     /// `<domain>` still has.
     pub(crate) fn use_requested_values(&mut self, migratable: Node<'_, '_>) {
-        // libvirt 11.3 also takes back the model that host-model has become, which must stay.
+        // For host-model, libvirt 11.3 names the model that the guest runs only in the live XML.
         let requested = parse_cpu(migratable);
         if requested.0 != CpuModel::HostModel {
             (self.cpu, self.settings.cpu_flags) = requested;

@@ -46,7 +46,8 @@ fn limited_migration_is_cancelled_or_outlives_the_node_that_started_it() {
 #[test]
 fn data_goes_over_tcp_or_else_over_quic() {
     let Some(site) = migration_site(2) else { return };
-    let (first, second) = (&site[0], &site[1]);
+    let first = &site[0];
+    let second = &site[1];
     let mut serial = start_counter(first, "pve-1/a", "nas1", "");
     serial.type_text("f+").expect("=0002;");
     let filter = |rule: &str| {
