@@ -91,6 +91,7 @@ impl<'w> Host<'w> {
             machines: self.capabilities.versioned_machines().cloned().collect(),
             storages: self.disk_storages(),
             networks,
+            devices: self.worker.policy.devices.keys().cloned().collect(),
         })
     }
 

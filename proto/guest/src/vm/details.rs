@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::hardware::{CacheMode, HardwareSettings, PciLocation};
+use super::hardware::{CacheMode, HardwareSettings, PciLocation, TpmModel};
 use super::hardware_item::HardwareItem;
-use super::names::{ImageName, VmId};
-use super::options::{Firmware, OsType};
+use super::names::{DeviceName, ImageName, VmId};
+use super::options::{Firmware, OsType, VmChanges};
 use super::passthrough::DeviceDetails;
 use super::size::ByteSize;
 
@@ -244,6 +244,9 @@ pub struct VmHost {
     pub storages: Vec<String>,
     /// The vnets and bridges.
     pub networks: Vec<String>,
+    /// The PCI and USB devices that root has named, if the caller may give them to a VM.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<DeviceName>,
 }
 
 /// An ISO or disk image on a storage.

@@ -117,8 +117,8 @@ impl<'a> Planner<'a> {
         self.context.may_pass_devices = false;
     }
 
-    /// Returns what the host offers to VMs, with only the storages and networks that root allows,
-    /// that are active, and that the caller may use. The best default of each is first.
+    /// Returns what the host offers to VMs, with only the storages, networks and devices that root
+    /// allows and that the caller may use. The storages and networks are active, with the best first.
     pub(super) async fn offer(&self) -> RequestResult<&VmHost> {
         let describe = async {
             let host = self.agent.vms.describe_host(self.settings.context()).await?;
@@ -134,6 +134,9 @@ impl<'a> Planner<'a> {
         host.networks.retain(|name| self.check_and_find_bridge(name).is_ok());
         let devices = HostDevices::read().await;
         host.networks.sort_by_cached_key(|name| devices.address_source(&self.settings, name));
+        if !self.context.may_pass_devices {
+            host.devices.clear();
+        }
         host
     }
 

@@ -18,6 +18,7 @@ use super::entries::{Entries, EntryError};
 use super::job::follow_job;
 use super::node_choice::{eligible_nodes, preselect_node};
 use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
+use super::passthrough::parse_device_group;
 use super::review::{STEP, Step, render_edit_step, render_review};
 use super::widgets::{Widgets, render_advice, render_warning};
 use crate::form::render_stages;
@@ -119,6 +120,7 @@ fn parse_request(view: &View, entries: &Entries) -> Result<CreateVm, EntryError>
             NONE => Some(Vec::new()),
             _ => Some(vec![entries.parse_card(view)?]),
         },
+        devices: parse_device_group(view, entries)?,
         cloud_init: entries.parse_cloud_init(view)?,
         onboot: entries.is_on("onboot"),
         start: entries.is_on("start"),

@@ -14,6 +14,7 @@ use super::cloud_init;
 use super::fields::{NamedControl, device_controls, format_rounded, item_label, vm_controls};
 use super::node_choice::eligible_nodes;
 use super::offers::ImageOffers;
+use super::passthrough::render_device_group;
 use super::review::STEP;
 use super::sizes::{SIZE_FIELDS, SizeField};
 use super::widgets::{Field, Group, Widgets};
@@ -97,6 +98,7 @@ pub(super) fn render_fields(widgets: &Widgets<'_>, offer: &NodeOffer<'_>) -> Mar
         (render_cloud_init(widgets))
         (render_advanced(widgets, host, images))
         (render_rare(widgets, host))
+        (render_device_group(widgets, &host.devices))
     }
 }
 

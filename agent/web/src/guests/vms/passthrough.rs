@@ -1,4 +1,4 @@
-//! The rows and the forms of the Hardware page for the PCI and USB devices of a VM's host.
+//! The fields of Create VM and of the Hardware page for the PCI and USB devices of a VM's host.
 
 use maud::{Markup, html};
 use peerage_api::devices::{
@@ -10,7 +10,8 @@ use peerage_server::api::ApiResult;
 use super::choices::Choices;
 use super::entries::{Entries, EntryError};
 use super::target::VmView;
-use super::widgets::{Widgets, render_warning};
+use super::widgets::{Group, Widgets, render_warning};
+use crate::view::View;
 
 pub(super) fn may_pass_devices(page: &VmView) -> bool {
     let requirement = Privilege::GuestPassthrough.on(Resource::Node(&page.guest.node_id));
@@ -46,6 +47,43 @@ pub(super) fn render_new_device_fields(
         (widgets.field("device", labels.device).help(labels.device_help).select(&choices))
         @if offers.iter().any(|offer| offer.kind == DeviceKind::Pci) { (render_option_fields(widgets)) }
     }
+}
+
+/// Renders the group of Create VM that gives the VM one of the `offered` devices, if there are any.
+pub(super) fn render_device_group(widgets: &Widgets<'_>, offered: &[DeviceName]) -> Markup {
+    let messages = widgets.view.messages();
+    let labels = &messages.passthrough;
+    let mut names: Vec<String> = offered.iter().map(ToString::to_string).collect();
+    let about = names.join(messages.forms.separator);
+    // A device that was chosen for another node stays chosen. Review says that this one lacks it.
+    if let Some(chosen) = widgets.entries.text("device")
+        && !names.contains(&chosen)
+    {
+        names.push(chosen);
+    }
+    if names.is_empty() {
+        return Markup::default();
+    }
+
+    let choices = Choices::blank(messages.forms.not_set).names(&names);
+    let fields = html! {
+        (widgets.field("device", labels.device).help(labels.device_help).select(&choices))
+        (render_option_fields(widgets))
+    };
+    let is_open = widgets.has_entry_or_error(&["device"]);
+    Group { title: labels.host_device, about: &about, is_open }.render(&fields)
+}
+
+/// Reads the fields of [`render_device_group`].
+pub(super) fn parse_device_group(
+    view: &View,
+    entries: &Entries,
+) -> Result<Vec<DeviceOptions>, EntryError> {
+    if ["device", "pcie", "rombar", "x_vga"].iter().all(|name| entries.text(name).is_none()) {
+        return Ok(Vec::new());
+    }
+    let name = entries.require("device", view.messages().forms.choose_one)?;
+    Ok(vec![parse_options(name, entries)?])
 }
 
 pub(super) fn render_option_fields(widgets: &Widgets<'_>) -> Markup {

@@ -240,7 +240,7 @@ impl HostState {
                 }
                 false => json!({"host": {
                     "kvm": true, "free_memory": self.free_gib << 30, "max_memory": 1, "max_cores": 1,
-                    "cpus": [], "networks": ["backend", "br0", "br1"],
+                    "cpus": [], "networks": ["backend", "br0", "br1"], "devices": ["gpu"],
                     "storages": Vec::from_iter(items(&context["storages"]).map(|it| &it["id"])),
                 }}),
             });

@@ -30,14 +30,22 @@ fn host_devices_need_their_own_privilege_on_the_node() {
         || may_pass(&format!("POST vms/pve-2/{id}/clone"), json!({"name": "web"}), "clone");
     let migrate = &format!("POST guests/pve-2/libvirt/{id}/migrate");
     let migrates = || may_pass(migrate, json!({"target": "pve-1"}), "send");
+    let is_offered = || {
+        let (status, body) =
+            request_with_token(&fleet[0], &ada.1, "GET /api/v1/hosts/pve-2/vm-host", "");
+        assert_eq!(status, 200, "{body}");
+        body.contains("gpu")
+    };
 
     grant(&fleet, "devices", &vm_path);
+    assert!(!is_offered());
     ada.expect(change, addition.clone(), 403, "guest.passthrough");
     ada.expect("POST vms", creation.clone(), 403, "guest.passthrough");
     ada.expect(change, json!({"changes": {"remove_devices": ["gpu"]}}), 200, "db");
     assert!(!clones());
 
     grant(&fleet, "devices", "/nodes/pve-2");
+    assert!(is_offered());
     assert!(
         may_pass(change, addition.clone(), "change") && may_pass("POST vms", creation, "create")
     );
@@ -111,4 +119,26 @@ fn pages_list_devices_and_change_those_of_a_vm() {
         let mut changes = state.workers.iter().map(|worker| &worker["request"]["change"][1]);
         assert!(changes.any(|change| change[key][0] == expected), "{form}");
     }
+}
+
+#[test]
+fn create_form_gives_the_vm_a_device() {
+    let (fleet, hosts) = fleet_with_hosts(1);
+    let root = WebSession::as_root(&fleet[0]);
+    let post = |entries: &str| {
+        root.post(&fleet[0], "/guests/new", &format!("node=pve-1&name=web&image=:none&{entries}"))
+    };
+    assert!(root.get(&fleet[0], "/guests/new?node=pve-1").contains(r#"<option value="gpu">"#));
+
+    // The choice for another node must not vanish silently, and neither must an option.
+    let (_, form) = post("device=hba&_do=reload");
+    assert!(form.contains(r#"<option value="hba" selected>"#), "{form}");
+    let (_, form) = post("x_vga=true");
+    assert!(form.contains(r#"name="device" autofocus aria-invalid"#), "{form}");
+
+    let (_, review) = post("device=gpu&x_vga=true");
+    assert!(review.contains("Host device (gpu)"), "{review}");
+    let state = hosts[0].state();
+    let mut requests = state.workers.iter().map(|worker| &worker["request"]["create"][1]);
+    assert!(requests.any(|options| options["devices"] == json!([{"name": "gpu", "x_vga": true}])));
 }
