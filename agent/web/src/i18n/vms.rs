@@ -130,6 +130,7 @@ texts! {
         remove_card_means: "The VM loses its connection through this device.", "虛擬機將失去經由此裝置的連線。";
         no_device: "The VM no longer has this device.", "虛擬機已沒有此裝置。";
         changed_meanwhile: "The VM has changed since you opened this page. Check it, and confirm again.", "開啟此頁面後虛擬機已有變更。請檢查後再次確認。";
+        accept_loss: "Delete this data. A disk that BitLocker has encrypted then needs its recovery key.", "刪除這些資料。以 BitLocker 加密的磁碟之後將需要修復金鑰。";
         force: "Discard the changes made with virsh", "捨棄以 virsh 所做的變更";
         template: "Template", "範本";
         to_template: "Convert to template", "轉換為範本";

@@ -81,6 +81,21 @@ pub struct VmDetails {
 }
 
 impl VmDetails {
+    /// Says what a change of the firmware or the TPM deletes, if anything.
+    pub fn loss_of_firmware_state(&self, changes: &VmChanges) -> Option<&'static str> {
+        let size = changes.hardware.firmware_size;
+        let is_other_firmware = changes.firmware.is_some_and(|firmware| firmware != self.firmware)
+            || (size.is_some() && size != self.hardware.firmware_size);
+        let loses_variables = self.firmware != Firmware::Bios && is_other_firmware;
+        let loses_tpm = self.tpm && changes.hardware.tpm == Some(TpmModel::None);
+        match (loses_variables, loses_tpm) {
+            (true, true) => Some("this deletes the VM's UEFI variables, and its TPM with its keys"),
+            (true, false) => Some("this deletes the VM's UEFI variables"),
+            (false, true) => Some("this deletes the VM's TPM with its keys"),
+            (false, false) => None,
+        }
+    }
+
     /// Returns the images in all of its CD drives.
     pub fn cd_images(&self) -> impl Iterator<Item = &str> {
         let further = self.cds.iter().skip(1).filter_map(|cd| cd.iso.as_deref());

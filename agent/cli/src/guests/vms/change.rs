@@ -4,10 +4,9 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use peerage_api::ApiError;
 use peerage_api::devices::{DeviceName, DeviceOptions};
-use peerage_api::vms::hardware::TpmModel;
 use peerage_api::vms::{
-    CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskOptions, Firmware, GetVm, ImageRef,
-    NicChange, NicOptions, VmChanges, VmDetails,
+    CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange,
+    NicOptions, VmChanges, VmDetails,
 };
 
 use super::cloud_init::CloudInitChangeArgs;
@@ -171,7 +170,7 @@ pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Cons
     if names_firmware && !request.dry_run && !args.confirmation.yes {
         client.call(&ChangeVm { dry_run: true, ..request.clone() }).await?;
         let lookup = GetVm { node: request.node.clone(), uuid: request.uuid.clone() };
-        if let Some(loss) = loss_of_firmware_state(&client.call(&lookup).await?, &request.changes) {
+        if let Some(loss) = client.call(&lookup).await?.loss_of_firmware_state(&request.changes) {
             args.confirmation.require(loss, console)?;
         }
     }
@@ -191,19 +190,4 @@ fn loss_of_disks(vm: VmDetails, disk_names: &[String]) -> ApiError {
         "this deletes these disks and their data"
     };
     disk_loss_error(summary, &disks)
-}
-
-/// Says what a change of the firmware or the TPM deletes, if anything.
-fn loss_of_firmware_state(vm: &VmDetails, changes: &VmChanges) -> Option<&'static str> {
-    let size = changes.hardware.firmware_size;
-    let is_other_firmware = changes.firmware.is_some_and(|firmware| firmware != vm.firmware)
-        || (size.is_some() && size != vm.hardware.firmware_size);
-    let loses_variables = vm.firmware != Firmware::Bios && is_other_firmware;
-    let loses_tpm = vm.tpm && changes.hardware.tpm == Some(TpmModel::None);
-    match (loses_variables, loses_tpm) {
-        (true, true) => Some("this deletes the VM's UEFI variables, and its TPM with its keys"),
-        (true, false) => Some("this deletes the VM's UEFI variables"),
-        (false, true) => Some("this deletes the VM's TPM with its keys"),
-        (false, false) => None,
-    }
 }

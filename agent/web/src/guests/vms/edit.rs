@@ -20,6 +20,9 @@ use super::target::VmView;
 use super::widgets::Widgets;
 use crate::page::with_error_status;
 
+/// The checkbox that confirms the loss of UEFI variables or of a TPM's keys.
+const ACCEPT_LOSS: &str = "accept_loss";
+
 pub(super) async fn show_form(page: VmView) -> Response {
     let page = page.without_live_updates();
     match requested_edit(&page) {
@@ -58,6 +61,12 @@ async fn submit(
     if changes == VmChanges::default() {
         return Ok(Redirect::to(&page.hardware_url()).into_response());
     }
+    if let Some(loss) = vm.loss_of_firmware_state(&changes)
+        && !entries.is_on(ACCEPT_LOSS)
+    {
+        return Err(EntryError::at(ACCEPT_LOSS, loss));
+    }
+
     let node = guest.node_id.clone();
     let uuid = vm.id.clone();
     let task = view.submit(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
@@ -95,6 +104,9 @@ async fn load_form(
     let form = Widgets::render_form(view, entries, error, |widgets| {
         let body = html! {
             (render_fields(page, kind, widgets, &host, &images, &devices))
+            @if widgets.has_entry_or_error(&[ACCEPT_LOSS]) {
+                (widgets.field(ACCEPT_LOSS, labels.accept_loss).checkbox())
+            }
             @if offers_force(entries, error) { (widgets.field("force", labels.force).checkbox()) }
         };
         render_form_element(page, kind, &body, button)

@@ -338,7 +338,7 @@ fn new_vm(name: &str, options: &Value) -> Value {
         "cpu": "Westmere", "machine": "q35", "kvm": true, "os": "linux", "firmware": "bios",
         "disks": Vec::from_iter(items(&options["disks"]).map(disk)), "iso": options["iso"],
         "nets": Vec::from_iter(items(&options["nets"]).map(net)), "onboot": options["onboot"],
-        "tpm": false, "boot": [], "protection": false, "template": false, "pending": [], "warnings": [],
+        "tpm": options["os"] == "windows", "boot": [], "protection": false, "template": false, "pending": [], "warnings": [],
     })
 }
 

@@ -3,6 +3,7 @@
 mod backups;
 mod dead_host;
 mod first_day;
+mod hardware;
 mod health;
 mod jobs;
 mod mock;

@@ -1,0 +1,20 @@
+//! The forms of the Hardware page.
+
+use peerage_tests::https::WebSession;
+use serde_json::json;
+
+use super::{create_vm, fleet_with_hosts};
+
+#[test]
+fn form_asks_before_it_deletes_the_keys_of_a_tpm() {
+    let (fleet, hosts) = fleet_with_hosts(1);
+    let id = create_vm(&fleet[0], "pve-1", "db", &json!({"os": "windows"}));
+    let root = WebSession::as_root(&fleet[0]);
+    let url = format!("/guests/pve-1/libvirt/{id}/hardware/firmware");
+
+    let (_, form) = root.post(&fleet[0], &url, "tpm=none");
+    assert!(form.contains("TPM with its keys") && form.contains("accept_loss"), "{form}");
+    assert!(hosts[0].state().workers.iter().all(|worker| worker["request"]["change"].is_null()));
+
+    assert_eq!(root.post(&fleet[0], &url, "tpm=none&accept_loss=true").0, 303);
+}
