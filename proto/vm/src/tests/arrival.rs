@@ -398,3 +398,18 @@ fn vm_with_a_host_device_arrives_only_stopped_and_where_its_name_exists() {
         Target::new().assert_refuses(&offer, CheckKind::Machine, why);
     }
 }
+
+#[test]
+fn disk_that_ignores_flushes_is_not_shared_with_a_running_target() {
+    let with_cache = |cache| json!({"disks": [{"storage": "nas", "cache": cache}]});
+    let target = Target::shared();
+    target.accept(&running(with_cache("writeback")));
+    target.accept(&stopped(with_cache("unsafe")));
+
+    // The new mode is only pending.
+    let mut offer = running(with_cache("unsafe"));
+    offer.spec.disks[0].settings.cache = None;
+    target.assert_refuses(&offer, CheckKind::Storage, "--set-disk disk0,cache=none");
+    Target::new().accept(&offer);
+    target.accept(&start(offer));
+}

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::{ByteSize, CheckKind};
 
 use super::checklist::Checklist;
@@ -156,6 +157,17 @@ impl DiskPlanner<'_> {
                 Refused,
                 "the storage {storage} has no direct I/O, so the target could read stale data of \
                  {name}: migrate the VM while it is stopped"
+            );
+        }
+
+        // With the other buffered modes, the source's QEMU flushes its page cache at the handover.
+        let mut open_disks = self.offer.running.iter().flat_map(|spec| spec.attached_disks());
+        if open_disks.any(|open| open.index == disk.index && open.cache() == CacheMode::Unsafe) {
+            fail!(
+                Refused,
+                "{name} has cache=unsafe, so its last writes could stay on the source: migrate the \
+                 VM while it is stopped, or run `peerage guest set --set-disk {name},cache=none`, \
+                 then stop and start it"
             );
         }
         Ok(())
