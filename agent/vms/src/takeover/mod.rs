@@ -98,7 +98,7 @@ fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     }
     let secrets = read_secrets(&records, &record)?;
     let mut warnings = scan::describe_losses(&record, &recorded, secrets.is_some());
-    let Secrets { cloud_init, files: firmware } = secrets.unwrap_or_default();
+    let Secrets { cloud_init, files: mut firmware } = secrets.unwrap_or_default();
     if cloud_init.is_some() {
         recorded.cloud_init = cloud_init;
     }
@@ -109,6 +109,9 @@ fn make_plan(worker: &Worker, order: &Takeover) -> Result<Plan> {
     warnings.extend(changes);
     check_no_conflict(worker, &spec)?;
     disks.verify(worker, &mut spec)?;
+    if spec.platform.loader != recorded.platform.loader {
+        firmware.fit_to(&spec)?;
+    }
     firmware.check_for(&spec)?;
 
     let snapshots = PlannedSnapshots::read(&host, &records, &record, &spec, &mut warnings)?;

@@ -363,3 +363,16 @@ fn own_record_on_a_rolled_back_disk_does_not_outrank_an_owner_on_0_3() {
     fs::write(&stored_files(&host, &format!("{id}.json"))[0], copy.to_string()).unwrap();
     assert!(!may_start(&host));
 }
+
+#[test]
+fn vm_whose_firmware_build_is_missing_is_recovered_without_its_variables_on_request() {
+    let (_owner, target, _id) = pair("windows", &["dir"]);
+    edit_record(&target, "/spec/platform/loader", json!({"path": "/usr/share/OVMF/missing.fd"}));
+    let error = take_over(&target).unwrap_err();
+    assert!(error.message.contains("--skip-missing"), "{error}");
+
+    take_listed(&target, &listed(&target), &json!({"skip_missing": true})).unwrap();
+    assert!(target.take_output().contains("UEFI variables are reset"));
+    assert!(!fs::exists(target.spec("web").platform.nvram.unwrap().path).unwrap());
+    assert!(may_start(&target));
+}

@@ -20,7 +20,7 @@ texts! {
         owner_is_off(&str): |node| format!("{node} is powered off"), |node| format!("{node} 已關閉電源");
         owner_is_off_help: "Check that at the host or its management controller. A VM that runs twice destroys its disks.", "請在主機或其管理控制器上確認。虛擬機若同時在兩處執行，會毀損其磁碟。";
         start: "Start after the recovery", "復原後啟動";
-        skip_missing: "Leave out the disks and network cards that the target cannot provide", "略過目標節點無法提供的磁碟與網路卡";
+        skip_missing: "Leave out the disks, devices and UEFI variables that the target cannot use", "略過目標節點無法使用的磁碟、裝置與 UEFI 變數";
         force: "The other unreachable members are off too", "其他無法連線的成員也已關閉";
         store_secrets: "Secrets on the storage", "將機密存放於儲存";
         store_secrets_help: "The UEFI variables, the TPM's state and the cloud-init login are also kept beside the disks, unencrypted, so that they can be recovered when the host dies.", "UEFI 變數、TPM 狀態與 cloud-init 登入資料也會以未加密的形式存放在磁碟旁，以便在主機故障時復原。";

@@ -45,7 +45,7 @@ pub struct Takeover {
 pub struct TakeoverOptions {
     /// A new name, for a node that has another VM of the recorded name.
     pub name: Option<VmName>,
-    /// Whether to leave out the disks and network cards that the node cannot provide.
+    /// Whether to leave out the disks, devices and UEFI variables that the node cannot use.
     pub skip_missing: bool,
     /// Whether to start the VM.
     pub start: bool,

@@ -34,7 +34,7 @@ pub struct RecoverArgs {
     /// Give the VM another name, if the target has a VM of its name
     #[arg(long, requires = "guest")]
     name: Option<VmName>,
-    /// Leave out the disks and network cards that the target cannot provide
+    /// Leave out the disks, devices and UEFI variables that the target cannot use
     #[arg(long, requires = "guest")]
     skip_missing: bool,
     /// Go on although the target reaches at most half of the remaining members

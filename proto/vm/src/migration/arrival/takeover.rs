@@ -10,9 +10,9 @@ use peerage_guest::vm::{CheckResult, ImageRef, MigrationChecks, TakeoverOptions}
 use super::checklist::Checklist;
 use super::hardware::{Hardware, localize_hardware};
 use super::inputs::{ArrivalHost, Offer};
-use crate::paths::is_plain_path;
+use crate::paths::{is_firmware_path, is_plain_path};
 use crate::plan::{DISKS_MAX, PlanHost, admit_existing, repair_boot_order};
-use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, VmSpec, Volume};
+use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, Platform, VmSpec, Volume};
 use crate::{Result, fail, fail_at};
 
 /// libvirt names files after a domain.
@@ -60,6 +60,7 @@ pub fn plan_takeover(
         warnings.push(format!("the VM is recovered without {devices}"));
     }
     warnings.extend(admit_devices(plan_host, &mut spec, options)?);
+    warnings.extend(reset_missing_firmware(plan_host, &mut spec.platform, options)?);
     repair_boot_order(&mut spec, recorded);
 
     let recorded_cds: Vec<Option<FileRef>> = spec.cd_contents().map(Option::take).collect();
@@ -96,6 +97,29 @@ fn admit_devices(
         spec.retain_devices(|other| other.name != *name);
     }
     Ok(warnings)
+}
+
+/// Lets libvirt choose the firmware if this host lacks the VM's build, and returns a warning.
+fn reset_missing_firmware(
+    host: &dyn PlanHost,
+    platform: &mut Platform,
+    options: &TakeoverOptions,
+) -> Result<Option<String>> {
+    let is_missing = |path: &&String| is_firmware_path(path) && !host.has_file(path);
+    let Some(path) = platform.firmware_paths().find(is_missing).cloned() else { return Ok(None) };
+    if !options.skip_missing {
+        fail_at!(
+            "skip_missing",
+            Refused,
+            "this node lacks the firmware {path}, to which the VM's UEFI variables belong: install \
+             it, choose another node, or discard the variables with --skip-missing"
+        );
+    }
+    platform.clear_firmware_files();
+    Ok(Some(format!(
+        "this node lacks the firmware {path}, so the UEFI variables are reset: you may have to add \
+         the boot entry again"
+    )))
 }
 
 /// Checks the text that libvirt or the cloud-init disk would refuse only after the takeover.
