@@ -90,7 +90,10 @@ fn restore_with(
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
     let source = RestoreSource { spec: &spec, chains: &chains };
-    let mut plan = plan_restore(&host, &source, current, options)?;
+    let mut remaining = current.cloned();
+    let losses = remaining.as_mut().map(|spec| drop_lost_excluded_disks(worker, spec));
+    let mut plan = plan_restore(&host, &source, remaining.as_ref(), options)?;
+    plan.warnings.extend(losses.unwrap_or_default());
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {
             *fill = Fill::Remote(needed_bytes.get(index).copied().unwrap_or(chains[index].size.0));
@@ -117,6 +120,23 @@ fn restore_with(
         }
     }
     Ok(VmDetails { running: options.start, ..details })
+}
+
+/// Takes out the lost disks that a restore would keep attached, because the VM could not start with
+/// them. Returns a warning for each.
+fn drop_lost_excluded_disks(worker: &Worker, spec: &mut VmSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for disk in std::mem::take(&mut spec.disks) {
+        if !disk.settings.backup && is_lost(worker, spec, &disk) {
+            warnings.push(format!(
+                "the volume of {name} is missing, and its latest data is in no backup",
+                name = disk.name()
+            ));
+        } else {
+            spec.disks.push(disk);
+        }
+    }
+    warnings
 }
 
 /// Locks the VM that a backup was made of, and checks that it may be replaced.

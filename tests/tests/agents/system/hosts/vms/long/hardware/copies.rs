@@ -77,6 +77,19 @@ fn excluded_disk_is_in_no_backup_and_survives_a_restore() {
 }
 
 #[test]
+fn restore_leaves_out_an_excluded_disk_that_is_lost() {
+    let Some(site) = backup_site(1) else { return };
+    let host = &site[0];
+    drop(start_counter(host, "pve-1/a", "san", "--disk san:4M,backup=0"));
+    run(host, "peerage guest backup a; peerage guest kill a; rm /mnt/san/images/*/disk*");
+
+    let output = run(host, "peerage guest restore san/a --in-place --start --yes");
+    assert!(output.contains("disk1 is missing") && !output.contains("keeps its"), "{output}");
+    wait_for_counter(&mut console(host, "pve-1/a"), 0);
+    run(host, "peerage guest backup a; peerage guest set a --add-disk san:4M");
+}
+
+#[test]
 fn each_cd_drive_changes_its_medium_at_once_and_protects_its_image() {
     let Some(site) = backup_site(1) else { return };
     let host = &site[0];
