@@ -104,7 +104,7 @@ fn adopt_disks(
     domain: &Domain,
     old: Option<&VmSpec>,
 ) -> Result<Vec<Disk>> {
-    let mut obstacles = find_obstacles(state, domain);
+    let mut obstacles = find_obstacles(state, domain, old);
 
     // A disk that root has detached keeps its data, and stays the VM's. So all disks begin as
     // detached, and `adopt_disk` attaches those that the domain has.
@@ -130,7 +130,7 @@ fn adopt_disks(
 }
 
 /// Returns the reasons against adopting a domain, before its disks are inspected.
-fn find_obstacles(state: &DomainState, domain: &Domain) -> Vec<String> {
+fn find_obstacles(state: &DomainState, domain: &Domain, old: Option<&VmSpec>) -> Vec<String> {
     let mut obstacles = Vec::new();
     if !state.is_persistent {
         obstacles.push("it is transient".to_owned());
@@ -138,7 +138,11 @@ fn find_obstacles(state: &DomainState, domain: &Domain) -> Vec<String> {
     if state.is_saved {
         obstacles.push("it has a saved memory state".to_owned());
     }
-    if state.snapshots > 0 {
+    // Edits to a managed VM that bring no new disk leave its snapshots as they are.
+    let has_only_known_disks = old.is_some_and(|old| {
+        domain.disks.iter().all(|drive| old.disk_with_source(&drive.path).is_some())
+    });
+    if state.snapshots > 0 && !has_only_known_disks {
         obstacles.push("it has snapshots".to_owned());
     }
     if domain.ports.len() > NICS_MAX.into() {

@@ -87,7 +87,13 @@ fn add(worker: &Worker, vm: &Vm, snapshot: &Snapshot) -> Result<()> {
             vm.spec.name
         );
     }
-    let spec = vm.used_spec(worker)?;
+    let mut spec = vm.used_spec(worker)?;
+    if snapshot.memory
+        && let Some(live) = &vm.live
+    {
+        // A rollback resumes the running hardware, even with a port whose removal is pending.
+        spec.platform.settings.spice_port = live.platform.settings.spice_port;
+    }
     let id = &vm.spec.id;
     let name = &snapshot.name;
     let editor = DiskEditor::new(worker, id)?;
@@ -214,7 +220,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
     check_limits(&host, &vm.spec, &new_spec)?;
     // libvirt resumes the memory with the definition of that time.
     let old_port = snapshot_spec.platform.settings.spice_port;
-    let opens_port = old_port.is_some() && old_port != new_spec.platform.settings.spice_port;
+    let opens_port = old_port.is_some() && old_port != vm.spec.platform.settings.spice_port;
     if opens_port && read_snapshot(worker, id, name)?.memory {
         fail!(
             Refused,

@@ -138,3 +138,27 @@ fn adopted_desktop_keeps_its_devices_and_its_spice_port() {
     prints(host, "peerage guest migrate pve-1/desktop pve-2 --storage san", "no port");
     refuses(&site[1], "ss -Htlnp | grep -c qemu", "0");
 }
+
+#[test]
+fn snapshot_with_a_closed_spice_port_rolls_back_once_root_has_opened_it_again() {
+    let Some(site) = migration_site(1) else { return };
+    let host = &site[0];
+    fs::write(host.path("/srv/desktop.xml"), DESKTOP.replace("PASSWORD", "")).unwrap();
+    run(host, "virsh define /srv/desktop.xml");
+    host.wait_for_guest("libvirt", "desktop", |guest| guest["state"] == "stopped");
+    run(
+        host,
+        "peerage guest adopt desktop; virsh dumpxml desktop >/srv/open.xml
+        peerage guest start desktop; peerage guest snapshot add desktop open --memory
+        peerage guest set desktop --spice false --usb-redirection 0
+        peerage guest snapshot add desktop pending --memory; peerage guest kill desktop",
+    );
+    refuses(host, "peerage guest snapshot rollback desktop pending --yes", "SPICE port");
+
+    let rollback = "peerage guest snapshot rollback desktop open --yes";
+    refuses(host, rollback, "add that port with `virsh edit`, and run `peerage guest adopt`");
+    run(host, "virsh define /srv/open.xml; peerage guest adopt desktop");
+    run(host, rollback);
+    prints(host, "ss -Htlnp", "qemu");
+    run(host, "peerage guest snapshot rollback desktop pending --yes");
+}
