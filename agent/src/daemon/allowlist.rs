@@ -114,7 +114,7 @@ impl AllowlistFile for LocalAllowlist {
             None => None,
         };
         let rom = rom.as_deref().map(Path::to_string_lossy);
-        let NewMapping { mapping, warnings } =
+        let mut new =
             map_device(Path::new("/"), name, selector, rom.as_deref()).map_err(|error| {
                 let error = vm_error(error);
                 if rustix::process::geteuid().is_root() {
@@ -123,6 +123,10 @@ impl AllowlistFile for LocalAllowlist {
                 // Other users cannot see whether a disk is in use.
                 error.hint("run this command as root")
             })?;
+        if let Some(previous) = self.device(name)? {
+            new.inherit_rom(&previous);
+        }
+        let NewMapping { mapping, warnings } = new;
         self.0.set_device(name, Some(&mapping)).map_err(to_api_error)?;
         Ok(warnings)
     }

@@ -51,6 +51,10 @@ fn read_balloon(worker: &Worker, id: &VmId) -> Result<Option<Balloon>> {
     };
     let live = parse_live_domain(worker.hypervisor.state(id)?.as_ref())?;
     let Some(live) = live.filter(|live| live.platform.settings.balloon) else { return Ok(None) };
+    // VFIO pins all of a VM's memory, so the host would gain nothing.
+    if !live.devices.pci.is_empty() {
+        return Ok(None);
+    }
     let maximum = live.platform.memory;
     Ok(Some(Balloon { minimum: minimum.min(maximum), current: live.current_memory, maximum }))
 }

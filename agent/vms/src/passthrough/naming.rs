@@ -19,6 +19,21 @@ pub struct NewMapping {
     pub warnings: Vec<String>,
 }
 
+impl NewMapping {
+    /// Takes over the ROM file of the name's `previous` device, unless root has named another. A ROM
+    /// fits only its own model of card.
+    pub fn inherit_rom(&mut self, previous: &DeviceMapping) {
+        let DeviceMapping::Pci { id: previous_id, rom: Some(path), .. } = previous else { return };
+        let DeviceMapping::Pci { id, rom: rom @ None, .. } = &mut self.mapping else { return };
+        if id == previous_id {
+            *rom = Some(path.clone());
+        } else {
+            self.warnings
+                .push(format!("the ROM file {path} was for another model, and is no longer used"));
+        }
+    }
+}
+
 /// Looks a device up on the host whose file system is at `root`. `rom` is an absolute path.
 ///
 /// # Errors

@@ -5,7 +5,9 @@ use peerage_helper::vms::PERMIT_EXTENSION;
 use serde_json::{Value, json};
 
 use super::{DeviceHost, assert_contains, assert_refused};
+use crate::passthrough::map_device;
 use crate::takeover::scan;
+use crate::tests::fakes::machine::Fault;
 use crate::tests::pair;
 
 /// Returns a host with the VM `web`, which boots from `gpu`.
@@ -141,4 +143,40 @@ fn devices_that_were_added_with_virsh_are_adopted_only_under_a_name() {
     assert_eq!(adopted[0].address, [5, 0, 0]);
     site.host.request(&adopt).unwrap();
     assert_eq!(site.host.spec("web").devices, adopted);
+}
+
+#[test]
+fn vm_with_a_pci_device_is_not_ballooned() {
+    let (site, id) = host_with_vm();
+    site.change(&id, json!({"hardware": {"min_memory": 32 << 20}})).unwrap();
+    let is_ballooned = || {
+        site.host.worker.hypervisor.start(&id).unwrap();
+        let adjust = || site.host.request(&json!("adjust_balloons")).unwrap();
+        let (_, trace) = site.host.machine.inject(Fault::None, adjust);
+        trace.calls.iter().any(|call| call.name == "set_balloon")
+    };
+    assert!(!is_ballooned());
+    site.change(&id, json!({"remove_devices": ["gpu"]})).unwrap();
+    assert!(is_ballooned());
+}
+
+#[test]
+fn name_keeps_its_rom_file_only_for_the_same_model() {
+    let site = DeviceHost::new();
+    site.host.write_file("card.rom", b"");
+    let rom = format!("{}/card.rom", site.host.machine.root);
+    let map = |address: &str, rom| {
+        let root = site.host.machine.root.as_ref();
+        map_device(root, &"gpu".parse().unwrap(), &address.parse().unwrap(), rom).unwrap()
+    };
+    let previous = map("01:00", Some(rom.as_str())).mapping;
+
+    let mut same_model = map("01:00.0", None);
+    same_model.inherit_rom(&previous);
+    assert_eq!(same_model.mapping, map("01:00.0", Some(&rom)).mapping);
+
+    let mut other_model = map("00:14.0", None);
+    other_model.inherit_rom(&previous);
+    assert_eq!(other_model.mapping, map("00:14.0", None).mapping);
+    assert_contains(&other_model.warnings.concat(), "no longer used");
 }
