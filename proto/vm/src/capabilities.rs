@@ -188,7 +188,7 @@ impl Capabilities {
 
     /// Returns whether QEMU is 9.0 or later, judged by its machine types. Older versions abort when
     /// an NBD client of a disk with an I/O thread disconnects, as at the end of each backup
-    /// (virtnbdbackup 254).
+    /// (virtnbdbackup 254). QEMU's commit f816310d0c32 has moved that step to the main loop.
     pub fn has_safe_io_threads(&self) -> bool {
         self.machines.iter().filter_map(|name| name.strip_prefix("pc-q35-")).any(|version| {
             // RHEL's machine types carry RHEL's version, and RHEL has QEMU 9 from 9.6 on.

@@ -46,7 +46,8 @@ fn check_devices(worker: &Worker, vm: &Vm) -> Option<MigrationCheck> {
     }
     if !vm.spec.devices.is_empty() && !worker.context.may_pass_devices {
         return Some(CheckKind::Permission.failed(format!(
-            "{name} would get devices of the target, which needs guest.passthrough on that node"
+            "{name} would get devices of the target, so it moves only with `peerage guest \
+             migrate`, by a user who has guest.passthrough on that node"
         )));
     }
     None

@@ -63,9 +63,10 @@ impl Platform {
     pub(super) fn set_topology(&mut self, requested: &HardwareSettings, old_cores: u32) {
         let settings = &mut self.settings;
         // A domain without a topology has a socket for each core, which an adoption keeps. Windows
-        // would not use more sockets.
+        // would not use more sockets. In any other VM, the owner has chosen them.
+        let may_be_adopted = self.revision == FIRST_REVISION && !settings.numa;
         let had_socket_per_core = settings.sockets == old_cores && self.os != OsType::Windows;
-        if had_socket_per_core && !self.cores.is_multiple_of(settings.sockets) {
+        if may_be_adopted && had_socket_per_core && !self.cores.is_multiple_of(settings.sockets) {
             settings.sockets = self.cores;
         }
         settings.sockets = requested.sockets.unwrap_or(settings.sockets);

@@ -251,8 +251,9 @@ impl Platform {
                 capabilities.newest_machine(self.is_q35()).unwrap_or(&capabilities.machine);
             fail!(
                 Refused,
-                "the target's QEMU does not have the machine type {machine}: upgrade it, or run \
-                 `peerage guest set --machine {newest}` and then stop the VM"
+                "the target's QEMU does not have the machine type {machine}, and its newest is \
+                 {newest}: choose one that both nodes have with `peerage guest set --machine`, and \
+                 then stop the VM"
             );
         }
         if self.tpm && !capabilities.tpm {
@@ -335,7 +336,7 @@ impl Platform {
             );
         }
         if !self.kvm && self.cpu == CpuModel::Host {
-            fail_at!("cpu", Invalid, "the CPU model host needs KVM, and this VM is emulated");
+            fail_at!("cpu", Invalid, "the CPU model host needs KVM: choose another with --cpu");
         }
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! The steps of a plan that follow from a VM's machine: its firmware files, the places of its
 //! devices on the chipset, and the warnings about settings.
 
-use peerage_guest::vm::hardware::{HardwareSettings, SoundModel};
+use peerage_guest::vm::hardware::{FirmwareSize, HardwareSettings, SoundModel};
 use peerage_guest::vm::{Firmware, OsType};
 
 use super::draft::Draft;
+use super::host::PlanHost;
 use crate::models::DiskBus;
-use crate::spec::{FirmwareFile, VmSpec};
+use crate::spec::{FirmwareFile, Platform, VmSpec};
 use crate::{Result, fail, fail_at};
 
 impl Draft<'_> {
@@ -46,17 +47,10 @@ impl Draft<'_> {
                 old.name
             );
         }
-        let has_variables =
-            old.platform.nvram.as_ref().is_some_and(|nvram| self.host.has_file(&nvram.path));
-        let is_same_kind = platform.firmware == old.platform.firmware;
-        if is_other_size && is_same_kind && has_variables && old.platform.firmware_size().is_none()
+        if let Some(size) = size
+            && platform.firmware == old.platform.firmware
         {
-            fail_at!(
-                "firmware_size",
-                Refused,
-                "the size of the VM's firmware is unknown, so its variables could be reset for \
-                 nothing: start the VM once, or set --firmware bios first to discard them"
-            );
+            check_size_is_known(self.host, &old.platform, size)?;
         }
         let loses_variables = is_other_firmware && old.platform.firmware != Firmware::Bios;
         let loses_tpm = old.platform.tpm && !platform.tpm;
@@ -188,4 +182,29 @@ impl Draft<'_> {
             );
         }
     }
+}
+
+/// Refuses to give a size to a firmware that may have it already, since its variables would be lost.
+fn check_size_is_known(host: &dyn PlanHost, old: &Platform, size: FirmwareSize) -> Result<()> {
+    let has_variables = old.nvram.as_ref().is_some_and(|nvram| host.has_file(&nvram.path));
+    if !has_variables || old.firmware_size().is_some() {
+        return Ok(());
+    }
+
+    // The advice below discards the variables, so the host must have a build of that size.
+    old.clone().select_firmware(size, |path| host.has_file(path))?;
+    if old.loader.is_none() {
+        fail_at!(
+            "firmware_size",
+            Refused,
+            "the size of the VM's firmware is unknown, so its variables could be reset for \
+             nothing: start the VM once, or set --firmware bios first to discard them"
+        );
+    }
+    fail_at!(
+        "firmware_size",
+        Refused,
+        "the size of the VM's firmware is unknown, so its variables could be reset for nothing: \
+         set --firmware bios first to discard them"
+    )
 }

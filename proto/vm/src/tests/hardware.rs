@@ -437,3 +437,24 @@ fn setting_without_an_effect_says_so() {
     let plan = host.change(&spec, false, change).unwrap();
     assert!(plan.warnings[0].contains("its cache mode is writethrough"));
 }
+
+#[test]
+fn other_number_of_cores_does_not_change_the_chosen_sockets() {
+    let host = TestHost::new();
+    let old = host.spec(json!({"cores": 2, "hardware": {"sockets": 2}}));
+    assert_refused(host.change(&old, false, json!({"cores": 3})), "sockets");
+}
+
+#[test]
+fn firmware_of_an_unknown_size_asks_for_a_start_only_if_that_can_show_it() {
+    let host = TestHost::new();
+    let resize = |spec: &VmSpec| {
+        let changes = json!({"hardware": {"firmware_size": "4m"}});
+        host.change(spec, false, changes).unwrap_err().message
+    };
+    assert!(resize(&host.spec(json!({"firmware": "uefi"}))).contains("start the VM once"));
+
+    let mut pinned = host.spec(json!({"firmware": "uefi", "hardware": {"firmware_size": "2m"}}));
+    pinned.platform.loader.as_mut().unwrap().path = "/usr/share/edk2/ovmf/OVMF_CODE.fd".to_owned();
+    assert!(!resize(&pinned).contains("start the VM once"));
+}
