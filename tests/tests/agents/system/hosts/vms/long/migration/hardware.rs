@@ -104,3 +104,17 @@ fn stopped_vm_stays_whole_if_the_target_fills_up() {
         qemu-img compare /srv/data.raw /mnt/nas1/images/*/disk0.qcow2",
     );
 }
+
+#[test]
+fn vm_with_a_device_that_root_has_plugged_in_migrates_after_a_restart() {
+    let Some(site) = migration_site(2) else { return };
+    let first = &site[0];
+    drop(start_counter(first, "pve-1/a", "san", ""));
+    run(first, r#"echo '<input type="keyboard" bus="usb"/>' | virsh attach-device a /dev/stdin"#);
+
+    let migrate = "peerage guest migrate pve-1/a pve-2";
+    refuses(first, migrate, "stop and start it, or migrate it while it is stopped");
+    run(first, "peerage guest kill pve-1/a; peerage guest start pve-1/a");
+    run(first, migrate);
+    assert_eq!(copies(&site, "a"), ["pve-2 running"]);
+}

@@ -1,5 +1,6 @@
 //! Migrations under faults and load, with a Linux guest, and in maintenance.
 
+mod devices;
 mod hardware;
 mod in_doubt;
 mod linux;
