@@ -13,7 +13,7 @@ use crate::system::hosts::vms::migration_site::migration_site;
 use crate::system::hosts::vms::site::{prints, refuses, run, try_run};
 
 /// Returns the definition that a VM would have on a host with KVM.
-fn definition_with_kvm(host: &Host, name: &str, change: fn(&mut Value)) -> String {
+pub(super) fn definition_with_kvm(host: &Host, name: &str, change: fn(&mut Value)) -> String {
     let record = run(host, &format!("cat /var/lib/peerage-vms/$(virsh domuuid {name}).json"));
     let mut spec = serde_json::from_str::<Value>(&record).unwrap()["spec"].take();
     spec["platform"]["kvm"] = json!(true);

@@ -6,6 +6,7 @@ mod copies;
 mod definitions;
 mod options;
 mod pages;
+mod virt_install;
 
 use peerage_tests::hosts::Host;
 use serde_json::Value;
