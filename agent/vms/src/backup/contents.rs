@@ -1,6 +1,6 @@
 //! Reads what a restore needs from a backup on one of this node's storages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::{BackupName, ImageFormat};
 use peerage_vm::Result;
@@ -20,6 +20,7 @@ pub(super) struct Contents {
     /// The images of each disk, by the disk's index.
     pub(super) chains: BTreeMap<u8, Chain>,
     pub(super) firmware: StateFiles,
+    pub(super) excluded_disks: BTreeSet<u8>,
 }
 
 /// Reads what a restore needs from a backup. Fails if the backup or one of its bases is damaged.
@@ -42,7 +43,8 @@ pub(super) fn verify_and_read_contents(
     let firmware = StateFiles::from_named(|file| {
         if manifest.files.contains_key(file) { Some(repository.read(name, file)) } else { None }
     })?;
-    Ok(Contents { spec: manifest.spec.clone(), chains, firmware })
+    let excluded_disks = manifest.excluded_disks.clone();
+    Ok(Contents { spec: manifest.spec.clone(), chains, firmware, excluded_disks })
 }
 
 /// Returns a disk's image in the backup `name`, with its backing files in the backups that `name`

@@ -149,6 +149,7 @@ fn back_up(
     bitmaps.remove_all_except(old_bitmap)?;
 
     let new_bitmap = bitmaps.generate_name();
+    let excluded = vm.used_disks().filter(|disk| !disk.settings.backup);
     let manifest = Manifest {
         // The format and the files are filled in once the contents are known.
         format: FIRST_FORMAT,
@@ -158,6 +159,7 @@ fn back_up(
         sequence: Some(catalog.next_sequence()),
         bitmap: new_bitmap.clone(),
         spec: spec.clone(),
+        excluded_disks: excluded.map(|disk| disk.index).collect(),
     };
 
     // The export is QEMU's view of the disks at one point in time.

@@ -5,7 +5,7 @@
 //! read-only. So no image header crosses the network, and the receiver needs no space for the
 //! backup itself. The agents relay all this as they relay a migration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd as _;
 use std::sync::mpsc::Receiver;
 use std::thread;
@@ -40,6 +40,8 @@ pub(super) struct Offer {
     /// The space for a copy of each disk, by its index.
     pub(super) needed_bytes: BTreeMap<u8, u64>,
     pub(super) firmware: StateFiles,
+    #[serde(default)]
+    pub(super) excluded_disks: BTreeSet<u8>,
 }
 
 /// Offers a backup, and exports its disks. It cannot be deleted until the receiver has ended.
@@ -47,14 +49,15 @@ pub(super) fn send(worker: &Worker, id: &BackupRef, frames: &Receiver<Vec<u8>>) 
     let storage = StorageThread::start(worker, &id.storage, &id.uuid)?;
     let name = id.backup.clone();
     let mode = worker.run_mode();
-    let Contents { spec, chains, firmware } =
+    let Contents { spec, chains, firmware, excluded_disks } =
         storage.run(move |repository| verify_and_read_contents(repository, &name, mode))?;
 
     let mut needed_bytes = BTreeMap::new();
     for (index, chain) in &chains {
         needed_bytes.insert(*index, worker.images.measure(&volumes::open(worker, chain)?)?);
     }
-    let offer = Offer { format: spec.lowest_format(), spec, needed_bytes, firmware };
+    let offer =
+        Offer { format: spec.lowest_format(), spec, needed_bytes, firmware, excluded_disks };
     worker.channel.send(&VmEvent::Peer(serde_json::to_string(&offer).at(id)?));
 
     // This goes on after the last disk, because the end of this worker would cancel the receiver.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc::Receiver;
 
-use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind};
+use peerage_guest::vm::{BackupRef, RestoreOptions, VmDetails, VmErrorKind, VmId};
 use peerage_vm::plan::{Fill, Plan, RestoreSource, plan_restore};
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::{Result, fail};
@@ -66,10 +66,14 @@ pub(super) fn restore_from_peer(
     frames: Receiver<Vec<u8>>,
 ) -> Result<VmDetails> {
     restore_with(worker, id, options, || {
-        let Offer { spec, needed_bytes, firmware, .. } = receive_offer(worker, id, frames)?;
+        let Offer { spec, needed_bytes, firmware, excluded_disks, .. } =
+            receive_offer(worker, id, frames)?;
         // The plan takes only the sizes from these chains. Their files are never opened.
         let chains = spec.disks.iter().map(|disk| (disk.index, disk.chain.clone())).collect();
-        Ok((Contents { spec, chains, firmware }, DiskLocation::OtherNode(needed_bytes)))
+        Ok((
+            Contents { spec, chains, firmware, excluded_disks },
+            DiskLocation::OtherNode(needed_bytes),
+        ))
     })
 }
 
@@ -84,14 +88,14 @@ fn restore_with(
     let mode = worker.run_mode();
     // The verification can take long, and libvirt may restart meanwhile.
     worker.hypervisor.disconnect();
-    let (Contents { spec, chains, mut firmware }, location) = read_backup()?;
+    let (Contents { spec, chains, mut firmware, excluded_disks }, location) = read_backup()?;
 
     let current = locked_vm.as_ref().map(|(vm, _lock)| &vm.spec);
     // The old and the new volumes exist side by side, so the plan must avoid the old names.
     let host = Host::new(worker)?.replacing(current);
     let source = RestoreSource { spec: &spec, chains: &chains };
     let mut remaining = current.cloned();
-    let losses = remaining.as_mut().map(|spec| drop_lost_excluded_disks(worker, spec));
+    let losses = remaining.as_mut().map(|spec| detach_lost_excluded_disks(worker, spec));
     let mut plan = plan_restore(&host, &source, remaining.as_ref(), options)?;
     plan.warnings.extend(losses.unwrap_or_default());
     if let DiskLocation::OtherNode(needed_bytes) = location {
@@ -105,6 +109,10 @@ fn restore_with(
 
     // Without a VM to replace, this is the creation of a new VM.
     let Some(current) = current else {
+        for index in excluded_disks {
+            plan.warnings
+                .push(format!("disk{index} was excluded from this backup, so the new VM lacks it"));
+        }
         let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
         let write_firmware = |spec: &VmSpec| firmware.replace_firmware(worker, spec);
         return build(worker, &host, plan, write_firmware, final_state);
@@ -122,18 +130,17 @@ fn restore_with(
     Ok(VmDetails { running: options.start, ..details })
 }
 
-/// Takes out the lost disks that a restore would keep attached, because the VM could not start with
-/// them. Returns a warning for each.
-fn drop_lost_excluded_disks(worker: &Worker, spec: &mut VmSpec) -> Vec<String> {
+/// Detaches the lost disks that a restore would keep attached, because the VM could not start with
+/// them. They stay in the spec, since a volume may come back. Returns a warning for each.
+fn detach_lost_excluded_disks(worker: &Worker, spec: &mut VmSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    for disk in std::mem::take(&mut spec.disks) {
-        if !disk.settings.backup && is_lost(worker, spec, &disk) {
+    for disk in spec.disks.iter_mut().filter(|disk| !disk.settings.backup) {
+        if is_lost(worker, &spec.id, disk) {
+            disk.is_detached = true;
             warnings.push(format!(
                 "the volume of {name} is missing, and its latest data is in no backup",
                 name = disk.name()
             ));
-        } else {
-            spec.disks.push(disk);
         }
     }
     warnings
@@ -201,7 +208,7 @@ fn replaced_disks<'s>(worker: &Worker, current: &'s VmSpec, restored: &VmSpec) -
     let mut disks = Vec::new();
     for disk in &current.disks {
         let is_replaced = restored.disk_on(&disk.volume_id()).is_none();
-        if is_replaced && !is_lost(worker, current, disk) {
+        if is_replaced && !is_lost(worker, &current.id, disk) {
             disks.push(disk);
         }
     }
@@ -227,11 +234,11 @@ fn activate_old_disks<'s>(worker: &Worker, current: &VmSpec, disks: Vec<&'s Disk
 }
 
 /// Returns whether a disk's volume is known to be missing, on a storage that is available.
-fn is_lost(worker: &Worker, spec: &VmSpec, disk: &Disk) -> bool {
+fn is_lost(worker: &Worker, id: &VmId, disk: &Disk) -> bool {
     match worker.driver(&disk.chain.volume).exists() {
         Ok(exists) => !exists,
         Err(error) => {
-            warn!(vm = %spec.id, %error, "cannot look for an old volume");
+            warn!(vm = %id, %error, "cannot look for an old volume");
             false
         }
     }

@@ -1,6 +1,6 @@
 //! The manifest of a backup. Its JSON is a stored format, which other clusters read too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use peerage_guest::vm::{BackupName, BackupOrigin};
@@ -28,6 +28,9 @@ pub struct Manifest {
     pub bitmap: Option<String>,
     /// The VM, with only the disks that are in the backup.
     pub spec: VmSpec,
+    /// The indexes of the VM's disks that were excluded from backups.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub excluded_disks: BTreeSet<u8>,
     /// The other files in its directory.
     pub files: BTreeMap<String, BackupFile>,
 }

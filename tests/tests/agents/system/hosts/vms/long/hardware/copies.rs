@@ -61,6 +61,7 @@ fn excluded_disk_is_in_no_backup_and_survives_a_restore() {
     prints(host, "peerage guest backup a", "disk1 is excluded from backups");
     run(host, "peerage guest backup a");
     assert!(!backups(host, "a")[1]["parent"].is_null() && !newest_files().contains("disk1"));
+    prints(host, "peerage guest restore san/a b --dry-run", "disk1 was excluded from this backup");
 
     run(host, &format!("peerage guest kill a; qemu-io -c 'write -P 7 0 4k' {scratch}"));
     prints(host, "peerage guest restore san/a --in-place --yes", "keeps its current data");
@@ -77,16 +78,19 @@ fn excluded_disk_is_in_no_backup_and_survives_a_restore() {
 }
 
 #[test]
-fn restore_leaves_out_an_excluded_disk_that_is_lost() {
+fn restore_detaches_the_excluded_disks_that_are_lost() {
     let Some(site) = backup_site(1) else { return };
     let host = &site[0];
-    drop(start_counter(host, "pve-1/a", "san", "--disk san:4M,backup=0"));
-    run(host, "peerage guest backup a; peerage guest kill a; rm /mnt/san/images/*/disk*");
+    drop(start_counter(host, "pve-1/a", "san", &"--disk san:4M,backup=0 ".repeat(2)));
+    let returning = disk_path(host, "a", 1);
+    run(host, "peerage guest backup a; peerage guest kill a; mv /mnt/san/images/*/disk* /srv");
 
-    let output = run(host, "peerage guest restore san/a --in-place --start --yes");
-    assert!(output.contains("disk1 is missing") && !output.contains("keeps its"), "{output}");
+    prints(host, "peerage guest restore san/a --in-place --start --yes", "disk1 is missing");
     wait_for_counter(&mut console(host, "pve-1/a"), 0);
-    run(host, "peerage guest backup a; peerage guest set a --add-disk san:4M");
+    run(host, "peerage guest set a --remove-disk disk2 --keep-disks --yes");
+    run(host, &format!("mv /srv/disk1.qcow2 {returning}; peerage guest set a --attach-disk disk1"));
+    run(host, "peerage guest kill a; peerage guest start a");
+    assert!(qemu_arguments(host, "a").contains(&returning));
 }
 
 #[test]
