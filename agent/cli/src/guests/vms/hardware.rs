@@ -10,14 +10,15 @@ use peerage_api::vms::{
     CloudInitDetails, DiskDetails, GetVm, HardwareItem, NicDetails, PendingChange, VmDetails,
 };
 
-use crate::guests::selector::select_vm_at_risk;
+use crate::guests::selector::{select_vm_at_risk, with_node};
 use crate::guests::unique_name::Risk;
 use crate::table::Table;
 use crate::text::format_count;
 use crate::{CliResult, Client, Console};
 
 pub(super) async fn show_hardware(name: &str, client: &Client, console: &mut Console) -> CliResult {
-    let (node, uuid) = select_vm_at_risk(name, Risk::Harmless, client).await?;
+    let name = with_node(name, Risk::Harmless, client).await?;
+    let (node, uuid) = select_vm_at_risk(&name, Risk::Harmless, client).await?;
     let vm = client.call(&GetVm { node, uuid }).await?;
     if console.wants_json() {
         return console.print_json(&vm);
@@ -169,6 +170,11 @@ fn format_cloud_init(init: &CloudInitDetails) -> String {
 fn format_pending(PendingChange { item, current, next }: &PendingChange) -> String {
     match (current, next) {
         (Some(current), Some(next)) => format!("{item}: {current} -> {next}"),
+        // The first drive always exists. It has no value while it is empty and in its usual place.
+        _ if *item == HardwareItem::Cdrom => {
+            let [current, next] = [current, next].map(|value| value.as_deref().unwrap_or("none"));
+            format!("{item}: {current} -> {next}")
+        }
         (None, Some(next)) => format!("{item} will be added: {next}"),
         (_, None) => format!("{item} will be removed"),
     }

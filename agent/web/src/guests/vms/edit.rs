@@ -61,15 +61,17 @@ async fn submit(
     if changes == VmChanges::default() {
         return Ok(Redirect::to(&page.hardware_url()).into_response());
     }
-    if let Some(loss) = vm.loss_of_firmware_state(&changes)
+    let node = guest.node_id.clone();
+    let request = ChangeVm { node, uuid: vm.id.clone(), changes, dry_run: false };
+    if let Some(loss) = vm.loss_of_firmware_state(&request.changes)
         && !entries.is_on(ACCEPT_LOSS)
     {
+        // A change that the node refuses needs no confirmation.
+        view.submit(ChangeVm { dry_run: true, ..request }).await?;
         return Err(EntryError::at(ACCEPT_LOSS, loss));
     }
 
-    let node = guest.node_id.clone();
-    let uuid = vm.id.clone();
-    let task = view.submit(ChangeVm { node, uuid, changes, dry_run: false }).await?.task;
+    let task = view.submit(request).await?.task;
     // Only a dry run has no task ID, so the empty default is never used.
     Ok(follow_job(view, &task.unwrap_or_default()).await?)
 }
