@@ -209,9 +209,25 @@ impl Platform {
                 "the hardware revision must be between {FIRST_REVISION} and {NEWEST_REVISION}"
             );
         }
+        if self.settings.generation_id.is_some() && self.lacks_generation_id_support() {
+            fail_at!(
+                "generation_id",
+                Invalid,
+                "the machine type {machine} is too old for a generation ID: choose a newer one, or \
+                 add --generation-id none",
+                machine = self.machine
+            );
+        }
         self.check_processor_settings()?;
         self.check_memory_settings()?;
         self.check_display_settings()
+    }
+
+    /// The ID needs DMA in QEMU's fw_cfg, which the machine types have from 2.5 on.
+    fn lacks_generation_id_support(&self) -> bool {
+        let version = self.machine.rsplit('-').next().unwrap_or_default();
+        let numbers: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
+        matches!(numbers[..], [1, _] | [2, 0..=4])
     }
 
     fn check_processor_settings(&self) -> Result<()> {
@@ -219,8 +235,8 @@ impl Platform {
             fail_at!(
                 "sockets",
                 Invalid,
-                "{cores} cores cannot be divided evenly among {sockets} sockets with {threads} \
-                 threads per core: the cores count those of all sockets",
+                "--cores counts all sockets together, so it must be a multiple of the sockets \
+                 ({sockets}) times the threads ({threads}), and is {cores}",
                 cores = self.cores,
                 sockets = self.settings.sockets,
                 threads = self.settings.threads
@@ -269,6 +285,10 @@ impl Platform {
         let settings = &self.settings;
         let memory = settings.display_memory;
         let sizes = display_memory_sizes(settings.display);
+        if !has_adjustable_memory(settings.display) && !sizes.contains(&memory) {
+            let model = settings.display;
+            fail_at!("display_memory", Invalid, "the memory of the display {model} cannot be set");
+        }
         if !memory.is_power_of_two() || !sizes.contains(&memory) {
             fail_at!(
                 "display_memory",

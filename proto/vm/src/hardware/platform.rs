@@ -144,8 +144,8 @@ impl Platform {
                 HardwareItem::CpuFlags if requested.cpu_flags.is_some() => fail_at!(
                     "cpu_flags",
                     Refused,
-                    "this node cannot give a VM the CPU flags {value}: check their names, or \
-                     leave them out"
+                    "this node's processor lacks the CPU flags {value}, or they are misspelled: \
+                     leave them out, or choose another node"
                 ),
                 HardwareItem::Hyperv if requested.hyperv.is_some() => fail_at!(
                     "hyperv",
@@ -309,11 +309,12 @@ impl Platform {
             _ => capabilities.versioned_machines().find(|machine| *machine == name),
         };
         let Some(machine) = machine else {
-            let known: Vec<&str> = capabilities.versioned_machines().map(String::as_str).collect();
+            let newest = [true, false].map(|is_q35| capabilities.newest_machine(is_q35));
+            let known: Vec<&str> = newest.into_iter().flatten().map(String::as_str).collect();
             fail_at!(
                 "machine",
                 Invalid,
-                "this node does not have the machine type {name:?}; it has: {}",
+                "this node does not have the machine type {name:?}; its newest are: {}",
                 known.join(", ")
             );
         };

@@ -35,6 +35,7 @@ pub fn plan_change(
         changes.set_disks.iter().map(|change| &change.to),
         changes.set_nets.iter().map(|change| &change.to),
     );
+    draft.warn_of_other_sockets(spec, &changes.hardware);
     draft.follow_chipset(spec)?;
     remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;

@@ -20,6 +20,17 @@ impl Draft<'_> {
         }
     }
 
+    /// Warns if the sockets have followed the cores, as they do in a VM with a socket for each.
+    pub(super) fn warn_of_other_sockets(&mut self, old: &VmSpec, requested: &HardwareSettings) {
+        let sockets = self.spec.platform.settings.sockets;
+        if requested.sockets.is_none() && sockets != old.platform.settings.sockets {
+            self.warnings.push(format!(
+                "each core has its own socket, so the number of sockets becomes {sockets}: \
+                 --sockets chooses another"
+            ));
+        }
+    }
+
     /// Chooses the build of the firmware, if the user has asked for a size.
     pub(super) fn select_firmware(&mut self, requested: &HardwareSettings) -> Result<()> {
         let Some(size) = requested.firmware_size else { return Ok(()) };

@@ -393,7 +393,9 @@ fn vm_with_a_host_device_arrives_only_stopped_and_where_its_name_exists() {
     Target::new().accept(&offer);
     Target::new().assert_refuses(&start(offer.clone()), CheckKind::Machine, "while it is stopped");
 
-    for (name, why) in [("other", "no device named other"), ("key", "that is a USB device")] {
+    for (name, why) in
+        [("other", "target has no device named other"), ("key", "that is a USB device")]
+    {
         offer.spec.devices[0].name = name.parse().unwrap();
         Target::new().assert_refuses(&offer, CheckKind::Machine, why);
     }

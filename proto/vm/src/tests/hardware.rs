@@ -443,6 +443,24 @@ fn other_number_of_cores_does_not_change_the_chosen_sockets() {
     let host = TestHost::new();
     let old = host.spec(json!({"cores": 2, "hardware": {"sockets": 2}}));
     assert_refused(host.change(&old, false, json!({"cores": 3})), "sockets");
+
+    let old = host.spec(json!({"hardware_revision": 1, "cores": 2, "hardware": {"sockets": 2}}));
+    let plan = host.change(&old, false, json!({"cores": 3})).unwrap();
+    assert!(plan.warnings.concat().contains("sockets becomes 3"));
+}
+
+#[test]
+fn machine_type_without_support_for_a_generation_id_gets_none() {
+    let host = TestHost::new();
+    let mut old = first_revision(&host, "linux");
+    old.platform.machine = "pc-q35-2.10".to_owned();
+    let mut upgrade = json!({"upgrade_hardware": true});
+    host.change(&old, false, upgrade.clone()).unwrap();
+
+    old.platform.machine = "pc-q35-2.4".to_owned();
+    assert_refused(host.change(&old, false, upgrade.clone()), "--generation-id none");
+    upgrade["hardware"] = json!({"generation_id": "none"});
+    host.change(&old, false, upgrade).unwrap();
 }
 
 #[test]

@@ -204,7 +204,15 @@ impl HardwareChecker<'_> {
                 "the VM runs with the device {name}, so it moves only while it is stopped"
             );
         }
-        let (mapping, problem) = self.host.plan_host().devices()?.look_up(name)?;
+        let devices = self.host.plan_host().devices()?;
+        if !devices.mappings.contains_key(name) {
+            fail!(
+                NotAllowed,
+                "the target has no device named {name}: as root there, name one with `peerage \
+                 device add {name} ADDRESS`"
+            );
+        }
+        let (mapping, problem) = devices.look_up(name)?;
         check_kind(device, mapping)?;
         self.report_if_on_arrival(match problem {
             Some(problem) => CheckKind::Machine.warning(problem),
