@@ -248,7 +248,10 @@ impl Browser {
         let entries = log.as_array().cloned().unwrap_or_default();
         let is_severe = |entry: &&Value| {
             // A form that shows a validation error has the status 400, which is not a fault.
-            entry["level"] == "SEVERE" && !entry["message"].to_string().contains("a status of 400")
+            // Chromium also ends its requests whenever its host gains an interface or an address.
+            let harmless = ["a status of 400", "net::ERR_NETWORK_CHANGED"];
+            let message = entry["message"].to_string();
+            entry["level"] == "SEVERE" && !harmless.iter().any(|text| message.contains(text))
         };
         entries.iter().filter(is_severe).map(|entry| entry["message"].to_string()).collect()
     }
