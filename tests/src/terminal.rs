@@ -143,6 +143,9 @@ impl TerminalSession {
 
 impl Drop for TerminalSession {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- a terminal shows {:?}", String::from_utf8_lossy(&self.unmatched));
+        }
         let _ = (self.child.kill(), self.child.wait());
     }
 }

@@ -219,6 +219,10 @@ impl ConsoleSession {
         // The command is not recorded, since it can contain a secret.
         let (record, target) = match &self.guest {
             Some(guest) => {
+                // A console that follows a fast migration can arrive before this node lists the VM.
+                if guest.engine == Engine::Libvirt && self.departure().is_none() {
+                    agent.guests.wait_until_listed(guest).await;
+                }
                 let may_access_host = self.require_host_access().is_ok();
                 let (name, target) =
                     agent.guests.find_console(guest, request.console, may_access_host).await?;

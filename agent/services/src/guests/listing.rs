@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use peerage_model::guests::{Engine, Inventory};
+use peerage_model::guests::{Engine, GuestKey, Inventory};
 use peerage_types::id::NodeId;
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +43,15 @@ impl Guests {
             let _ = self.collector.send(CollectorRequest::Relist(engine)).await;
             let _ = timeout(LISTING_TIMEOUT, local.wait_for(|local| is_current(&local.inventory)))
                 .await;
+        }
+    }
+
+    /// Waits briefly for a guest that this node does not list yet.
+    #[doc(hidden)]
+    pub async fn wait_until_listed(&self, key: &GuestKey) {
+        let is_listed = |inventory: &Inventory| inventory.guest(key).is_some();
+        if !is_listed(&self.local_guests.borrow().inventory) {
+            self.wait_for_listing(key.engine, is_listed).await;
         }
     }
 
