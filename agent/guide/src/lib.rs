@@ -33,6 +33,7 @@ topics![
     "certificates",
     "guests",
     "vms",
+    "adoption",
     "vm-hardware",
     "vm-health",
     "passthrough",

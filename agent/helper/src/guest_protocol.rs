@@ -45,7 +45,9 @@ impl GuestRequest {
             Self::Vm { request: VmRequest::ObserveHost | VmRequest::CheckDisks(_), .. } => {
                 Some(Feature::VmHealth)
             }
-            Self::Vm { request: VmRequest::ListDevices, .. } => Some(Feature::VmHardware),
+            Self::Vm { request: VmRequest::ListDevices | VmRequest::UndoAdoption(_), .. } => {
+                Some(Feature::VmHardware)
+            }
             Self::Vm { request, .. } if request.has_new_hardware() => Some(Feature::VmHardware),
             Self::Vm { request, .. } if request.has_new_cloud_init_options() => {
                 Some(Feature::CloudInitChanges)

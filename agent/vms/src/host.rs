@@ -18,6 +18,7 @@ use rustix::fs::OFlags;
 use tracing::warn;
 
 use crate::bridges::HostBridge;
+use crate::libvirt_networks;
 use crate::memory::{free_memory, total_memory};
 use crate::passthrough::sysfs::read_named;
 use crate::storage::cleanup_marks::check_unmarked;
@@ -187,6 +188,19 @@ impl PlanHost for Host<'_> {
         let bridge = self.worker.system.find_bridge(name)?;
         self.check_bridge(&bridge)?;
         Ok(Bridge { mtu: bridge.mtu, is_vlan_aware: bridge.is_vlan_aware })
+    }
+
+    fn libvirt_network(&self, name: &str) -> Result<Bridge> {
+        libvirt_networks::find(self.worker, name)
+    }
+
+    /// Returns this host's only local storage. Data goes onto a share only if a user says so.
+    fn fallback_storage(&self) -> Option<&str> {
+        let usable = self.disk_storages();
+        let storages = self.worker.context.storages.iter();
+        let local: Vec<_> =
+            storages.filter(|storage| !storage.is_shared && usable.contains(&storage.id)).collect();
+        if let [only] = local[..] { Some(&only.id) } else { None }
     }
 
     fn may_pass_devices(&self) -> bool {

@@ -21,6 +21,7 @@ mod host_system;
 mod hypervisor;
 mod image_tool;
 mod libvirt;
+mod libvirt_networks;
 mod log;
 mod memory;
 mod migration;

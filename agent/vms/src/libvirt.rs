@@ -15,6 +15,7 @@ use peerage_engines::{
 };
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_model::guests::{Engine, Health, Source};
+use peerage_vm::adoption::with_volume_paths;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::process::Pid;
@@ -142,7 +143,17 @@ impl Hypervisor for Libvirt {
     }
 
     fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
-        self.call(async |admin| admin.state(id).await)
+        let Some(mut state) = self.call(async |admin| admin.state(id).await)? else {
+            return Ok(None);
+        };
+        // A volume that is not found leaves its disk without a path, which prevents any change.
+        let find_path = |pool: &str, volume: &str| {
+            self.call(async |admin| admin.volume_path(pool, volume).await).ok()
+        };
+        for xml in state.live_xml.iter_mut().chain([&mut state.xml]) {
+            *xml = with_volume_paths(xml, find_path)?;
+        }
+        Ok(Some(state))
     }
 
     fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String> {

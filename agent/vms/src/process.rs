@@ -17,6 +17,7 @@ use crate::host::Host;
 use crate::host_system::LocalSystem;
 use crate::hypervisor::SNAPSHOT_TIMEOUT;
 use crate::libvirt::Libvirt;
+use crate::operations::release::undo_adoption;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
 use crate::operations::{
@@ -165,6 +166,7 @@ pub(crate) fn dispatch(
         VmRequest::RemoveKeepingDisks(id, name) => {
             remove::remove(worker, &id, &name, Disks::Keep).map(vm_outcome)
         }
+        VmRequest::UndoAdoption(id) => undo_adoption(worker, &id).map(vm_outcome),
         VmRequest::Adopt(id) => adopt::adopt(worker, &id).map(vm_outcome),
     }
 }

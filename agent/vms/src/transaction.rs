@@ -377,8 +377,8 @@ pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
     define_keeping_seed(worker, spec)
 }
 
-/// Like [`define`], for a VM that already has the cloud-init disk that it runs with.
-pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> {
+/// Returns the XML of a spec, with the devices of this host.
+pub(crate) fn definition(worker: &Worker, spec: &VmSpec) -> Result<String> {
     let inventory = if spec.devices.is_empty() {
         Inventory::default()
     } else {
@@ -386,7 +386,12 @@ pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> 
     };
     let devices = NamedInventory { inventory: &inventory, mappings: &worker.policy.devices };
     let seed_path = worker.state.path(&spec.id, SEED);
-    let xml = assigned_domain_xml(spec, &seed_path, &devices.assignments(spec));
+    Ok(assigned_domain_xml(spec, &seed_path, &devices.assignments(spec)))
+}
+
+/// Like [`define`], for a VM that already has the cloud-init disk that it runs with.
+pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> {
+    let xml = definition(worker, spec)?;
     let hypervisor = &worker.hypervisor;
     hypervisor.define(&xml)?;
     if hypervisor.state(&spec.id)?.is_some_and(|state| state.autostart != spec.onboot) {

@@ -76,6 +76,7 @@ impl Vm {
             spec.name = domain.name.clone();
             spec.title = domain.title.clone();
             spec.description = domain.description.clone();
+            spec.metadata = domain.metadata.clone();
             spec.onboot = state.autostart;
         }
         Ok(Self {

@@ -201,6 +201,9 @@ impl Operation for RemoveVm {
 pub struct AdoptVm {
     /// Its UUID.
     pub uuid: VmId,
+    /// Whether to give an adopted VM back to libvirt instead. This also needs `guest.modify`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
     /// Whether to only check it, and return the plan.
     #[serde(default)]
     pub dry_run: bool,

@@ -38,6 +38,8 @@ impl VmSpec {
             cloud_init: self.cloud_init.as_ref().map(CloudInit::to_details),
             pending: Vec::new(),
             warnings: Vec::new(),
+            quirks: platform.settings.quirks.iter().map(|quirk| quirk.name()).collect(),
+            differences: Vec::new(),
         }
     }
 }
@@ -65,6 +67,7 @@ fn nic_details(nic: &Nic) -> NicDetails {
     NicDetails {
         name: nic.name(),
         network: nic.network.clone(),
+        libvirt_network: nic.is_libvirt_network,
         tag: nic.tag,
         mac: nic.mac.clone(),
         mtu: nic.mtu,

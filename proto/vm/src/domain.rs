@@ -12,6 +12,7 @@ use roxmltree::Node;
 use crate::Result;
 pub use crate::hardware::disk::Drive;
 use crate::hardware::disk::source;
+use crate::metadata::{ForeignMetadata, parse_metadata};
 use crate::models::DiskBus;
 use crate::obstacles::find_obstacles;
 use crate::passthrough::DomainDevices;
@@ -28,6 +29,8 @@ pub struct Domain {
     pub title: Option<String>,
     /// Its description.
     pub description: Option<String>,
+    /// What other programs keep in it.
+    pub metadata: Vec<ForeignMetadata>,
     /// Its memory, processor and firmware.
     pub platform: Platform,
     /// The memory that its balloon leaves to the guest.
@@ -87,6 +90,7 @@ impl Domain {
             name: text(root, "name").unwrap_or_default(),
             title: text(root, "title"),
             description: text(root, "description"),
+            metadata: parse_metadata(root),
             current_memory: current_kib
                 .map_or(platform.memory, |kib| ByteSize(kib.saturating_mul(1024))),
             platform,
@@ -129,7 +133,9 @@ impl Domain {
 
         // The second is a list of kinds, each of which stands for the first device of that kind.
         for kind in &self.boot_kinds {
-            if let Some(device) = devices.iter().find(|device| device.kind == kind) {
+            if let Some(device) = devices.iter().find(|device| device.kind == kind)
+                && !names.contains(&device.name)
+            {
                 names.push(device.name.clone());
             }
         }

@@ -45,7 +45,7 @@ impl VmSpec {
         let platform = &self.platform;
         platform.revision != FIRST_REVISION
             || !is_default(&platform.settings)
-            || matches!(platform.cpu, CpuModel::Level(_))
+            || matches!(platform.cpu, CpuModel::Level(_) | CpuModel::Maximum)
             || self.cd_port.is_some()
             || !self.further_cds.is_empty()
             || !self.devices.is_empty()

@@ -124,6 +124,31 @@ pub fn backing_name(header: &[u8]) -> Result<Option<&[u8]>, HeaderError> {
     Ok(Some(name))
 }
 
+/// Returns the format that a qcow2 header states for its backing file, if that is raw or qcow2.
+pub fn backing_format(header: &[u8]) -> Option<ImageFormat> {
+    const VERSION_2_HEADER_BYTES: usize = 72;
+    const BACKING_FORMAT_EXTENSION: u64 = 0xe279_2aca;
+
+    let start = match read_field(header, field::VERSION).ok()? {
+        2 => VERSION_2_HEADER_BYTES,
+        _ => read_field(header, field::HEADER_LENGTH).ok()? as usize,
+    };
+    // Each extension has a type, a length, and data that is padded to eight bytes.
+    let mut rest = header.get(start..)?;
+    loop {
+        let kind = read_field(rest, 0..4).ok().filter(|kind| *kind != 0)?;
+        let length = read_field(rest, 4..8).ok()? as usize;
+        if kind == BACKING_FORMAT_EXTENSION {
+            return match rest[8..].get(..length)? {
+                b"raw" => Some(ImageFormat::Raw),
+                b"qcow2" => Some(ImageFormat::Qcow2),
+                _ => None,
+            };
+        }
+        rest = rest[8..].get(length.next_multiple_of(8)..)?;
+    }
+}
+
 /// Checks that a qcow2 header names no file but `backing`, and returns the virtual size.
 ///
 /// # Errors

@@ -5,6 +5,7 @@
 //! takeover or a restore, which check and rebuild it.
 
 pub mod addresses;
+pub mod adoption;
 pub mod backup;
 pub mod ballooning;
 pub mod capabilities;
@@ -15,6 +16,7 @@ pub mod format;
 mod hardware;
 pub mod image_content;
 pub mod image_header;
+pub mod metadata;
 pub mod migration;
 pub mod models;
 pub mod mounts;
@@ -24,6 +26,7 @@ pub mod ownership;
 pub mod passthrough;
 mod paths;
 pub mod plan;
+pub mod quirks;
 pub mod relocation;
 pub mod render;
 pub mod settings;

@@ -15,6 +15,8 @@ pub enum CpuModel {
     Host,
     /// The model that is closest to the host's CPU. libvirt chooses it at each start.
     HostModel,
+    /// All that QEMU can emulate. Only an adopted VM has it.
+    Maximum,
     /// A level of x86-64, which runs on the processors of any vendor that have it.
     #[serde(untagged)]
     Level(CpuLevel),
@@ -75,7 +77,7 @@ impl CpuLevel {
 impl CpuModel {
     /// Returns whether its features depend on the host.
     pub(crate) fn depends_on_host(&self) -> bool {
-        matches!(self, Self::Host | Self::HostModel)
+        matches!(self, Self::Host | Self::HostModel | Self::Maximum)
     }
 
     /// Returns the name under which it is stored.
@@ -83,6 +85,7 @@ impl CpuModel {
         match self {
             Self::Host => "host",
             Self::HostModel => "host-model",
+            Self::Maximum => "maximum",
             Self::Level(level) => level.as_str(),
             Self::Named(name) => name,
         }
@@ -94,6 +97,7 @@ impl From<&str> for CpuModel {
         match name {
             "host" => Self::Host,
             "host-model" => Self::HostModel,
+            "maximum" => Self::Maximum,
             _ => match CpuLevel::ALL.into_iter().find(|level| level.as_str() == name) {
                 Some(level) => Self::Level(level),
                 None => Self::Named(name.to_owned()),

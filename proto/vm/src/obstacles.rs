@@ -7,6 +7,7 @@
 use peerage_guest::vm::hardware::{HyperV, SMBIOS_STRINGS, Smbios};
 use roxmltree::Node;
 
+use crate::metadata::ForeignMetadata;
 use crate::models::DiskBus;
 use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
@@ -20,7 +21,7 @@ const CHILDREN: &[(&str, &str)] = &[
          sysinfo,os,features,cpu,clock,on_poweroff,on_reboot,on_crash,pm,devices,seclabel,\
          override",
     ),
-    ("metadata", "libosinfo,template,passthrough"),
+    ("metadata", "template,passthrough"),
     ("override", "device"),
     ("device", "frontend"),
     ("frontend", "property"),
@@ -55,8 +56,8 @@ const CHILDREN: &[(&str, &str)] = &[
 ];
 
 /// The elements whose children are not checked. peerage replaces them with its own defaults, and
-/// the VM loses no function by that.
-const REPLACEABLE: &str = "libosinfo,resource,firmware,clock,pm,controller,serial,console,channel,\
+/// an adoption lists the differences.
+const REPLACEABLE: &str = "resource,firmware,clock,pm,controller,serial,console,channel,\
     input,graphics,sound,video,redirdev,watchdog,memballoon,rng,metadata_cache,hostdev,passthrough";
 
 /// The values that a text or an attribute may have, if it is present.
@@ -78,7 +79,11 @@ const VALUES: &[ValueRule] = &[
     ValueRule { element: "loader", path: "@type", allowed: "pflash" },
     ValueRule { element: "vcpu", path: "@cpuset", allowed: NO_VALUE },
     ValueRule { element: "vcpu", path: "@current", allowed: NO_VALUE },
-    ValueRule { element: "cpu", path: "@mode", allowed: "custom,host-model,host-passthrough" },
+    ValueRule {
+        element: "cpu",
+        path: "@mode",
+        allowed: "custom,host-model,host-passthrough,maximum",
+    },
     ValueRule { element: "feature", path: "@policy", allowed: "require,force,disable,forbid" },
     ValueRule { element: "topology", path: "@dies", allowed: "1" },
     ValueRule { element: "cell", path: "@memAccess", allowed: NO_VALUE },
@@ -91,17 +96,18 @@ const VALUES: &[ValueRule] = &[
     ValueRule {
         element: "emulator",
         path: OWN_TEXT,
-        allowed: "/usr/bin/qemu-system-x86_64,/usr/bin/kvm,/usr/libexec/qemu-kvm",
+        allowed: "/usr/bin/qemu-system-x86_64,/bin/qemu-system-x86_64,/usr/bin/qemu-kvm,/usr/bin/kvm-spice,\
+                  /usr/bin/kvm,/usr/libexec/qemu-kvm",
     },
     ValueRule { element: "seclabel", path: "@type", allowed: "dynamic" },
-    ValueRule { element: "disk", path: "@type", allowed: "file,block" },
+    ValueRule { element: "disk", path: "@type", allowed: "file,block,volume" },
     ValueRule { element: "disk", path: "@device", allowed: "disk,cdrom" },
     ValueRule { element: "disk", path: "driver@type", allowed: "raw,qcow2" },
     ValueRule { element: "interface", path: "@type", allowed: "bridge,network" },
     ValueRule { element: "interface", path: "source@portgroup", allowed: NO_VALUE },
     ValueRule { element: "serial", path: "@type", allowed: "pty" },
     ValueRule { element: "serial", path: "target@port", allowed: "0" },
-    ValueRule { element: "console", path: "target@type", allowed: "serial" },
+    ValueRule { element: "console", path: "target@type", allowed: "serial,virtio" },
     ValueRule {
         element: "channel",
         path: "target@name",
@@ -151,6 +157,9 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     }
 
     for child in node.children().filter(Node::is_element) {
+        if name == "metadata" && ForeignMetadata::from_node(child).is_ok() {
+            continue;
+        }
         let child_name = child.tag_name().name();
         if is_allowed_child(name, child_name) {
             collect_element_obstacles(child, obstacles);

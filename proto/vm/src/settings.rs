@@ -4,6 +4,7 @@
 //! spec with only defaults omits them, and so stays readable for 0.3. A new VM gets other values
 //! explicitly, which is why an upgrade of peerage cannot change what a guest sees.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use peerage_guest::vm::hardware::{
@@ -12,6 +13,8 @@ use peerage_guest::vm::hardware::{
 };
 use peerage_guest::vm::{ByteSize, VmId};
 use serde::{Deserialize, Serialize};
+
+use crate::quirks::Quirk;
 
 /// The settings of a VM's machine. `HardwareSettings` describes them for users.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,15 @@ pub struct MachineSettings {
     pub pci_controllers: PciControllers,
     /// The addresses of built-in devices. libvirt places the others.
     pub pci_addresses: PciAddresses,
+    /// How an adopted VM differs from the fixed hardware.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub quirks: BTreeSet<Quirk>,
+}
+
+impl MachineSettings {
+    pub(crate) fn has(&self, quirk: Quirk) -> bool {
+        self.quirks.contains(&quirk)
+    }
 }
 
 /// The memory of a graphics card in QEMU, in MiB.
@@ -106,6 +118,7 @@ impl Default for MachineSettings {
             generation_id: None,
             pci_controllers: PciControllers::default(),
             pci_addresses: PciAddresses::default(),
+            quirks: BTreeSet::new(),
         }
     }
 }

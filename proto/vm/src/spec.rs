@@ -9,6 +9,7 @@ use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
+use crate::metadata::ForeignMetadata;
 use crate::models::{CpuModel, DiskBus, NicModel};
 use crate::settings::{DiskSettings, MachineSettings, is_default};
 
@@ -45,6 +46,9 @@ pub struct VmSpec {
     pub title: Option<String>,
     /// Its description in libvirt.
     pub description: Option<String>,
+    /// What other programs keep in its definition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub metadata: Vec<ForeignMetadata>,
     /// Its memory, processor and firmware.
     pub platform: Platform,
     /// Its disks, by index.
@@ -346,6 +350,22 @@ impl FileRef {
         "../".repeat(depth) + &base.file
     }
 
+    /// Returns the path that a backing name in this qcow2 file's header stands for. It follows no
+    /// symbolic link.
+    pub fn backing_path(&self, name: &str) -> String {
+        let own_path = self.path();
+        let joined = if name.starts_with('/') { name } else { &format!("{own_path}/../{name}") };
+        let mut parts = Vec::new();
+        for part in joined.split('/').filter(|part| !matches!(*part, "" | ".")) {
+            if part == ".." {
+                parts.pop();
+            } else {
+                parts.push(part);
+            }
+        }
+        format!("/{}", parts.join("/"))
+    }
+
     /// Returns `STORAGE/NAME`, as users refer to an image, or the path if it is on no storage.
     pub fn label(&self) -> String {
         let (_, name) = self.split();
@@ -399,6 +419,15 @@ impl Volume {
                 Self::Logical(LogicalVolume { name, ..volume.clone() })
             }
         }
+    }
+}
+
+impl Chain {
+    /// Returns a backing file that is not on the storage of its volume, so that other hosts may not
+    /// reach it. Only an adopted disk can have one.
+    pub fn outside_base(&self) -> Option<&FileRef> {
+        let Volume::File(top) = &self.volume else { return None };
+        self.bases.iter().map(|base| &base.file).find(|base| base.dir.root != top.dir.root)
     }
 }
 
@@ -472,7 +501,9 @@ impl VmSpec {
     /// Returns the copy that is kept on storages, which has no secrets.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
+        let metadata = self.metadata.iter().filter(|entry| !entry.may_have_secrets());
         Self {
+            metadata: metadata.cloned().collect(),
             cloud_init: self.cloud_init.as_ref().map(CloudInit::without_secrets),
             ..self.clone()
         }

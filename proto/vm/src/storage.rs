@@ -183,7 +183,7 @@ impl Volume {
             (Self::File(_) | Self::Logical(_), _) => return None,
         };
         let has_same_relative_path = local.file == remote.file;
-        if !has_same_relative_path {
+        if !has_same_relative_path || offered.outside_base().is_some() {
             return None;
         }
 

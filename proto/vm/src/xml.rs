@@ -89,6 +89,12 @@ impl Element {
         self
     }
 
+    /// Appends markup that the caller has parsed, and has found to be one whole element.
+    pub(crate) fn checked_markup(mut self, markup: &str) -> Self {
+        self.content += markup;
+        self
+    }
+
     pub(crate) fn markup_if(self, condition: bool, markup: &'static str) -> Self {
         self.markup(if condition { markup } else { "" })
     }

@@ -4,11 +4,13 @@
 
 use libfuzzer_sys::fuzz_target;
 use peerage_fuzz::{VM_SPEC, write_seed_corpus};
+use peerage_vm::adoption::{find_adoption_obstacles, list_differences};
 use peerage_vm::domain::Domain;
 use peerage_vm::render::domain_xml;
 
 /// A definition with elements that peerage does not write.
 const FOREIGN: &str = "<domain type='kvm'><name>old</name><title>a &amp; b</title>\
+    <metadata xmlns:a='urn:a'><a:vm>b</a:vm></metadata>\
     <memory>1024</memory><vcpu>2</vcpu><cpu mode='host-model'/><clock offset='localtime'/>\
     <os firmware='efi'><type machine='pc'>hvm</type><boot dev='hd'/></os><devices>\
     <disk device='disk'><source dev='/dev/vg/a'/><target dev='sda' bus='sata'/>\
@@ -31,7 +33,8 @@ fn check(data: &[u8]) {
     }
 
     let differences = domain.differences(&VM_SPEC).expect("the spec is valid");
-    let running = domain.running_spec(&VM_SPEC);
+    let mut running = domain.running_spec(&VM_SPEC);
+    running.metadata.clone_from(&domain.metadata);
     if differences.is_empty() {
         assert_eq!(running.platform.cores, VM_SPEC.platform.cores);
         assert_eq!(running.platform.cpu, VM_SPEC.platform.cpu);
@@ -41,6 +44,10 @@ fn check(data: &[u8]) {
     let rendered = Domain::parse(&domain_xml(&running, "")).expect("every value is escaped");
     assert_eq!(rendered.ports.len(), domain.ports.len());
     assert!(rendered.disks.len() <= VM_SPEC.disks.len());
+    assert_eq!(rendered.metadata, domain.metadata);
+
+    find_adoption_obstacles(xml).expect("blanking elements keeps the XML well-formed");
+    list_differences(xml, &domain_xml(&running, ""), &running).expect("both are well-formed");
 }
 
 fuzz_target!(init: write_seed_corpus(samples()), |data: &[u8]| check(data));

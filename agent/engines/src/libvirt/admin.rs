@@ -12,6 +12,9 @@ const GET_CAPABILITIES: u32 = 7;
 const GET_AUTOSTART: u32 = 15;
 const LOOKUP_BY_UUID: u32 = 24;
 const SET_AUTOSTART: u32 = 29;
+const LOOKUP_POOL: u32 = 84;
+const LOOKUP_VOLUME: u32 = 95;
+const GET_VOLUME_PATH: u32 = 100;
 const IS_PERSISTENT: u32 = 151;
 const ATTACH_DEVICE: u32 = 160;
 const DETACH_DEVICE: u32 = 161;
@@ -123,6 +126,23 @@ impl LibvirtAdmin {
             Err(_) if self.is_domain_missing() => Ok(None),
             state => state.map(Some),
         }
+    }
+
+    /// Returns the path of a volume in an active storage pool.
+    pub async fn volume_path(&mut self, pool: &str, volume: &str) -> Result<String> {
+        let mut pool = self.call(LOOKUP_POOL, XdrWriter::default().put_string(pool)).await?;
+        let arguments = XdrWriter::default()
+            .put_string(&pool.read_string()?)
+            .put_opaque(&pool.read_opaque(16)?)
+            .put_string(volume);
+        let mut volume = self.call(LOOKUP_VOLUME, arguments).await?;
+
+        // A volume is identified by its pool, its name and its key.
+        let mut arguments = XdrWriter::default();
+        for _ in 0..3 {
+            arguments = arguments.put_string(&volume.read_string()?);
+        }
+        self.call(GET_VOLUME_PATH, arguments).await?.read_string()
     }
 
     /// Creates or replaces a definition.

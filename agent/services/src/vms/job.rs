@@ -59,6 +59,7 @@ impl Vms {
             VmRequest::Clone(..) => ("guest.clone", Privilege::GuestCreate),
             VmRequest::Ownership(_) => ("guest.take-over", Privilege::GuestRecover),
             VmRequest::Adopt(_) => ("guest.adopt", Privilege::GuestCreate),
+            VmRequest::UndoAdoption(_) => ("guest.release", Privilege::GuestModify),
             VmRequest::Backup(
                 BackupRequest::Restore(_, RestoreOptions { in_place, .. })
                 | BackupRequest::RestoreFrom(_, RestoreOptions { in_place, .. }, _),
@@ -165,6 +166,7 @@ fn describe_success(request: &VmRequest, name: &str) -> String {
         }
         VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
         VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
+        VmRequest::UndoAdoption(_) => format!("the VM {name} was given back to libvirt"),
         VmRequest::Backup(_) => format!("the VM {name} was restored"),
         _ => format!("the VM {name} was created"),
     }

@@ -62,6 +62,7 @@ impl QueryLimits {
             | VmRequest::Relocate(id, ..)
             | VmRequest::Remove(id, _)
             | VmRequest::RemoveKeepingDisks(id, _)
+            | VmRequest::UndoAdoption(id)
             | VmRequest::Adopt(id) => id.to_string(),
             // All other requests share one semaphore.
             _ => String::new(),

@@ -6,9 +6,12 @@
 
 use std::time::Duration;
 
-use peerage_guest::vm::{VmDetails, VmId};
+use peerage_guest::vm::{Difference, VmDetails, VmId};
 use peerage_helper::vms::PERMIT_EXTENSION;
+use peerage_vm::adoption::list_differences;
 use peerage_vm::capabilities::QemuUser;
+use peerage_vm::domain::Domain;
+use peerage_vm::quirks::Quirk;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
@@ -21,7 +24,7 @@ use crate::ownership::local::OVERRIDE;
 use crate::ownership::{self, Authority};
 use crate::state::{LOCK_TIMEOUT, LockMode, ORIGINAL_XML, Record};
 use crate::storage::dependents;
-use crate::transaction::{define, settle};
+use crate::transaction::{define, definition, settle};
 use crate::vm::{Vm, spec_details};
 use crate::worker::Worker;
 
@@ -30,10 +33,7 @@ const PERMIT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Adopts a domain, or the changes that root has made to a managed one.
 pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
-    if !has_permit(worker, id) {
-        fail!(NotAllowed, "only root on the VM's host can adopt it, with `peerage guest adopt`");
-    }
-
+    check_permit(worker, id)?;
     let _lock = worker.state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     settle(worker, id)?;
     let adopted = take_over(worker, id);
@@ -42,6 +42,13 @@ pub(crate) fn adopt(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         worker.state.remove(id)?;
     }
     adopted
+}
+
+pub(super) fn check_permit(worker: &Worker, id: &VmId) -> Result<()> {
+    if !has_permit(worker, id) {
+        fail!(NotAllowed, "only root on the VM's host can adopt it, with `peerage guest adopt`");
+    }
+    Ok(())
 }
 
 /// Returns whether root has just permitted the adoption or the takeover of a VM.
@@ -59,17 +66,19 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     let mut spec = derive_spec(worker, id, &state, old)?;
     let capabilities = Host::new(worker)?.capabilities;
     spec.platform.choose_io_threads(&capabilities);
-    let warning = format!(
-        "from its next start, the VM has no VNC port, and has peerage's USB controller, serial \
-         console and guest agent channel; its former definition is kept in {}",
-        worker.state.path(id, ORIGINAL_XML)
-    );
+    let differences = find_differences(worker, &state.xml, &spec)?;
+    let warnings = limit_warnings(&spec);
     if worker.context.is_dry_run {
         let live = parse_live_domain(Some(&state))?;
-        return spec_details(&spec, vec![warning], live.as_ref());
+        return Ok(VmDetails { differences, ..spec_details(&spec, warnings, live.as_ref())? });
     }
 
-    worker.channel.warn(warning);
+    for difference in &differences {
+        worker.channel.report(difference);
+    }
+    for warning in &warnings {
+        worker.channel.warn(warning);
+    }
     let qemu_user = capabilities.qemu_user;
     worker.system.install_hook(&worker.state)?;
     worker.channel.check_cancelled()?;
@@ -88,6 +97,47 @@ fn take_over(worker: &Worker, id: &VmId) -> Result<VmDetails> {
         );
     }
     Vm::load(worker, id)?.details(worker)
+}
+
+fn find_differences(worker: &Worker, old_xml: &str, spec: &VmSpec) -> Result<Vec<Difference>> {
+    // A VM of 0.3 leaves its built-in devices to libvirt, which places them as it has before.
+    let mut placed = spec.clone();
+    let settings = &mut placed.platform.settings;
+    if settings.pci_addresses.0.is_empty() && settings.pci_controllers.0.is_empty() {
+        let current = Domain::parse(old_xml)?.platform.settings;
+        settings.pci_addresses = current.pci_addresses;
+        settings.pci_controllers = current.pci_controllers;
+    }
+    list_differences(old_xml, &definition(worker, &placed)?, spec)
+}
+
+/// Says what peerage cannot do for a VM, because the adoption adds no device and moves no file.
+fn limit_warnings(spec: &VmSpec) -> Vec<String> {
+    let quirks = &spec.platform.settings.quirks;
+    let name = &spec.name;
+    let mut warnings = Vec::new();
+    if quirks.contains(&Quirk::NoAgentChannel) {
+        warnings.push(format!(
+            "the VM has no channel for a guest agent, so backups cannot freeze its file systems: \
+             `peerage guest set {name} --upgrade-hardware` adds one"
+        ));
+    }
+    if quirks.contains(&Quirk::NoSerialPort) {
+        warnings.push(format!(
+            "the VM has no serial console: `peerage guest set {name} --upgrade-hardware` adds one"
+        ));
+    }
+    for disk in spec.disks.iter().filter(|disk| disk.chain.volume.storage().is_some()) {
+        if let Some(base) = disk.chain.outside_base() {
+            warnings.push(format!(
+                "no other node can recover {disk}, because its backing file {path} is outside of its \
+                 storage: merge them with `virsh blockpull`, and adopt the VM again",
+                disk = disk.name(),
+                path = base.path()
+            ));
+        }
+    }
+    warnings
 }
 
 /// Stores the VM's record, and replaces the definition `old_xml`. If libvirt refuses the new

@@ -1,22 +1,20 @@
 //! Derives a VM's spec from the definition of a libvirt domain, for [`super::adopt`].
 //!
-//! libvirt names a disk by its path, and a spec by its storage and volume. So each path is looked
-//! up among this host's storages. An *obstacle* is a reason to refuse the adoption.
-
-use std::path::Path;
+//! An *obstacle* is a reason to refuse the adoption.
 
 use peerage_engines::DomainState;
-use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, StorageBackend, StorageUse, VmId};
+use peerage_guest::vm::{Firmware, VmId};
+use peerage_vm::adoption::find_adoption_obstacles;
 use peerage_vm::domain::{Domain, Drive};
-use peerage_vm::mounts::Mount;
 use peerage_vm::passthrough::NamedInventory;
 use peerage_vm::plan::{DISKS_MAX, NICS_MAX};
-use peerage_vm::spec::{CDROM, Chain, Disk, FileRef, FirmwareFile, StorageDir, VmSpec, Volume};
+use peerage_vm::spec::{CDROM, Disk, FirmwareFile, VmSpec};
 use peerage_vm::{Result, fail};
 
+use super::adopted_volumes::{adopt_cd, inspect_chain};
 use crate::passthrough::sysfs::read_addresses;
 use crate::state::SEED;
-use crate::storage::{dependents, direct_io, files, locations, lvm, volumes};
+use crate::storage::direct_io;
 use crate::worker::Worker;
 
 /// Derives a spec from a domain's definition. `old` is the spec of a VM that is already managed.
@@ -27,6 +25,7 @@ pub(super) fn derive_spec(
     old: Option<&VmSpec>,
 ) -> Result<VmSpec> {
     let mut domain = Domain::parse(&state.xml)?;
+    domain.obstacles = find_adoption_obstacles(&state.xml)?;
 
     let disks = adopt_disks(worker, id, state, &domain, old)?;
     for (port, index) in domain.ports.iter_mut().zip(0..) {
@@ -47,6 +46,7 @@ pub(super) fn derive_spec(
         name: domain.name.clone(),
         title: domain.title.clone(),
         description: domain.description.clone(),
+        metadata: domain.metadata.clone(),
         platform: domain.platform.clone(),
         disks,
         nics: domain.ports.iter().map(|port| port.nic.clone()).collect(),
@@ -70,6 +70,7 @@ pub(super) fn derive_spec(
         fail!(Refused, "{} cannot be adopted: {}", domain.name, why);
     }
 
+    spec.remove_overridden_quirks();
     spec.boot = domain.boot(&spec);
     if spec.boot.is_empty() {
         spec.boot.push(CDROM.to_owned());
@@ -121,6 +122,15 @@ fn adopt_disks(
             obstacles.push(error.message);
         }
     }
+    // After an external snapshot, a former disk is the base of its successor, and must not be deleted.
+    let bases = disks.iter().flat_map(|disk| &disk.chain.bases);
+    for base in bases.filter(|base| disks.iter().any(|disk| disk.path() == base.file.path())) {
+        obstacles.push(format!(
+            "its disk {} has become a backing file: merge the two with `virsh blockcommit \
+             --shallow --pivot`",
+            base.file.path()
+        ));
+    }
     if !obstacles.is_empty() {
         fail!(Refused, "{} cannot be adopted: {}", domain.name, obstacles.join("; "));
     }
@@ -144,6 +154,20 @@ fn find_obstacles(state: &DomainState, domain: &Domain, old: Option<&VmSpec>) ->
     });
     if state.snapshots > 0 && !has_only_known_disks {
         obstacles.push("it has snapshots".to_owned());
+    }
+    if !obstacles.is_empty() {
+        obstacles.push("`peerage guide adoption` says what to do".to_owned());
+    }
+    for drive in
+        domain.disks.iter().chain(domain.cds.values()).filter(|drive| drive.path.is_empty())
+    {
+        if let Some(pool) = &drive.pool {
+            obstacles.push(format!(
+                "libvirt does not find the volume of {}: run `virsh pool-start {pool}`, or `virsh \
+                 pool-refresh {pool}`",
+                drive.target
+            ));
+        }
     }
     if domain.ports.len() > NICS_MAX.into() {
         obstacles.push("it has too many network cards".to_owned());
@@ -184,31 +208,6 @@ fn adopt_disk(worker: &Worker, id: &VmId, drive: &Drive, disks: &mut Vec<Disk>) 
     Ok(())
 }
 
-/// Returns a drive's *chain*: its volume, its current size, and the base images below it.
-fn inspect_chain(
-    worker: &Worker,
-    id: &VmId,
-    drive: &Drive,
-    old_disk: Option<Disk>,
-) -> Result<Chain> {
-    let mut chain = match old_disk {
-        Some(disk) if matches_volume(worker, &disk.chain) => disk.chain,
-        _ => {
-            let volume = locate_volume(worker, drive)?;
-            dependents::check_unused(worker, &[&volume], Some(id))?;
-            // The size is a placeholder, because reading the real size takes a chain.
-            Chain { volume, format: drive.format, size: ByteSize(0), bases: Vec::new() }
-        }
-    };
-    chain.size = volumes::observed_size(worker, &chain)?;
-    Ok(chain)
-}
-
-/// Returns whether a volume still has the recorded format and base images. Opening it checks that.
-fn matches_volume(worker: &Worker, chain: &Chain) -> bool {
-    volumes::open(worker, chain).is_ok()
-}
-
 fn free_index(disks: &[Disk]) -> Result<u8> {
     for index in 0..DISKS_MAX {
         if disks.iter().all(|disk| disk.index != index) {
@@ -216,74 +215,4 @@ fn free_index(disks: &[Disk]) -> Result<u8> {
         }
     }
     fail!(Refused, "it has too many disks")
-}
-
-fn adopt_cd(worker: &Worker, path: &str) -> Result<FileRef> {
-    let file = locate_file(worker, path, StorageUse::Isos)?;
-    // A missing CD is accepted, but one that cannot be looked up is not.
-    files::exists(&file)?;
-    Ok(file)
-}
-
-fn locate_volume(worker: &Worker, Drive { path, format, .. }: &Drive) -> Result<Volume> {
-    if !path.starts_with("/dev/") || path.starts_with("/dev/shm/") {
-        return locate_file(worker, path, StorageUse::Disks).map(Volume::File);
-    }
-    locate_logical_volume(worker, path, *format)
-}
-
-fn locate_logical_volume(worker: &Worker, path: &str, format: ImageFormat) -> Result<Volume> {
-    let mut logical = match lvm::identify(path) {
-        Some(logical) if format == ImageFormat::Raw => logical,
-        _ => fail!(Refused, "{path} is a device of the host, and not a raw logical volume"),
-    };
-
-    let backend = StorageBackend::Lvm { group: logical.group.clone(), pool: logical.pool.clone() };
-    let storage = worker.context.storages.iter().find(|storage| storage.backend == backend);
-    if let Some(storage) = storage
-        && storage.is_shared
-    {
-        storage.check_use(StorageUse::Disks)?;
-    }
-    logical.storage = storage.map(|storage| storage.id.clone());
-
-    let volume = Volume::Logical(logical);
-    check_canonical(path, &volume.path())?;
-    Ok(volume)
-}
-
-/// Splits a path into a storage and a file within it. For a file that is on no storage, its parent
-/// directory takes the place of the storage.
-fn locate_file(worker: &Worker, path: &str, purpose: StorageUse) -> Result<FileRef> {
-    check_canonical(path, &locations::resolve_parent(path)?)?;
-    for storage in &worker.context.storages {
-        if let Ok(content) = locations::content_dir(worker, &storage.id, purpose)
-            && let Ok(relative) = Path::new(path).strip_prefix(&content.dir.root)
-            && let Some(relative) = relative.to_str()
-        {
-            return Ok(content.dir.file(relative));
-        }
-    }
-
-    // libvirt follows symbolic links for a file that is on no storage. On a network share, another
-    // host could plant such a link.
-    if Mount::containing(&files::mount_table()?, path).is_some_and(|mount| mount.is_remote()) {
-        let (content_type, _directory) = purpose.content();
-        fail!(
-            Refused,
-            "{path} is on a share: make that an active storage with the content type {}",
-            content_type
-        );
-    }
-    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
-    let root = if parent.is_empty() { "/" } else { parent }.to_owned();
-    Ok(StorageDir { storage: None, root, mount_point: None }.file(name))
-}
-
-/// Refuses an alias of a path. It would give a volume a second identity.
-fn check_canonical(path: &str, canonical: &str) -> Result<()> {
-    if path != canonical {
-        fail!(Refused, "{path} is another name of {canonical}: use that in `virsh edit`");
-    }
-    Ok(())
 }

@@ -2,12 +2,14 @@
 
 pub(crate) mod adopt;
 mod adopted_spec;
+mod adopted_volumes;
 pub(crate) mod ballooning;
 pub(crate) mod change;
 pub(crate) mod create;
 pub(crate) mod images;
 pub(crate) mod observe;
 pub(crate) mod recover;
+pub(crate) mod release;
 pub(crate) mod relocate;
 pub(crate) mod remove;
 pub(crate) mod snapshot;

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 
 use peerage_guest::vm::{ByteSize, ImageFormat};
-use peerage_vm::image_header::{HEADER_BYTES, check_qcow2, l1_table};
+use peerage_vm::image_header::{HEADER_BYTES, backing_name, check_qcow2, l1_table};
 use peerage_vm::spec::{Base, FileRef};
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
@@ -76,7 +76,7 @@ fn open_layer(
     }
 
     let size = if format == ImageFormat::Qcow2 {
-        let backing = next_base.map(|base| image.backing_name(&base.file));
+        let backing = next_base.map(|base| expected_backing_name(image, &header, &base.file));
         match check_qcow2(&header, backing.as_deref()) {
             Ok(virtual_size) => virtual_size,
             Err(why) => fail!(Refused, "{path} cannot be used: {why}"),
@@ -85,6 +85,18 @@ fn open_layer(
         file_length
     };
     Ok(Layer { file, source: DiskSource::File(image.clone()), format, size: ByteSize(size) })
+}
+
+/// Returns the name by which a header must refer to `base`. That of an adopted disk may spell the
+/// path in another way. QEMU is given each layer explicitly, and never follows the name.
+fn expected_backing_name(image: &FileRef, header: &[u8], base: &FileRef) -> String {
+    if let Ok(Some(name)) = backing_name(header)
+        && let Ok(name) = str::from_utf8(name)
+        && image.backing_path(name) == base.path()
+    {
+        return name.to_owned();
+    }
+    image.backing_name(base)
 }
 
 /// Returns the length of a raw file, or a digest of the offsets in the L1 table of a qcow2 image.

@@ -20,7 +20,7 @@ const ROOTS: &str = "Claim FreezeMark Intent Journal Manifest Record SavedVm Sta
 /// The containers, and the types that are stored as plain strings or numbers.
 const LEAVES: &str = "BTreeMap BTreeSet Option Vec \
     BackupName ByteSize DeviceName IpAddr MigrationId PciAddress String VmId \
-    CpuFlags HyperV PciAddresses PciControllers Smbios";
+    CpuFlags ForeignMetadata HyperV PciAddresses PciControllers Smbios";
 
 /// The files that declare all other stored types.
 const SOURCES: &[&str] = &[
@@ -42,6 +42,7 @@ const SOURCES: &[&str] = &[
     include_str!("../../../../proto/vm/src/cloud_init/history.rs"),
     include_str!("../../../../proto/vm/src/cloud_init/settings.rs"),
     include_str!("../../../../proto/vm/src/models.rs"),
+    include_str!("../../../../proto/vm/src/quirks.rs"),
     include_str!("../../../../proto/vm/src/settings.rs"),
     include_str!("../../../../proto/vm/src/spec.rs"),
 ];

@@ -376,3 +376,13 @@ fn vm_whose_firmware_build_is_missing_is_recovered_without_its_variables_on_requ
     assert!(!fs::exists(target.spec("web").platform.nvram.unwrap().path).unwrap());
     assert!(may_start(&target));
 }
+
+#[test]
+fn disk_whose_base_is_outside_of_its_storage_counts_as_missing() {
+    let (_owner, target, _id) = pair("linux", &["dir"]);
+    let file = json!({"dir": {"root": "/srv"}, "file": "base.raw"});
+    let bases = json!([{"file": file, "format": "raw", "fingerprint": 1}]);
+    edit_record(&target, "/spec/disks/0/chain/bases", bases);
+    let error = take_over(&target).unwrap_err();
+    assert!(error.message.contains("disk0 (/srv/base.raw)"), "{error}");
+}

@@ -76,6 +76,7 @@ const VERBS: &[Label] = &[
     ("reconnect", "reconnect", "重新連線"),
     ("recover", "recover", "修復"),
     ("check-owner", "check owner", "檢查擁有者"),
+    ("release", "release", "交還"),
     ("take-over", "take over", "接管"),
     ("remove", "remove", "移除"),
     ("rename", "rename", "重新命名"),

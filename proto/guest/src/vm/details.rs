@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::difference::Difference;
 use super::hardware::{CacheMode, HardwareSettings, PciLocation, TpmModel};
 use super::hardware_item::HardwareItem;
 use super::names::{DeviceName, ImageName, VmId};
@@ -78,6 +79,12 @@ pub struct VmDetails {
     pub pending: Vec<PendingChange>,
     /// What needs attention, such as emulation, or changes that were made with virsh.
     pub warnings: Vec<String>,
+    /// How an adopted VM differs from the fixed hardware of a created one, such as `no-rng`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quirks: Vec<String>,
+    /// What an adoption would change. Only its plan has this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<Difference>,
 }
 
 impl VmDetails {
@@ -164,6 +171,9 @@ pub struct NicDetails {
     pub name: String,
     /// Its vnet or bridge.
     pub network: String,
+    /// Whether `network` is one of libvirt's own, as in an adopted VM.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub libvirt_network: bool,
     /// Its VLAN.
     pub tag: Option<u16>,
     /// Its MAC address.

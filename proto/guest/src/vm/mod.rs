@@ -10,6 +10,7 @@ pub mod catalog;
 mod checksum;
 mod details;
 mod devices;
+mod difference;
 mod error;
 pub mod fields;
 pub mod hardware;
@@ -41,6 +42,7 @@ pub use details::{
 pub use devices::{
     CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, NicChange, NicOptions,
 };
+pub use difference::Difference;
 pub use error::{VmError, VmErrorKind};
 pub use hardware_item::HardwareItem;
 pub use image_import::{FileName, ImageImport};

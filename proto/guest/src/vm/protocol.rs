@@ -98,6 +98,8 @@ pub enum VmRequest {
     RemoveKeepingDisks(VmId, String),
     /// Starts to manage a VM that was defined outside peerage, if root has just permitted that.
     Adopt(VmId),
+    /// Ends the management of an adopted VM, with the same permit, and returns [`VmOutcome::Vm`].
+    UndoAdoption(VmId),
     /// Returns [`VmOutcome::Images`] for the storage with this ID.
     ListImages(String),
     /// Returns [`VmOutcome::Usage`]. It touches no storage.

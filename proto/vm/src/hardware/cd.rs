@@ -1,9 +1,10 @@
 //! The CD drives of a VM.
 //!
-//! Every VM has a first drive, which a spec stores as release 0.3 does. These functions present it
+//! Every spec has a first drive, which it stores as release 0.3 does. These functions present it
 //! and the further drives as one list.
 
 use crate::models::DiskBus;
+use crate::quirks::Quirk;
 use crate::spec::{CdDrive, DrivePort, FileRef, Platform, VmSpec};
 
 impl Platform {
@@ -24,6 +25,16 @@ impl VmSpec {
         let mut drives = vec![CdDrive { index: 0, image: self.cd.clone(), port }];
         drives.extend_from_slice(&self.further_cds);
         drives
+    }
+
+    /// Returns the drives that the guest sees. A VM that was adopted without one gets the first drive
+    /// only when that is used.
+    pub(crate) fn present_cd_drives(&self) -> Vec<CdDrive> {
+        let is_unused = self.cd.is_none() && self.further_cds.is_empty();
+        if is_unused && self.platform.settings.has(Quirk::NoCdDrive) {
+            return Vec::new();
+        }
+        self.cd_drives()
     }
 
     /// Adds a drive, or replaces the one with its index.

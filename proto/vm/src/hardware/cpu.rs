@@ -92,6 +92,9 @@ pub(super) fn parse_cpu(root: Node<'_, '_>) -> (CpuModel, CpuFlags) {
 
     let name = match value(root, "cpu@mode") {
         Some("host-passthrough") => return (CpuModel::Host, flags),
+        // Under KVM, the two modes are the same (libvirt's `formatdomain.rst`).
+        Some("maximum") if root.attribute("type") == Some("kvm") => return (CpuModel::Host, flags),
+        Some("maximum") => return (CpuModel::Maximum, flags),
         Some("host-model") => return (CpuModel::HostModel, flags),
         _ => value(root, "cpu/model").unwrap_or(LEVEL_BASE_MODEL),
     };

@@ -17,8 +17,12 @@ use crate::xml::{number, text, value};
 pub struct Drive {
     /// Its file or device. Empty if it has none.
     pub path: String,
+    /// The storage pool of libvirt by which the XML names it, if any.
+    pub pool: Option<String>,
     /// Its format.
     pub format: ImageFormat,
+    /// The path and the format of each backing file that the XML lists, from the top down.
+    pub bases: Vec<(String, ImageFormat)>,
     /// Its name in libvirt, such as `vda`.
     pub target: String,
     /// Its bus.
@@ -111,7 +115,9 @@ impl Drive {
 
         Self {
             path: source(node).unwrap_or_default(),
+            pool: text(node, "source@pool"),
             format: if is_qcow2 { ImageFormat::Qcow2 } else { ImageFormat::Raw },
+            bases: node.descendants().filter_map(parse_base).collect(),
             target,
             bus,
             address: parse_pci_address(node),
@@ -204,6 +210,15 @@ impl Drive {
         self.copy_to(&mut disk);
         disk
     }
+}
+
+fn parse_base(node: Node<'_, '_>) -> Option<(String, ImageFormat)> {
+    let format = match value(node, "format@type")? {
+        "qcow2" => ImageFormat::Qcow2,
+        "raw" => ImageFormat::Raw,
+        _ => return None,
+    };
+    Some((source(node).filter(|_| node.has_tag_name("backingStore"))?, format))
 }
 
 fn parse_drive_address(node: Node<'_, '_>) -> Option<DriveAddress> {

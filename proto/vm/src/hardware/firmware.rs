@@ -98,9 +98,11 @@ pub(super) fn parse_firmware_kind(root: Node<'_, '_>, loader: Option<&FirmwareFi
     }
 
     let has_secure_loader = value(root, "os/loader@secure") == Some("yes");
-    // libvirt selects a firmware with Secure Boot, unless that feature is turned off.
-    let selects_secure_loader =
-        loader.is_none() && value(root, "os/firmware/feature@enabled") != Some("no");
+    // libvirt selects a firmware with Secure Boot, unless that is turned off or the chipset lacks it.
+    let is_q35 = value(root, "os/type@machine").is_some_and(|machine| machine.contains("q35"));
+    let is_turned_off = value(root, "os/firmware/feature@enabled") == Some("no")
+        || value(root, "os/loader@secure") == Some("no");
+    let selects_secure_loader = loader.is_none() && is_q35 && !is_turned_off;
     if has_secure_loader || selects_secure_loader { Firmware::UefiSecure } else { Firmware::Uefi }
 }
 

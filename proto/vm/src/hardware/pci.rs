@@ -15,6 +15,7 @@ use peerage_guest::vm::hardware::{
 use super::pci_xml::Q35_CHIPSET_SLOT;
 use crate::models::DiskBus;
 use crate::passthrough::DEVICE_FIELD;
+use crate::quirks::Quirk;
 use crate::spec::{DISKS_MAX, NICS_MAX, PciAddress, SEED_ADDRESS, VmSpec};
 use crate::{Result, fail_at};
 
@@ -69,13 +70,16 @@ impl VmSpec {
     pub(crate) fn built_in_devices(&self) -> Vec<BuiltInDevice> {
         let settings = &self.platform.settings;
         let optional = [
+            (BuiltInDevice::Usb, !settings.has(Quirk::NoUsb) && !settings.has(Quirk::Piix3Usb)),
+            (BuiltInDevice::Serial, !settings.has(Quirk::NoSerialController)),
+            (BuiltInDevice::Rng, !settings.has(Quirk::NoRng)),
             (BuiltInDevice::Display, settings.display != DisplayModel::None),
             (BuiltInDevice::Balloon, settings.balloon),
             (BuiltInDevice::Watchdog, settings.watchdog != WatchdogAction::None),
             (BuiltInDevice::Sound, settings.sound != SoundModel::None),
             (BuiltInDevice::CloudInit, self.cloud_init.is_some()),
         ];
-        let mut devices = vec![BuiltInDevice::Usb, BuiltInDevice::Serial, BuiltInDevice::Rng];
+        let mut devices = Vec::new();
         for (device, is_present) in optional {
             if is_present {
                 devices.push(device);

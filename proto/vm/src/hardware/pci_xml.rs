@@ -12,7 +12,7 @@ use crate::xml::{number, select, value};
 /// The slot of q35's own SATA controller, which cannot move.
 pub(super) const Q35_CHIPSET_SLOT: u8 = 0x1f;
 
-pub(super) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
+pub(crate) fn parse_pci_address(node: Node<'_, '_>) -> Option<PciAddress> {
     let hex_byte = |path| {
         let digits = value(node, path)?.strip_prefix("0x")?;
         u8::from_str_radix(digits, 16).ok()
@@ -53,8 +53,8 @@ pub(super) fn parse_built_in_addresses(root: Node<'_, '_>) -> PciAddresses {
     addresses
 }
 
-/// Returns which built-in device an element is. A USB controller of another model is none, because
-/// peerage replaces it.
+/// Returns which built-in device an element is. Of the four functions of ICH9's USB controller, the
+/// first stands for all. That of PIIX3 is part of the chipset, and any other model is replaced.
 fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
     let index = number(node, "@index").unwrap_or(0);
     Some(match (node.tag_name().name(), node.attribute("type")) {
@@ -65,7 +65,11 @@ fn identify_device(node: Node<'_, '_>) -> Option<BuiltInDevice> {
         ("sound", _) => BuiltInDevice::Sound,
         ("disk", _) if value(node, "alias@name") == Some(SEED_ALIAS) => BuiltInDevice::CloudInit,
         ("controller", Some("usb"))
-            if index == 0 && node.attribute("model") == Some("qemu-xhci") =>
+            if index == 0
+                && matches!(
+                    node.attribute("model"),
+                    Some("qemu-xhci" | "nec-xhci" | "ich9-uhci1")
+                ) =>
         {
             BuiltInDevice::Usb
         }

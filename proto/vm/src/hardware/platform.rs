@@ -95,6 +95,9 @@ impl Platform {
     pub(crate) fn change(&mut self, changes: &VmChanges, host: HostFacts<'_>) -> Result<()> {
         let HostFacts { capabilities, limits, random } = host;
         let requested = &changes.hardware;
+        if changes.upgrade_hardware {
+            self.settings.quirks.retain(|quirk| !quirk.is_missing_device());
+        }
         if changes.upgrade_hardware && self.revision == FIRST_REVISION {
             self.upgrade(capabilities, random);
         }
@@ -204,7 +207,8 @@ impl Platform {
         }
         self.kvm = saved.kvm && capabilities.kvm;
 
-        let can_run_cpu = saved.cpu == CpuModel::HostModel || capabilities.can_run(&saved.cpu);
+        let can_run_cpu = matches!(saved.cpu, CpuModel::HostModel | CpuModel::Maximum)
+            || capabilities.can_run(&saved.cpu);
         if !can_run_cpu {
             self.cpu = default_cpu(capabilities);
         }

@@ -14,6 +14,7 @@ use super::firmware::{parse_firmware_file, parse_firmware_kind};
 use super::machine::has_adjustable_memory;
 use super::pci_xml::{parse_built_in_addresses, parse_controllers};
 use crate::models::CpuModel;
+use crate::quirks::parse_quirks;
 use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings, SpicePort};
 use crate::spec::Platform;
 use crate::xml::{find, number, select, text, value};
@@ -29,6 +30,7 @@ impl Platform {
         let (cpu, cpu_flags) = parse_cpu(root);
 
         let mut settings = MachineSettings { cpu_flags, ..parse_settings(root, cores) };
+        settings.quirks = parse_quirks(root, firmware == Firmware::Uefi);
         // Only Windows gets local time or enlightenments by default, so they identify it.
         let is_windows = settings.clock == Some(ClockBase::Localtime)
             || !select(root, "features/hyperv").is_empty();
@@ -127,6 +129,10 @@ impl Platform {
             (HardwareItem::PciControllers, controllers.to_string()),
             (HardwareItem::PciAddresses, addresses.to_string()),
         ]);
+        if !settings.quirks.is_empty() {
+            let names: Vec<String> = settings.quirks.iter().map(|quirk| quirk.name()).collect();
+            items.insert(HardwareItem::Named("quirks".to_owned()), names.join(","));
+        }
         if settings.io_threads {
             items.insert(HardwareItem::Named("io_threads".to_owned()), true.to_string());
         }
@@ -158,10 +164,11 @@ impl Platform {
 fn parse_settings(root: Node<'_, '_>, cores: u32) -> MachineSettings {
     let has = |path| !select(root, path).is_empty();
     let is_on = |path| value(root, path) == Some("on");
-    let display = number(root, "devices/video/model@type").unwrap_or(DisplayModel::Vga);
+    let other_display = if has("devices/video") { DisplayModel::Vga } else { DisplayModel::None };
+    let display = number(root, "devices/video/model@type").unwrap_or(other_display);
     let spice = find(root, "devices/graphics", "type", "spice");
     let watchdog = find(root, "devices/watchdog", "model", "i6300esb");
-    let usb = find(root, "devices/controller", "model", "qemu-xhci");
+    let usb = find(root, "devices/controller", "type", "usb");
     let hpet = find(root, "clock/timer", "name", "hpet");
     let is_local = value(root, "clock@offset") == Some("localtime");
     let drivers = [select(root, "devices/disk/driver"), select(root, "devices/controller/driver")];

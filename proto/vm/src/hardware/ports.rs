@@ -5,6 +5,7 @@
 use peerage_guest::vm::hardware::ScsiController;
 
 use crate::models::{DiskBus, DriveAddress};
+use crate::quirks::Quirk;
 use crate::spec::{Disk, DrivePort, Platform, VmSpec};
 use crate::{Result, fail, fail_at};
 
@@ -69,7 +70,7 @@ impl VmSpec {
         disks: impl IntoIterator<Item = &'d Disk>,
     ) -> Vec<(String, DrivePort)> {
         let mut ports = Vec::new();
-        for cd in self.cd_drives() {
+        for cd in self.present_cd_drives() {
             ports.push((cd.name(), cd.port));
         }
         for disk in disks {
@@ -88,7 +89,12 @@ impl VmSpec {
         let ports = self.drive_ports(disks);
         let on_bus = ports.iter().filter(|(_, port)| port.bus == *bus);
         let last = on_bus.map(|(_, port)| port.address(&self.platform).controller).max();
-        last.map_or(0, |index| index.saturating_add(1))
+        let has_spare = match bus {
+            DiskBus::Scsi => self.platform.settings.has(Quirk::SpareScsi),
+            DiskBus::Sata => self.platform.settings.has(Quirk::SpareSata),
+            _ => false,
+        };
+        last.map_or(u8::from(has_spare), |index| index.saturating_add(1))
     }
 
     /// Returns the `preferred` port of a bus, or else the first that no drive but `name` has.
@@ -108,7 +114,7 @@ impl VmSpec {
     /// Checks that each drive has a port of its own, on a bus that the chipset has.
     pub(super) fn check_ports(&self) -> Result<()> {
         let ports = self.drive_ports(self.attached_disks());
-        let cd_count = self.cd_drives().len();
+        let cd_count = self.present_cd_drives().len();
         for (position, (name, place)) in ports.iter().enumerate() {
             let DrivePort { bus, port } = place;
             let is_disk = position >= cd_count;

@@ -4,6 +4,7 @@ use peerage_guest::vm::{CdOptions, ImageRef};
 
 use super::draft::Draft;
 use crate::models::DiskBus;
+use crate::quirks::Quirk;
 use crate::spec::{CDS_MAX, CdDrive, DrivePort, FileRef, cd_name};
 use crate::{Result, fail};
 
@@ -25,6 +26,8 @@ impl Draft<'_> {
         let Some(index) = (1..CDS_MAX).find(is_free) else {
             fail!(Invalid, "a VM can have at most {CDS_MAX} CD drives");
         };
+        // The first drive comes with it, and needs its port.
+        self.spec.platform.settings.quirks.remove(&Quirk::NoCdDrive);
         let bus = match options.bus {
             Some(bus) => bus.into(),
             None => self.spec.platform.default_cd_port().bus,
@@ -64,7 +67,7 @@ impl Draft<'_> {
 
     /// Moves each drive that the user has not `placed` away from a port that a disk has been given.
     pub(super) fn move_displaced_cds(&mut self, placed: &[String]) -> Result<()> {
-        for mut drive in self.spec.cd_drives() {
+        for mut drive in self.spec.present_cd_drives() {
             let is_taken =
                 self.spec.attached_disks().any(|disk| disk.port().as_ref() == Some(&drive.port));
             if is_taken && !placed.contains(&drive.name()) {

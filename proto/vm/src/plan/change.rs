@@ -58,7 +58,9 @@ pub fn plan_change(
     }
     draft.place_built_in_devices(Some(spec), requested)?;
     draft.warn_of_idle_settings(requested);
-    if changes.upgrade_hardware && spec.platform.revision == NEWEST_REVISION {
+    let lacked_devices =
+        spec.platform.settings.quirks.iter().any(|quirk| quirk.is_missing_device());
+    if changes.upgrade_hardware && spec.platform.revision == NEWEST_REVISION && !lacked_devices {
         draft.warnings.push(format!("{} already has the newest hardware revision", spec.name));
     }
     if draft.spec.has_new_hardware() && !spec.has_new_hardware() {

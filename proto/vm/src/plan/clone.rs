@@ -4,7 +4,7 @@
 //! template, whose disks never change. The steps edit a [`Draft`] of the plan, and create nothing.
 
 use peerage_guest::vm::hardware::HardwareSettings;
-use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, NicOptions, VmId, VmName};
+use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, VmId, VmName};
 
 use super::change::repair_boot_order;
 use super::disks::DiskContent;
@@ -68,9 +68,8 @@ pub fn plan_clone(
 
 /// Returns whether the clone gets linked disks, which is the default wherever they are possible.
 fn should_link_disks(source: &VmSpec, options: &CloneOptions) -> Result<bool> {
-    let can_link = source.template
-        && options.storage.is_none()
-        && source.attached_disks().all(|disk| disk.capabilities().has_linked_clones);
+    let can_link =
+        source.template && options.storage.is_none() && source.attached_disks().all(can_link_to);
     let is_linked = options.linked.unwrap_or(can_link);
     if is_linked && !source.template {
         fail!(
@@ -82,13 +81,17 @@ fn should_link_disks(source: &VmSpec, options: &CloneOptions) -> Result<bool> {
     Ok(is_linked)
 }
 
+fn can_link_to(disk: &Disk) -> bool {
+    let is_on_one_storage =
+        disk.chain.volume.storage().is_some() && disk.chain.outside_base().is_none();
+    is_on_one_storage && disk.capabilities().has_linked_clones
+}
+
 /// Gives the clone the network cards of its source, with new MAC addresses.
 fn clone_nics(draft: &mut Draft<'_>, source: &VmSpec) -> Result<()> {
     for nic in &source.nics {
-        let connection =
-            NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
         let nic = Nic { mac: draft.random_mac(), ..nic.clone() };
-        draft.connect_and_add_nic(nic, &connection)?;
+        draft.add_inherited_nic(nic)?;
     }
     Ok(())
 }

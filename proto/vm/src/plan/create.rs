@@ -22,6 +22,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         name: name.to_string(),
         title: None,
         description: None,
+        metadata: Vec::new(),
         platform: Platform::new(options, host_facts(host))?,
         disks: Vec::new(),
         nics: Vec::new(),

@@ -15,7 +15,8 @@ use crate::{Result, fail, fail_at};
 /// The most bytes of a serial number that a VirtIO, SATA or IDE disk passes on.
 const SHORT_SERIAL_BYTES_MAX: usize = 20;
 
-const BASES_MAX: usize = 8;
+/// Maximum number of backing files of a disk.
+pub const BASES_MAX: usize = 8;
 
 /// Where a new disk gets its data.
 #[derive(Clone, Copy)]
@@ -228,7 +229,7 @@ impl Draft<'_> {
         content: DiskContent<'_>,
     ) -> Result<Chain> {
         self.check_disk_size(size)?;
-        let Some(storage) = storage else {
+        let Some(storage) = storage.or(self.host.fallback_storage()) else {
             fail!(Invalid, "disk{index} is on no storage: choose one with --storage");
         };
         let volume = self.host.new_volume(storage, &self.spec.id, index)?;

@@ -80,6 +80,7 @@ impl<'h> Draft<'h> {
     pub(super) fn finish(self) -> Result<Plan> {
         let Self { host, mut spec, fills, warnings, .. } = self;
         spec.platform.choose_io_threads(host.capabilities());
+        spec.remove_overridden_quirks();
         spec.disks.sort_by_key(|disk| disk.index);
         spec.nics.sort_by_key(|nic| nic.index);
         for nic in &spec.nics {

@@ -10,7 +10,7 @@ use crate::Result;
 use crate::capabilities::{Capabilities, Limits};
 use crate::hardware::platform::HostFacts;
 use crate::passthrough::NamedInventory;
-use crate::spec::{Chain, FileRef, Volume};
+use crate::spec::{Chain, FileRef, Nic, Volume};
 
 /// What planning needs to know of a host. Each lookup applies the allowlist.
 pub trait PlanHost {
@@ -32,6 +32,10 @@ pub trait PlanHost {
     fn check_cpu_flags(&self, flags: &CpuFlags) -> Result<()>;
     /// Looks up a bridge.
     fn bridge(&self, name: &str) -> Result<Bridge>;
+    /// Looks up the bridge of one of libvirt's own networks, which only adopted VMs and their copies use.
+    fn libvirt_network(&self, name: &str) -> Result<Bridge>;
+    /// Returns the storage for the copy of a disk that is on none, if the choice is obvious.
+    fn fallback_storage(&self) -> Option<&str>;
     /// Returns whether the user may give devices of the host to the VM.
     fn may_pass_devices(&self) -> bool;
     /// Returns the PCI and USB devices, with the names that root has given them.
@@ -42,6 +46,15 @@ pub trait PlanHost {
     fn image(&self, image: &ImageRef) -> Result<ImageFile>;
     /// Returns the [fingerprint](crate::spec::Base::fingerprint) of a file.
     fn fingerprint(&self, file: &FileRef, format: ImageFormat) -> Result<u64>;
+}
+
+/// Looks up the bridge to which an existing card leads on a host.
+pub(crate) fn bridge_of(host: &dyn PlanHost, nic: &Nic) -> Result<Bridge> {
+    if nic.is_libvirt_network {
+        host.libvirt_network(&nic.network)
+    } else {
+        host.bridge(&nic.network)
+    }
 }
 
 /// Returns what a platform is checked against.

@@ -141,6 +141,7 @@ impl Draft<'_> {
         old: Option<&VmSpec>,
         requested: &HardwareSettings,
     ) -> Result<()> {
+        self.spec.remove_overridden_quirks();
         let devices = self.spec.built_in_devices();
         let requested_addresses = requested.pci_addresses.as_ref().map(|addresses| &addresses.0);
         for device in requested_addresses.into_iter().flat_map(|addresses| addresses.keys()) {

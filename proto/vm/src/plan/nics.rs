@@ -21,6 +21,22 @@ impl Draft<'_> {
         self.connect_and_add_nic(nic, options)
     }
 
+    /// Adds the card of another VM or of a backup, on the network that it had there.
+    pub(super) fn add_inherited_nic(&mut self, mut nic: Nic) -> Result<()> {
+        let connection =
+            NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
+        if !nic.is_libvirt_network {
+            return self.connect_and_add_nic(nic, &connection);
+        }
+
+        let bridge = self.host.libvirt_network(&nic.network)?;
+        check_tag(&connection, bridge.is_vlan_aware)?;
+        nic.change(&connection)?;
+        // libvirt gives the card the MTU of its network.
+        self.spec.nics.push(Nic { is_libvirt_network: true, mtu: None, ..nic });
+        Ok(())
+    }
+
     /// Connects a card to the bridge that `options` names, and adds it to the planned VM, which
     /// must not have the card yet.
     pub(super) fn connect_and_add_nic(&mut self, mut nic: Nic, options: &NicOptions) -> Result<()> {

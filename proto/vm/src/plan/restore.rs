@@ -325,9 +325,7 @@ fn restore_nic(
             .connect_and_add_nic(restored, &NicOptions { network, ..NicOptions::default() });
     }
 
-    let saved_connection =
-        NicOptions { network: nic.network.clone(), tag: nic.tag, ..NicOptions::default() };
-    draft.connect_and_add_nic(restored, &saved_connection).map_err(|why| {
+    draft.add_inherited_nic(restored).map_err(|why| {
         why.kind.error(format_args!("{why}; --net connects the VM to another network, or to none"))
     })
 }

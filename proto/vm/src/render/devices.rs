@@ -6,23 +6,18 @@ use peerage_guest::vm::hardware::{
 
 use super::common::{boot_order, built_in_address, pci_address_element};
 use super::drives::{controller_elements, drive_elements};
+use super::usb::{redirections, tablet, usb_controllers};
+use crate::quirks::Quirk;
 use crate::settings::{DEFAULT_DISPLAY_MEMORY, MachineSettings};
-use crate::spec::{Nic, USB_PORTS_MAX, VmSpec};
+use crate::spec::{Nic, VmSpec};
 use crate::xml::{Element, element};
 
 /// Precedes the VLAN tag in the alias of a network card, as in `ua-net1-vlan20`. The hook applies
 /// the tag, because libvirt before 11.0 cannot tag the port of a Linux bridge.
 pub(crate) const VLAN_MARK: &str = "-vlan";
 
-/// The number of ports that QEMU's USB controller has by default.
-const DEFAULT_USB_PORTS: u8 = 4;
-
-/// The USB ports of the tablet and of the first redirection. They are fixed, because libvirt
-/// assigns none to a VM that arrives by migration.
-const TABLET_PORT: u8 = 1;
-const FIRST_REDIRECTION_PORT: u8 = 2;
-
 const SERIAL_CONSOLE: &str = "<serial type='pty'/>";
+const VIRTIO_CONSOLE: &str = "<console type='pty'><target type='virtio'/></console>";
 const AGENT_CHANNEL: &str =
     "<channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>";
 const SPICE_CHANNEL: &str =
@@ -42,6 +37,11 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     let random_source = element("rng")
         .set("model", "virtio")
         .markup("<backend model='random'>/dev/urandom</backend>");
+    let has_rng = !settings.has(Quirk::NoRng);
+    // libvirt would add a graphics card for SPICE.
+    let has_video = !settings.has(Quirk::NoVideo) || settings.spice;
+    let has_spice_channel = settings.spice && !settings.has(Quirk::NoSpiceChannel);
+    let is_spice_first = settings.has(Quirk::SpiceChannelFirst);
 
     element("devices")
         .children(drive_elements(spec, seed_path))
@@ -49,19 +49,21 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
         .children(pci_controllers(settings))
         .children(controller_elements(spec))
         .children(spec.platform.tpm.then(|| tpm(settings.tpm_model)))
-        .child(placed(usb_controller(spec), BuiltInDevice::Usb))
+        .children(usb_controllers(spec))
         .children(serial_controller)
-        .markup(SERIAL_CONSOLE)
-        .markup(AGENT_CHANNEL)
+        .markup_if(!settings.has(Quirk::NoSerialPort), SERIAL_CONSOLE)
+        .markup_if(settings.has(Quirk::VirtioConsole), VIRTIO_CONSOLE)
+        .markup_if(has_spice_channel && is_spice_first, SPICE_CHANNEL)
+        .markup_if(!settings.has(Quirk::NoAgentChannel), AGENT_CHANNEL)
         .children(settings.tablet.then(tablet))
         .markup_if(settings.display != DisplayModel::None, VNC)
-        .markup_if(settings.spice, SPICE_CHANNEL)
+        .markup_if(has_spice_channel && !is_spice_first, SPICE_CHANNEL)
         .children(spice_devices(settings))
-        .child(placed(video(settings), BuiltInDevice::Display))
+        .children(has_video.then(|| placed(video(settings), BuiltInDevice::Display)))
         .children(sound(settings.sound).map(|card| placed(card, BuiltInDevice::Sound)))
         .children(watchdog(settings.watchdog).map(|timer| placed(timer, BuiltInDevice::Watchdog)))
         .child(placed(balloon(settings), BuiltInDevice::Balloon))
-        .child(placed(random_source, BuiltInDevice::Rng))
+        .children(has_rng.then(|| placed(random_source, BuiltInDevice::Rng)))
 }
 
 fn interface(nic: &Nic) -> Element {
@@ -97,26 +99,6 @@ fn tpm(model: TpmModel) -> Element {
         .markup("<backend type='emulator' version='2.0'/>")
 }
 
-/// Returns the USB controller, with more ports than the spec has if its devices need them.
-fn usb_controller(spec: &VmSpec) -> Element {
-    let settings = &spec.platform.settings;
-    let last_used_port = TABLET_PORT.saturating_add(settings.usb_redirection);
-    let ports = if last_used_port > settings.usb_ports.unwrap_or(DEFAULT_USB_PORTS) {
-        Some(USB_PORTS_MAX)
-    } else {
-        settings.usb_ports.map(|ports| ports.min(USB_PORTS_MAX))
-    };
-    element("controller").set("type", "usb").set("model", "qemu-xhci").set_some("ports", ports)
-}
-
-fn usb_address(port: u8) -> Element {
-    element("address").set("type", "usb").set("bus", 0).set("port", port)
-}
-
-fn tablet() -> Element {
-    element("input").set("type", "tablet").set("bus", "usb").child(usb_address(TABLET_PORT))
-}
-
 fn spice_devices(settings: &MachineSettings) -> Vec<Element> {
     if !settings.spice {
         return Vec::new();
@@ -132,10 +114,7 @@ fn spice_devices(settings: &MachineSettings) -> Vec<Element> {
 
     // By default, the sound would go to the first display, which is VNC.
     let mut devices = vec![graphics, element("audio").set("id", 1).set("type", "spice")];
-    for port in (FIRST_REDIRECTION_PORT..=USB_PORTS_MAX).take(settings.usb_redirection.into()) {
-        let channel = element("redirdev").set("bus", "usb").set("type", "spicevmc");
-        devices.push(channel.child(usb_address(port)));
-    }
+    devices.extend(redirections(settings));
     devices
 }
 

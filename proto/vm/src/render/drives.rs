@@ -9,6 +9,7 @@ use peerage_guest::vm::{ByteSize, ImageFormat};
 
 use super::common::{boot_order, built_in_address, pci_address_element};
 use crate::models::{DiskBus, DriveAddress};
+use crate::quirks::{CLOUD_INIT_SERIAL, Quirk};
 use crate::spec::{CdDrive, Disk, DrivePort, FileRef, SEED_ADDRESS, VmSpec};
 use crate::storage::DiskSource;
 use crate::xml::{Element, element};
@@ -83,7 +84,7 @@ pub(super) fn drive_elements(spec: &VmSpec, seed_path: &str) -> Vec<Element> {
     if spec.cloud_init.is_some() {
         drives.push(seed_disk(spec, seed_path));
     }
-    for cd in spec.cd_drives() {
+    for cd in spec.present_cd_drives() {
         drives.push(placed_cd_drive(spec, &cd).children(boot_order(spec, &cd.name())));
     }
     drives
@@ -212,7 +213,9 @@ fn seed_disk(spec: &VmSpec, path: &str) -> Element {
 
 fn placed_cd_drive(spec: &VmSpec, cd: &CdDrive) -> Element {
     let alias = element("alias").set("name", format_args!("{CD_ALIAS_PREFIX}{}", cd.index));
+    let has_serial = cd.index == 0 && spec.platform.settings.has(Quirk::CloudInitCd);
     cd_drive(cd.image.as_ref(), &cd.target(), &cd.port.bus)
+        .children(has_serial.then(|| element("serial").text(CLOUD_INIT_SERIAL)))
         .children((cd.index > 0).then_some(alias))
         .child(drive_address(spec, &cd.port))
 }

@@ -14,6 +14,7 @@ mod devices;
 mod drives;
 mod passthrough;
 mod platform;
+mod usb;
 
 pub use comparison::comparable_xml;
 pub(crate) use devices::VLAN_MARK;
@@ -25,9 +26,13 @@ use self::devices::devices_element;
 use self::drives::IoThreads;
 use self::passthrough::{declarations, pci_hostdevs, usb_device_controller, vga_override};
 use self::platform::{clock_element, cpu_element, features_element, os_element, sysinfo_element};
+use crate::metadata::metadata_element;
 use crate::passthrough::Assignment;
+use crate::quirks::Quirk;
 use crate::spec::VmSpec;
 use crate::xml::{Element, element};
+
+const NO_SUSPEND: &str = "<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>";
 
 /// Returns the definition of a VM, whose cloud-init disk is at `seed_path`. It declares the devices
 /// of the host, but assigns none.
@@ -42,9 +47,10 @@ pub fn assigned_domain_xml(
     assignments: &[Assignment<'_>],
 ) -> String {
     const TEMPLATE: &str = "<peerage:template xmlns:peerage='urn:peerage'/>";
-    let has_metadata = spec.template || !spec.devices.is_empty();
-    let metadata =
-        element("metadata").markup_if(spec.template, TEMPLATE).children(declarations(spec));
+    let has_metadata = spec.template || !spec.devices.is_empty() || !spec.metadata.is_empty();
+    let metadata = metadata_element(&spec.metadata)
+        .markup_if(spec.template, TEMPLATE)
+        .children(declarations(spec));
     domain_element(spec, seed_path, assignments)
         .children(has_metadata.then_some(metadata))
         .children(vga_override(spec, assignments))
@@ -54,8 +60,9 @@ pub fn assigned_domain_xml(
 /// Returns the XML with which the target of a migration starts the VM. Its metadata shows the hook
 /// that this is not an ordinary start.
 pub fn incoming_xml(spec: &VmSpec, seed_path: &str) -> String {
-    const INCOMING: &str = "<metadata><peerage:incoming xmlns:peerage='urn:peerage'/></metadata>";
-    domain_element(spec, seed_path, &[]).markup(INCOMING).to_string()
+    const INCOMING: &str = "<peerage:incoming xmlns:peerage='urn:peerage'/>";
+    let metadata = metadata_element(&spec.metadata).markup(INCOMING);
+    domain_element(spec, seed_path, &[]).child(metadata).to_string()
 }
 
 fn domain_element(spec: &VmSpec, seed_path: &str, assignments: &[Assignment<'_>]) -> Element {
@@ -77,6 +84,6 @@ fn domain_element(spec: &VmSpec, seed_path: &str, assignments: &[Assignment<'_>]
         .children(sysinfo_element(&settings.smbios))
         .children([os_element(platform), features_element(platform)])
         .children([cpu_element(platform), clock_element(platform)])
-        .markup("<pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>")
+        .markup_if(!settings.has(Quirk::Suspend), NO_SUSPEND)
         .child(devices)
 }

@@ -5,6 +5,7 @@ use peerage_guest::vm::{ByteSize, Firmware};
 
 use crate::capabilities::enlightenment_name;
 use crate::models::{CpuModel, LEVEL_BASE_MODEL};
+use crate::quirks::Quirk;
 use crate::spec::{FirmwareFile, Platform};
 use crate::xml::{Element, element};
 
@@ -19,8 +20,10 @@ const ADDRESS_SPACE_OVERHEAD: ByteSize = ByteSize::gib(1024 + 64);
 pub(super) fn os_element(platform: &Platform) -> Element {
     let machine = element("type").set("arch", "x86_64").set("machine", &platform.machine);
     let has_smbios = !platform.settings.smbios.is_empty();
-    let mut os =
-        element("os").child(machine.text("hvm")).markup_if(has_smbios, "<smbios mode='sysinfo'/>");
+    let mut os = element("os")
+        .child(machine.text("hvm"))
+        .markup_if(has_smbios, "<smbios mode='sysinfo'/>")
+        .markup_if(platform.settings.has(Quirk::BootMenu), "<bootmenu enable='yes'/>");
     let secure = match platform.firmware {
         Firmware::Bios => return os,
         Firmware::Uefi => "no",
@@ -80,12 +83,16 @@ fn active_hyperv(platform: &Platform) -> HyperV {
 }
 
 pub(super) fn features_element(platform: &Platform) -> Element {
+    let settings = &platform.settings;
     let has_smm = platform.firmware != Firmware::Bios && platform.is_q35();
     element("features")
-        .markup("<acpi/><apic/><vmport state='off'/>")
+        .markup_if(!settings.has(Quirk::NoAcpi), "<acpi/>")
+        .markup_if(!settings.has(Quirk::NoApic), "<apic/>")
+        .markup_if(settings.has(Quirk::Pae), "<pae/>")
+        .markup_if(!settings.has(Quirk::Vmport), "<vmport state='off'/>")
         .children(hyperv_element(&active_hyperv(platform)))
-        .markup_if(platform.settings.hide_kvm, "<kvm><hidden state='on'/></kvm>")
-        .markup_if(has_smm, "<smm state='on'/>")
+        .markup_if(settings.hide_kvm, "<kvm><hidden state='on'/></kvm>")
+        .markup_if(has_smm && !settings.has(Quirk::ImplicitSmm), "<smm state='on'/>")
 }
 
 fn hyperv_element(hyperv: &HyperV) -> Option<Element> {
@@ -112,7 +119,7 @@ pub(super) fn clock_element(platform: &Platform) -> Element {
     let has_hyperv_clock = active_hyperv(platform).enlightenments.contains(&Enlightenment::Time);
     element("clock")
         .set("offset", platform.clock())
-        .markup(TIMERS)
+        .markup_if(!platform.settings.has(Quirk::DefaultTimers), TIMERS)
         .markup_if(!platform.settings.hpet, "<timer name='hpet' present='no'/>")
         .markup_if(has_hyperv_clock, "<timer name='hypervclock' present='yes'/>")
 }
@@ -122,6 +129,7 @@ pub(super) fn cpu_element(platform: &Platform) -> Element {
     let cpu = match &platform.cpu {
         CpuModel::Host => element("cpu").set("mode", "host-passthrough"),
         CpuModel::HostModel => element("cpu").set("mode", "host-model"),
+        CpuModel::Maximum => element("cpu").set("mode", "maximum"),
         CpuModel::Level(_) => custom_cpu(LEVEL_BASE_MODEL),
         CpuModel::Named(model) => custom_cpu(model),
     };

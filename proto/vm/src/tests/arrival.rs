@@ -323,7 +323,7 @@ fn network_must_exist_with_the_mtu_and_the_vlans_of_the_card() {
         (with(|nic| nic.network = "dmz".into()), "no bridge"),
         (with(|nic| nic.mtu = Some(9000)), "has only 1450"),
         (with(|nic| nic.tag = Some(5)), "not VLAN-aware"),
-        (with(|nic| nic.is_libvirt_network = true), "only on its host"),
+        (with(|nic| nic.is_libvirt_network = true), "no network of libvirt"),
         (with(|nic| nic.model = "e1000'/>".into()), "does not accept"),
     ] {
         Target::new().assert_refuses(&offer, CheckKind::Network, text);

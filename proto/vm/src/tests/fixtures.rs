@@ -118,6 +118,17 @@ impl PlanHost for TestHost {
         }
     }
 
+    fn libvirt_network(&self, name: &str) -> Result<Bridge> {
+        match name {
+            "default" => Ok(Bridge { mtu: 1500, is_vlan_aware: false }),
+            _ => fail!(Refused, "no network of libvirt"),
+        }
+    }
+
+    fn fallback_storage(&self) -> Option<&str> {
+        None
+    }
+
     fn new_volume(&self, storage: &str, vm: &VmId, index: u8) -> Result<Volume> {
         let pool = (storage == "thin").then(|| "pool".to_owned());
         let name = format!("{vm}-{index}");

@@ -1,5 +1,6 @@
 //! Tests of plans, definitions and headers. `system::hosts::vms` runs the same on real libvirt.
 
+mod adoption;
 mod arrival;
 mod backup_order;
 mod backups;

@@ -86,6 +86,13 @@ fn hardware_table(node: &str, vm: &VmDetails) -> Table {
     if let Some(cloud_init) = &vm.cloud_init {
         add("cloud-init", &format_cloud_init(cloud_init));
     }
+    if !vm.quirks.is_empty() {
+        add("quirks", &vm.quirks.join(", "));
+    }
+    for difference in &vm.differences {
+        let label = if difference.needs_consent { "needs consent" } else { "difference" };
+        add(label, &difference.to_string());
+    }
     for change in &vm.pending {
         add("pending", &format_pending(change));
     }

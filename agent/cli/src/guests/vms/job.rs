@@ -30,6 +30,7 @@ pub(super) enum VmAction {
     Change,
     Remove,
     Adopt,
+    Release,
     Recover,
 }
 
@@ -40,6 +41,7 @@ impl VmAction {
             Self::Change => "changed",
             Self::Remove => "removed",
             Self::Adopt => "adopted",
+            Self::Release => "given back to libvirt",
             Self::Recover => "recovered",
         }
     }
@@ -52,7 +54,7 @@ impl VmAction {
                  addresses are examples"
             ),
             Self::Remove => format!("dry run: {guest} would be {done} with these disks"),
-            Self::Change | Self::Adopt | Self::Recover => {
+            Self::Change | Self::Adopt | Self::Release | Self::Recover => {
                 format!("dry run: {guest} would be {done} like this")
             }
         }

@@ -50,6 +50,9 @@ pub enum VmCommand {
     #[command(alias = "destroy")]
     Remove(remove::RemoveArgs),
     /// Let peerage manage an existing libvirt VM; run it as root on the VM's host
+    ///
+    /// The disks stay where they are. --dry-run lists what would change, and a change that the guest
+    /// can notice needs your consent. See `peerage guide adoption`.
     Adopt(adopt::AdoptArgs),
     /// Bring the VM of a dead host back from shared storage, or list such VMs
     ///

@@ -84,12 +84,17 @@ impl Serve<AdoptVm> for Agent {
     async fn serve(
         &self,
         caller: &Caller,
-        AdoptVm { uuid, dry_run }: AdoptVm,
+        AdoptVm { uuid, undo, dry_run }: AdoptVm,
     ) -> ApiResult<VmTask> {
-        self.visibility_filter(caller)
-            .authorize(AUDIT.on(vm_resource(&self.node.name(), &uuid)))?;
+        let visibility = self.visibility_filter(caller);
+        let node = self.node.name();
+        visibility.authorize(AUDIT.on(vm_resource(&node, &uuid)))?;
+        if undo {
+            visibility.authorize(Privilege::GuestModify.on(vm_resource(&node, &uuid)))?;
+        }
+
         let planner = Planner::new(self, caller, &[ALL_STORAGES.to_owned()]).await?;
-        let request = VmRequest::Adopt(uuid);
+        let request = if undo { VmRequest::UndoAdoption(uuid) } else { VmRequest::Adopt(uuid) };
         let plan = planner.plan(&request).await.map_err(RequestError::into_plain)?;
         Ok(planner.submit(request, plan, dry_run).await)
     }

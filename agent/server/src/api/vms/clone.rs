@@ -68,7 +68,7 @@ async fn check_devices(
         }
     }
     for nic in &source.nets {
-        planner.resolve_network(&nic.network).await?;
+        planner.check_inherited_network(nic).await?;
     }
     Ok(())
 }

@@ -9,7 +9,9 @@ mod images;
 
 use std::cmp::Reverse;
 
-use peerage_api::vms::{DiskOptions, ImageRef, NicOptions, VmDetails, VmHost, VmId, VmTask};
+use peerage_api::vms::{
+    DiskOptions, ImageRef, NicDetails, NicOptions, VmDetails, VmHost, VmId, VmTask,
+};
 use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
@@ -265,6 +267,15 @@ impl<'a> Planner<'a> {
         Err(with_hint(error, hint))
     }
 
+    /// Checks the network of a card that a VM gets from its source or its backup. Only the worker
+    /// knows libvirt's own networks.
+    pub(super) async fn check_inherited_network(&self, nic: &NicDetails) -> RequestResult<()> {
+        if nic.libvirt_network {
+            return Ok(self.visibility.authorize_use(&network_path(&nic.network))?);
+        }
+        self.resolve_network(&nic.network).await.map(drop)
+    }
+
     fn unknown_network_error(&self, name: &str) -> RequestError {
         let node = &self.context.node;
         // The name is not validated, so the message shows only its start.
@@ -291,7 +302,7 @@ impl<'a> Planner<'a> {
                 None => false,
             };
             if !is_already_used {
-                self.resolve_network(&nic.network).await.map_err(RequestError::into_plain)?;
+                self.check_inherited_network(nic).await.map_err(RequestError::into_plain)?;
             }
         }
         Ok(())

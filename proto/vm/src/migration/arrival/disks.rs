@@ -61,7 +61,9 @@ impl DiskPlanner<'_> {
         let name = disk.name();
         let source_storage = disk.chain.volume.storage();
         let requested_storage = self.offer.storage.as_deref();
-        let Some(storage) = requested_storage.or(source_storage).map(str::to_owned) else {
+        let fallback = self.host.plan_host().fallback_storage();
+        let Some(storage) = requested_storage.or(source_storage).or(fallback).map(str::to_owned)
+        else {
             fail!(Refused, "{name} is on no storage: choose one with --storage");
         };
         match self.find_shared_chain(disk, &storage)? {

@@ -15,7 +15,7 @@ use super::inputs::{ArrivalHost, Offer};
 use crate::models::CpuModel;
 use crate::passthrough::{HostDevice, check_kind};
 use crate::paths::is_firmware_path;
-use crate::plan::{ImageFile, NICS_MAX};
+use crate::plan::{ImageFile, NICS_MAX, bridge_of};
 use crate::spec::{CDROM, CdDrive, DEFAULT_MTU, FileRef, FirmwareFile, Nic, Platform, VmSpec};
 use crate::{Result, fail};
 
@@ -56,7 +56,6 @@ pub(super) fn localize_hardware(
     for (kind, result) in results {
         checker.checks.push_if_failed(kind, result);
     }
-    checker.check_portability(spec);
 }
 
 fn check_settings(spec: &VmSpec) -> Result<()> {
@@ -82,19 +81,6 @@ impl HardwareChecker<'_> {
     fn report_if_on_arrival(&mut self, check: MigrationCheck) {
         if self.hardware == Hardware::OnArrival {
             self.checks.push(check);
-        }
-    }
-
-    /// Refuses the hardware that ties a VM to its source.
-    fn check_portability(&mut self, spec: &VmSpec) {
-        for nic in spec.nics.iter().filter(|nic| nic.is_libvirt_network) {
-            let name = nic.name();
-            let network = &nic.network;
-            let check = CheckKind::Network.failed(format!(
-                "{name} is on libvirt's network {network}, which exists only on its host: move it \
-                 to a vnet or a bridge with `peerage guest set --set-net`"
-            ));
-            self.checks.push(check.for_any_target());
         }
     }
 
@@ -245,9 +231,8 @@ impl HardwareChecker<'_> {
         Ok(())
     }
 
-    /// Checks the cards on bridges. `check_portability` reports the cards on libvirt's networks.
     fn check_nics(&mut self, nics: &[Nic]) -> Result<()> {
-        for nic in nics.iter().filter(|nic| !nic.is_libvirt_network) {
+        for nic in nics {
             self.check_nic(nic)?;
         }
         Ok(())
@@ -264,7 +249,7 @@ impl HardwareChecker<'_> {
             fail!(Refused, "{name} has settings that the target does not accept");
         }
 
-        let bridge = self.host.plan_host().bridge(network)?;
+        let bridge = bridge_of(self.host.plan_host(), nic)?;
         if nic.tag.is_some() && !bridge.is_vlan_aware {
             fail!(
                 Refused,
@@ -283,7 +268,12 @@ impl HardwareChecker<'_> {
             );
         }
 
-        let check = if self.host.has_uplink(network) {
+        let check = if nic.is_libvirt_network {
+            CheckKind::Network.warning(format!(
+                "each host has its own libvirt network {network}, so {name} may get another \
+                 address, and its connections may end"
+            ))
+        } else if self.host.has_uplink(network) {
             CheckKind::Network.ok(format!("the target has {network}, with an MTU of {available}"))
         } else {
             CheckKind::Network.warning(format!(

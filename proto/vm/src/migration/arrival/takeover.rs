@@ -11,7 +11,7 @@ use super::checklist::Checklist;
 use super::hardware::{Hardware, localize_hardware};
 use super::inputs::{ArrivalHost, Offer};
 use crate::paths::{is_firmware_path, is_plain_path};
-use crate::plan::{DISKS_MAX, PlanHost, admit_existing, repair_boot_order};
+use crate::plan::{DISKS_MAX, PlanHost, admit_existing, bridge_of, repair_boot_order};
 use crate::spec::{DEFAULT_MTU, Disk, FileRef, Nic, Platform, VmSpec, Volume};
 use crate::{Result, fail, fail_at};
 
@@ -160,6 +160,12 @@ fn localize_disks(
             continue;
         };
 
+        // A file of that name on the storage would be another one.
+        if let Some(base) = disk.chain.outside_base() {
+            missing.push(format!("{name} ({:.200})", base.path()));
+            continue;
+        }
+
         disk.chain.volume = volume.clone();
         match volume {
             Volume::File(file) => {
@@ -184,10 +190,8 @@ fn is_valid(disk: &Disk) -> bool {
 }
 
 fn can_connect(host: &dyn PlanHost, nic: &Nic) -> bool {
-    let Ok(bridge) = host.bridge(&nic.network) else { return false };
-    !nic.is_libvirt_network
-        && (nic.tag.is_none() || bridge.is_vlan_aware)
-        && nic.mtu.unwrap_or(DEFAULT_MTU) <= bridge.mtu
+    let Ok(bridge) = bridge_of(host, nic) else { return false };
+    (nic.tag.is_none() || bridge.is_vlan_aware) && nic.mtu.unwrap_or(DEFAULT_MTU) <= bridge.mtu
 }
 
 /// Runs a migration's checks of the hardware, and returns their warnings.

@@ -24,12 +24,10 @@ pub(super) fn check(host: &Host) {
         "cd /srv; cp boot.qcow2 old.qcow2; qemu-img create -f qcow2 -b old.qcow2 -F qcow2 odd.qcow2",
     );
     define(host, "old", "q35", "");
-    define(host, "odd", "pc", "<panic model='isa'/>");
+    define(host, "odd", "pc", "<parallel type='pty'/>");
     host.wait_for_guest("libvirt", "odd", |it| !it.is_null());
     let before = run(host, "virsh dumpxml odd");
-    for why in ["<panic>", "backing file"] {
-        refuses(host, "peerage guest adopt odd", why);
-    }
+    refuses(host, "peerage guest adopt odd --yes", "<parallel>");
     refuses(host, "peerage guest set pve-1/odd --cores 1", "guest adopt");
     refuses(host, "peerage guest remove pve-1/odd --yes", "guest adopt");
     refuses(host, "peerage guest adopt old", &run(host, "virsh domuuid odd"));
