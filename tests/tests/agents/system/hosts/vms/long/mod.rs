@@ -1,6 +1,7 @@
 //! The tests of VMs with several hosts, a real guest, or many faults.
 
 mod addresses;
+mod adoption;
 mod backups;
 mod cloud_init;
 mod cloud_init_changes;

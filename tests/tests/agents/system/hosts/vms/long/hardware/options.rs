@@ -70,7 +70,10 @@ const CASES: &[(&str, &[&str])] = &[
          --add-net backend,model=e1000e --display none --watchdog pause",
         &["vmxnet3", "e1000e", "bus:ide.0", "-display none"],
     ),
-    ("--display virtio --sound ich6 --set-disk disk0,cache=writeback", &["virtio-vga", "intel-hda"]),
+    (
+        "--display virtio --sound ich6 --set-disk disk0,cache=writeback",
+        &["virtio-vga", "intel-hda"],
+    ),
     ("--display vmvga --display-memory 64", &["vmware-svga", "vgamem_mb:64"]),
     ("--display bochs --free-page-reporting 0", &["bochs-display"]),
 ];
