@@ -70,6 +70,8 @@ pub enum Quirk {
     Ich9Usb,
     /// It has NEC's USB 3.0 controller.
     NecUsb,
+    /// Its channels for USB redirection start at the port that is otherwise the tablet's.
+    RedirectionFirst,
 }
 
 impl Quirk {
@@ -137,6 +139,7 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
         (Quirk::Piix3Usb, !is_q35 && usb_model == "piix3-uhci"),
         (Quirk::Ich9Usb, usb_model.starts_with("ich9-")),
         (Quirk::NecUsb, usb_model == "nec-xhci"),
+        (Quirk::RedirectionFirst, has("devices/redirdev/address", "port", "1")),
     ];
     conditions.into_iter().filter_map(|(quirk, applies)| applies.then_some(quirk)).collect()
 }

@@ -23,8 +23,10 @@ pub fn list_differences(old_xml: &str, new_xml: &str, spec: &VmSpec) -> Result<V
         settings.remove(&format!("currentMemory={}", spec.platform.memory.0 / 1024));
     }
     // Only KVM provides Hyper-V's enlightenments.
-    for settings in old_items.values_mut().filter(|_| !spec.platform.kvm) {
-        settings.retain(|setting| !HYPERV_PATHS.iter().any(|path| setting.starts_with(path)));
+    if !spec.platform.kvm {
+        for settings in old_items.values_mut() {
+            settings.retain(|setting| !HYPERV_PATHS.iter().any(|path| setting.starts_with(path)));
+        }
     }
 
     let names: BTreeSet<&String> = old_items.keys().chain(new_items.keys()).collect();

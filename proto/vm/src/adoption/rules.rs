@@ -96,7 +96,6 @@ const NEUTRAL_ADDITIONS: &[&str] = &[
 ];
 
 /// What some settings cause when they change.
-#[derive(PartialEq)]
 pub(super) struct Rule {
     patterns: &'static [&'static str],
     pub(super) effect: &'static str,

@@ -12,9 +12,9 @@ impl VmSpec {
         let platform = &self.platform;
         let settings = &platform.settings;
         let has_spice_channel = settings.spice && !settings.has(Quirk::NoSpiceChannel);
-        // The first port is the tablet's, even if there is none.
         let usb_ports = match settings.usb_redirection {
             0 => u8::from(settings.tablet),
+            channels if settings.has(Quirk::RedirectionFirst) && !settings.tablet => channels,
             channels => channels.saturating_add(1),
         };
 
@@ -28,6 +28,7 @@ impl VmSpec {
             Quirk::SpareSata => platform.is_q35(),
             Quirk::NoUsb => usb_ports > 0 || self.usb_device_controller().is_some(),
             Quirk::Piix3Usb => usb_ports > 2 || platform.is_q35(),
+            Quirk::RedirectionFirst => settings.tablet,
             _ => false,
         };
         let kept = settings.quirks.iter().copied().filter(|quirk| !is_overridden(quirk)).collect();

@@ -57,7 +57,8 @@ fn ich9_controllers(settings: &MachineSettings) -> Vec<Element> {
 
 /// Returns a USB 3.0 controller, with more ports than the spec has if its devices need them.
 fn xhci_controller(settings: &MachineSettings) -> Element {
-    let last_used_port = TABLET_PORT.saturating_add(settings.usb_redirection);
+    let last_used_port =
+        first_redirection_port(settings).saturating_add(settings.usb_redirection) - 1;
     let ports = if last_used_port > settings.usb_ports.unwrap_or(DEFAULT_USB_PORTS) {
         Some(USB_PORTS_MAX)
     } else {
@@ -65,6 +66,10 @@ fn xhci_controller(settings: &MachineSettings) -> Element {
     };
     let model = if settings.has(Quirk::NecUsb) { "nec-xhci" } else { "qemu-xhci" };
     controller(model).set_some("ports", ports)
+}
+
+fn first_redirection_port(settings: &MachineSettings) -> u8 {
+    if settings.has(Quirk::RedirectionFirst) { TABLET_PORT } else { FIRST_REDIRECTION_PORT }
 }
 
 fn usb_address(port: u8) -> Element {
@@ -77,7 +82,9 @@ pub(super) fn tablet() -> Element {
 
 pub(super) fn redirections(settings: &MachineSettings) -> Vec<Element> {
     let mut devices = Vec::new();
-    for port in (FIRST_REDIRECTION_PORT..=USB_PORTS_MAX).take(settings.usb_redirection.into()) {
+    for port in
+        (first_redirection_port(settings)..=USB_PORTS_MAX).take(settings.usb_redirection.into())
+    {
         let channel = element("redirdev").set("bus", "usb").set("type", "spicevmc");
         devices.push(channel.child(usb_address(port)));
     }
