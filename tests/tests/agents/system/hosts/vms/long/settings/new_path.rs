@@ -62,7 +62,7 @@ fn vms_follow_with_their_snapshots_bases_cds_and_jobs() {
 }
 
 #[test]
-fn vms_of_an_older_or_absent_node_are_named_and_follow_later() {
+fn vms_of_an_older_version_or_an_absent_node_are_named_and_follow_later() {
     let Some(kit) = HostKit::with_engines() else { return };
     let site = Site::booted(&kit, 2);
     install_release(&site[0], RELEASE_0_3);
