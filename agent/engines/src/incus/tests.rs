@@ -55,3 +55,16 @@ async fn slow_state_arrives_without_an_event() {
     };
     timeout(Duration::from_secs(60), watch).await.expect("the process ID is listed");
 }
+
+#[test]
+fn boolean_key_is_read_in_each_spelling() {
+    for (value, is_on) in [("true", true), ("YES", true), ("1", true), ("on", true), ("off", false)]
+    {
+        let instance = serde_json::json!({
+            "name": "a", "status": "Running", "status_code": 103,
+            "expanded_config": {"migration.stateful": value},
+        });
+        let instance: super::Instance = serde_json::from_value(instance).unwrap();
+        assert_eq!(instance.is_enabled("migration.stateful"), is_on, "{value}");
+    }
+}

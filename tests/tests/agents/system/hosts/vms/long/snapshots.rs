@@ -216,11 +216,6 @@ fn lxd_takes_the_snapshots_of_its_container() {
     refuses(host, &format!("{SNAPSHOT} add pve-1/i one"), "helper allow snapshots");
     run(host, "peerage helper allow snapshots --yes");
     refuses(host, &format!("{SNAPSHOT} add pve-1/i one --memory"), "migration.stateful");
-    for (value, is_stateful) in [("yes", true), ("1", true), ("off", false)] {
-        run(host, &format!("HOME=/root lxc config set i migration.stateful={value}"));
-        let list = host.cli(&["guest", "snapshot", "list", "pve-1/i", "--json"]).json();
-        assert_eq!(list["memory_unavailable"].is_null(), is_stateful, "{value}: {list}");
-    }
     run(
         host,
         &format!(
