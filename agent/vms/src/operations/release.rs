@@ -12,7 +12,7 @@ use std::fs;
 use peerage_engines::DomainState;
 use peerage_guest::vm::{VmDetails, VmId};
 use peerage_helper::vms::RECORD_EXTENSION;
-use peerage_vm::domain::Domain;
+use peerage_vm::domain::{Domain, Drive};
 use peerage_vm::metadata::have_same_contents;
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
@@ -83,10 +83,12 @@ fn storage_warnings(spec: &VmSpec) -> Vec<String> {
 
 /// Returns whether adopting the `original` definition would give the VM as it is now.
 fn is_unchanged(worker: &Worker, vm: &Vm, state: &DomainState, original: &str) -> Result<bool> {
-    if vm.edits()?.is_some() {
+    let current = &vm.spec;
+    let drives = Domain::parse(original)?.disks;
+    if vm.edits()?.is_some() || !drives.iter().all(|drive| has_same_chain(current, drive)) {
         return Ok(false);
     }
-    let current = &vm.spec;
+
     let original = DomainState { xml: original.to_owned(), is_saved: false, ..state.clone() };
     let mut spec = match derive_spec(worker, &current.id, &original, Some(current)) {
         Ok(spec) => spec,
@@ -105,6 +107,14 @@ fn is_unchanged(worker: &Worker, vm: &Vm, state: &DomainState, original: &str) -
         spec.metadata.clone_from(&current.metadata);
     }
     Ok(definition(worker, &spec)? == definition(worker, current)?)
+}
+
+/// Returns whether the VM still has a drive's disk, in that format and with those backing files.
+fn has_same_chain(spec: &VmSpec, drive: &Drive) -> bool {
+    let Some(disk) = spec.disk_with_source(&drive.path) else { return false };
+    let bases: Vec<_> =
+        disk.chain.bases.iter().map(|base| (base.file.path(), base.format)).collect();
+    disk.chain.format == drive.format && bases.starts_with(&drive.bases)
 }
 
 /// Checks that the VM works without peerage, with the definition that it will have.

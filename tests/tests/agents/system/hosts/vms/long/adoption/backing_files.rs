@@ -62,3 +62,18 @@ fn inactive_pool_prevents_the_adoption_and_a_lost_disk_does_not_prevent_its_undo
     run(host, "virsh pool-start pool; peerage guest adopt a; rm /srv/pool/a.qcow2");
     prints(host, "peerage guest adopt a --undo", "was given back");
 }
+
+#[test]
+fn converted_disk_does_not_get_its_former_format_back() {
+    let Some(site) = adoption_site(1) else { return };
+    let host = &site[0];
+    create_overlay(host, "a");
+    define(host, "a", VAGRANT);
+    run(
+        host,
+        "peerage guest adopt a; cd /srv/pool; qemu-img convert a.qcow2 raw; mv raw a.qcow2
+        virsh dumpxml a | sed \"/<backingStore type/,/<.backingStore>/d; s/'qcow2'/'raw'/\" >a.xml
+        virsh define a.xml; peerage guest adopt a",
+    );
+    prints(host, "peerage guest adopt a --undo; virsh start a", "keeps its current definition");
+}
