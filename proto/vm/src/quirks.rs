@@ -102,11 +102,18 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
     let has_controller = |kind| has("devices/controller", "type", kind);
     let is_spare = |bus| has_controller(bus) && !has("devices/disk/target", "bus", bus);
     let is_q35 = value(root, "os/type@machine").is_some_and(|machine| machine.contains("q35"));
-    let first_cd = find(root, "devices/disk", "device", "cdrom");
+    let mut cds = select(root, "devices/disk");
+    cds.retain(|drive| drive.attribute("device") == Some("cdrom"));
+    // libvirt sorts the drives by bus. Of peerage's CD drives, only the first has no alias of its own.
+    let has_own_alias = |cd| value(cd, "alias@name").is_some_and(|alias| alias.starts_with("ua-"));
+    let first_cd = cds.iter().copied().find(|cd| !has_own_alias(*cd));
+
     let usb = find(root, "devices/controller", "type", "usb");
     let usb_model = usb.and_then(|controller| controller.attribute("model")).unwrap_or_default();
 
     let channels = select(root, "devices/channel/target");
+    let has_virtio_console = has("devices/console/target", "type", "virtio");
+    let has_virtio_ports = has_virtio_console || !channels.is_empty();
     let port_of = |name| channels.iter().position(|target| target.attribute("name") == Some(name));
     let agent_port = port_of(AGENT_PORT);
     let spice_port = port_of(SPICE_PORT);
@@ -121,13 +128,13 @@ pub(crate) fn parse_quirks(root: Node<'_, '_>, is_plain_uefi: bool) -> BTreeSet<
         (Quirk::Suspend, !has("pm/suspend-to-mem", "enabled", "no")),
         (Quirk::BootMenu, has("os/bootmenu", "enable", "yes")),
         (Quirk::NoSerialPort, lacks("devices/serial")),
-        (Quirk::VirtioConsole, has("devices/console/target", "type", "virtio")),
-        (Quirk::NoSerialController, !has_controller("virtio-serial") && channels.is_empty()),
+        (Quirk::VirtioConsole, has_virtio_console),
+        (Quirk::NoSerialController, !has_controller("virtio-serial") && !has_virtio_ports),
         (Quirk::NoAgentChannel, agent_port.is_none()),
         (Quirk::NoSpiceChannel, has("devices/graphics", "type", "spice") && spice_port.is_none()),
         (Quirk::SpiceChannelFirst, spice_port.is_some() && spice_port < agent_port),
         (Quirk::NoRng, lacks("devices/rng")),
-        (Quirk::NoCdDrive, first_cd.is_none()),
+        (Quirk::NoCdDrive, cds.is_empty()),
         (
             Quirk::CloudInitCd,
             first_cd.and_then(|cd| value(cd, "serial")) == Some(CLOUD_INIT_SERIAL),

@@ -109,3 +109,17 @@ fn volume_of_a_pool_gets_its_path() {
     let found = with_volume_paths(xml, |pool, volume| Some(format!("/{pool}'/{volume}"))).unwrap();
     assert_eq!(Domain::parse(&found).unwrap().disks[0].path, "/p'/v");
 }
+
+#[test]
+fn quirks_do_not_depend_on_what_libvirt_adds_or_reorders() {
+    let quirks = |devices: &[&str]| {
+        let xml = format!("<domain><devices>{}</devices></domain>", devices.concat());
+        Domain::parse(&xml).unwrap().platform.settings.quirks
+    };
+    let first_cd = "<disk device='cdrom'><serial>cloudinit</serial></disk>";
+    let second_cd = "<disk device='cdrom'><alias name='ua-cdrom1'/></disk>";
+    let console = "<console><target type='virtio'/></console>";
+    let controller = "<controller type='virtio-serial'/>";
+    let rendered = quirks(&[first_cd, second_cd, console]);
+    assert_eq!(rendered, quirks(&[second_cd, first_cd, controller, console]));
+}
