@@ -138,8 +138,8 @@ fn detach_lost_excluded_disks(worker: &Worker, spec: &mut VmSpec) -> Vec<String>
         if is_lost(worker, &spec.id, disk) {
             disk.is_detached = true;
             warnings.push(format!(
-                "the volume of {name} is missing, and its latest data is in no backup",
-                name = disk.name()
+                "the volume {path} is missing, and its latest data is in no backup",
+                path = disk.path()
             ));
         }
     }

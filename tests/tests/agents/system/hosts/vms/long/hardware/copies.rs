@@ -85,7 +85,7 @@ fn restore_detaches_the_excluded_disks_that_are_lost() {
     let returning = disk_path(host, "a", 1);
     run(host, "peerage guest backup a; peerage guest kill a; mv /mnt/san/images/*/disk* /srv");
 
-    prints(host, "peerage guest restore san/a --in-place --start --yes", "disk1 is missing");
+    prints(host, "peerage guest restore san/a --in-place --start --yes", "disk1.qcow2 is missing");
     wait_for_counter(&mut console(host, "pve-1/a"), 0);
     run(host, "peerage guest set a --remove-disk disk2 --keep-disks --yes");
     run(host, &format!("mv /srv/disk1.qcow2 {returning}; peerage guest set a --attach-disk disk1"));
