@@ -124,7 +124,11 @@ fn check_vm(
         state.remove_file(id, OVERRIDE)?;
         info!(vm = %id, "root's override was accepted");
     }
-    update_records(worker, id)?;
+    // A transaction updates the records itself. If it deletes the VM, taking the lock here would
+    // leave the lock's file behind.
+    if !record.has_transaction() {
+        update_records(worker, id)?;
+    }
     Ok(None)
 }
 

@@ -6,7 +6,9 @@ use serde_json::json;
 use super::takeover::{may_start, pair};
 use super::{Fault, TestHost};
 use crate::host_shutdown::vms_to_stop;
+use crate::ownership::check::check;
 use crate::ownership::local::OVERRIDE;
+use crate::state::Record;
 
 #[test]
 fn adoption_takes_the_disks_only_if_libvirt_accepts_the_definition() {
@@ -45,4 +47,16 @@ fn host_shutdown_skips_a_frozen_vm() {
     let other = host.create("db", "linux", &["dir"]);
     host.worker.state.write_file(&frozen, FROZEN_EXTENSION, b"").unwrap();
     assert_eq!(vms_to_stop(&host.worker.state).unwrap(), [other]);
+}
+
+/// The transaction may be a removal, which would not see a lock file that is created meanwhile.
+#[test]
+fn owner_check_creates_no_lock_file_during_a_transaction() {
+    let (owner, _target, id) = pair("linux", &["dir"]);
+    let state = &owner.worker.state;
+    state.write(&id, &Record::removed(owner.spec("web"))).unwrap();
+    state.remove_file(&id, "owner.lock").unwrap();
+
+    check(&owner.worker, "dir", &[]).unwrap();
+    assert!(!state.has(&id, "owner.lock").unwrap());
 }
