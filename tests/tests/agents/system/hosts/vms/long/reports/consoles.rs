@@ -8,7 +8,7 @@ use peerage_tests::wait::{LATER, until};
 
 use crate::long::rollouts::in_browser;
 use crate::system::hosts::vm_consoles::{boot_disk, paste, wait_for_boot, wait_for_drawing};
-use crate::system::hosts::vms::site::{console, prints, refuses, run, vm_site};
+use crate::system::hosts::vms::site::{console, prints, refuses, run, vm_site, wait_for};
 
 /// Runs a test on a host with the container `one` of each engine. It gets the engine and the guest.
 fn for_containers(engines: &[&str], test: impl Fn(&Host, &str, &str)) {
@@ -35,6 +35,8 @@ fn boot(host: &Host, disk: &[u8]) {
 
 fn on_screen(host: &Host, test: impl FnOnce(&Browser) + Send) {
     let page = format!("/guests/pve-1/libvirt/{}/console", run(host, "virsh domuuid a"));
+    // Chromium runs on the host, and ends its requests when the VM's port gets its IPv6 address.
+    wait_for(host, "ip -6 -o address show tentative | grep vnet || echo settled", "settled");
     in_browser(host, |browser| {
         browser.open_page(&page);
         browser.wait_for_text("#console-status", "Connected");
