@@ -140,6 +140,20 @@ impl Vm {
         }
     }
 
+    pub(crate) fn check_no_protection_or_snapshots(&self) -> Result<()> {
+        let name = &self.spec.name;
+        if self.spec.protection {
+            fail!(Refused, "{name} is protected: turn its protection off first");
+        }
+        if self.has_snapshots {
+            fail!(
+                Refused,
+                "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
+            );
+        }
+        Ok(())
+    }
+
     /// Checks that the spec has every disk of the definition and of the running VM.
     pub(crate) fn check_own_disks(&self) -> Result<()> {
         // During a transaction, the definition may be that of either spec.

@@ -160,15 +160,7 @@ fn lock_original(worker: &Worker, id: &BackupRef) -> Result<(Vm, std::fs::File)>
     if vm.live.is_some() {
         fail!(Refused, "{name} is running: stop it before you restore it in place");
     }
-    if vm.spec.protection {
-        fail!(Refused, "{name} is protected: turn its protection off first");
-    }
-    if vm.has_snapshots {
-        fail!(
-            Refused,
-            "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
-        );
-    }
+    vm.check_no_protection_or_snapshots()?;
     vm.check_unchanged(ExternalEdits::Refuse)?;
     Ok((vm, lock))
 }

@@ -51,7 +51,7 @@ pub(crate) fn undo_adoption(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     check_independent(&vm, &Domain::parse(xml)?)?;
 
     let unused_original = original.as_ref().filter(|original| *original != xml);
-    let mut warnings = storage_warnings(&vm.spec);
+    let mut warnings = detached_disk_warnings(&vm.spec);
     if original.is_none() {
         warnings.push(
             "the VM was not adopted on this host, so it keeps its current definition".to_owned(),
@@ -76,7 +76,7 @@ pub(crate) fn undo_adoption(worker: &Worker, id: &VmId) -> Result<VmDetails> {
     Ok(VmDetails { running: vm.live.is_some(), ..spec_details(&vm.spec, warnings, None)? })
 }
 
-fn storage_warnings(spec: &VmSpec) -> Vec<String> {
+fn detached_disk_warnings(spec: &VmSpec) -> Vec<String> {
     let detached = spec.disks.iter().filter(|disk| disk.is_detached);
     detached.map(|disk| format!("the volume {} is kept", disk.path())).collect()
 }
@@ -120,15 +120,7 @@ fn has_same_chain(spec: &VmSpec, drive: &Drive) -> bool {
 /// Checks that the VM works without peerage, with the definition that it will have.
 fn check_independent(vm: &Vm, domain: &Domain) -> Result<()> {
     let name = &vm.spec.name;
-    if vm.spec.protection {
-        fail!(Refused, "{name} is protected: turn its protection off first");
-    }
-    if vm.has_snapshots {
-        fail!(
-            Refused,
-            "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
-        );
-    }
+    vm.check_no_protection_or_snapshots()?;
     if vm.spec.template {
         fail!(Refused, "{name} is a template: run `peerage guest set {name} --template false`");
     }

@@ -8,7 +8,8 @@ use super::*;
 #[test]
 fn migration_is_delegated_and_ends_when_the_guest_has_arrived() {
     let Some(network) = private_host() else { return };
-    let (pve, run) = (EtcPve::new("one"), tempfile::tempdir().unwrap());
+    let pve = EtcPve::new("one");
+    let run = tempfile::tempdir().unwrap();
     fs::write(run.path().join("qm"), MOCK).unwrap();
     fs::set_permissions(run.path().join("qm"), fs::Permissions::from_mode(0o755)).unwrap();
     let nodes = json!({"a": {"online": 1}, "pve-2": {"online": 1}, "pve-3": {"online": 0}});
@@ -40,8 +41,9 @@ fn migration_is_delegated_and_ends_when_the_guest_has_arrived() {
     fleet.wait_converged();
     let task = migrate("--storage local-lvm --bwlimit 1M --detach").assert_exit(0).stdout;
     let commands = || fs::read_to_string(run.path().join("commands")).unwrap_or_default();
-    until("qm is called", LATER, commands, |it| {
-        it == "qm migrate 100 pve-2 --online 1 --with-local-disks 1 --targetstorage local-lvm --bwlimit 1024\n"
+    until("qm is called", LATER, commands, |commands| {
+        commands
+            == "qm migrate 100 pve-2 --online 1 --with-local-disks 1 --targetstorage local-lvm --bwlimit 1024\n"
     });
     let status =
         || fleet[1].client().get(&format!("tasks/{}", task.trim())).unwrap()["status"].clone();
@@ -50,7 +52,7 @@ fn migration_is_delegated_and_ends_when_the_guest_has_arrived() {
         ".vmlist",
         &json!({"ids": {"100": {"node": "pve-2", "type": "qemu", "version": 2}}}).to_string(),
     );
-    until("the task ends", LATER, status, |it| it == "ok");
+    until("the task ends", LATER, status, |status| status == "ok");
     // The target has no Proxmox VE in this test.
     let output = run_cli_line(&fleet[1], &format!("task show {}", task.trim())).stdout;
     assert!(output.contains("warning: pve-2 does not list g100"), "{output}");
