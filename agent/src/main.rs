@@ -64,6 +64,10 @@ fn run_subprocess() -> Option<ExitCode> {
         }
         peerage_helper::vms::OBSERVER => report(peerage_vms::observer_main()),
         peerage_vms::SHUTDOWN => report(peerage_vms::shutdown_main()),
+        peerage_vms::STARTUP => {
+            let step = arguments.next().and_then(|step| step.into_string().ok());
+            report(peerage_vms::startup_main(step.as_deref()))
+        }
         peerage_vms::HOOK => {
             let arguments =
                 Vec::from_iter(arguments.filter_map(|argument| argument.into_string().ok()));

@@ -54,8 +54,9 @@ const POINTERS: [(&[&str], &str); 19] = [
 
 /// The verbs and options of `qm` that `peerage guest` lacks, without their numbers, and their
 /// equivalents.
-const QM_TIPS: [(&[&str], &str); 8] = [
+const QM_TIPS: [(&[&str], &str); 9] = [
     (&["resize"], "run `peerage guest set GUEST --grow-disk disk0=+10G`"),
+    (&["move-disk", "move_disk"], "run `peerage guest set GUEST --move-disk disk0=STORAGE`"),
     (&["template"], "run `peerage guest set GUEST --template true`"),
     (&["importdisk"], "run `peerage image add`, then `peerage guest create NAME --image IMAGE`"),
     (&["--name"], "a VM has no number: give its name as the argument"),

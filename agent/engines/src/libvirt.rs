@@ -2,8 +2,10 @@
 //! QEMU process, so a hung VM does not hide the others.
 
 pub(super) mod admin;
+mod block_copy;
 mod console;
 pub(super) mod guest_agent;
+mod marks;
 pub(super) mod migration;
 mod operations;
 mod snapshots;
@@ -19,6 +21,7 @@ use peerage_model::guests::{
     PowerOutcome, State, machine_id_hash,
 };
 
+use self::marks::Marks;
 pub(super) use self::operations::LibvirtEngine;
 use super::discovery::EngineSite;
 use super::driver::{Driver, EngineError};
@@ -64,9 +67,9 @@ const PID_DIR: &str = "/run/libvirt/qemu";
 pub(super) struct Libvirt {
     socket: PathBuf,
     rpc: Option<LibvirtRpc>,
-    /// The devices of each domain, and whether it is a template. The key changes when a domain starts
-    /// or stops.
-    devices: BTreeMap<Domain, (Devices, bool)>,
+    /// The devices of each domain, and what peerage's worker has noted in it. The key changes when a
+    /// domain starts or stops.
+    devices: BTreeMap<Domain, (Devices, Marks)>,
 }
 
 /// The MAC addresses and the first disk of a domain.
@@ -139,12 +142,9 @@ impl Driver for Libvirt {
                     rpc.call_procedure(GET_XML, domain.encode().put_u32(INACTIVE)).await?
             {
                 let xml = reply.read_string()?;
-                self.devices.insert(
-                    domain.clone(),
-                    (parse_devices(&xml), xml.contains("<peerage:template ")),
-                );
+                self.devices.insert(domain.clone(), (parse_devices(&xml), Marks::parse(&xml)));
             }
-            let ((macs, image), is_template) =
+            let ((macs, image), Marks { is_template, vm_name, startup }) =
                 self.devices.get(&domain).cloned().unwrap_or_default();
             let word = if is_template && state.is_off() { TEMPLATE_STATUS } else { word };
             let pid = fs::read_to_string(Path::new(PID_DIR).join(format!("{}.pid", domain.name)));
@@ -153,6 +153,7 @@ impl Driver for Libvirt {
                 pid,
                 since_ms: pid.and_then(processes::start_time_ms),
                 macs,
+                pve: startup,
                 image,
                 manager: autostart
                     .binary_search(&domain)
@@ -163,7 +164,7 @@ impl Driver for Libvirt {
                 ..Guest::new(
                     Engine::Libvirt,
                     &domain.uuid_string(),
-                    &domain.name,
+                    vm_name.as_ref().unwrap_or(&domain.name),
                     Kind::Vm,
                     state,
                     word,

@@ -36,6 +36,7 @@ topics![
     "adoption",
     "import",
     "vm-hardware",
+    "running-vms",
     "vm-health",
     "passthrough",
     "migration",

@@ -39,6 +39,7 @@ impl GuestRequest {
             Self::Console { .. } => Some(Feature::Consoles),
             Self::Vm { request: VmRequest::Ownership(_), .. } => Some(Feature::VmOwners),
             Self::Vm { request: VmRequest::Import(_), .. } => Some(Feature::VmImport),
+            Self::Vm { request, .. } if request.needs_live_changes() => Some(Feature::LiveChanges),
             Self::Vm { request, .. } if request.transfers_backup() => Some(Feature::RemoteRestore),
             Self::Vm { request: VmRequest::ListUsage | VmRequest::Relocate(..), .. } => {
                 Some(Feature::VmUsage)

@@ -1,4 +1,5 @@
-//! Installs, checks and removes the systemd unit that shuts the VMs down with their host.
+//! Installs, checks and removes the systemd units that shut the VMs down with their host, and that
+//! start them in order.
 //!
 //! libvirt-guests(8) is no substitute. Its defaults differ between distributions, its configuration
 //! applies to all domains, and it asks each guest only once.
@@ -16,24 +17,36 @@ use super::program::run_with;
 use super::vms::{RECORD_EXTENSION, state_dir};
 
 const UNIT: &str = "peerage-vms.service";
+const START_UNIT: &str = "peerage-vms-start.service";
 
 /// While this target of libvirt is active, systemd does not stop any QEMU.
 const GUEST_TARGET: &str = "virt-guest-shutdown.target";
 
-/// Writes, enables and starts the unit. Does nothing without systemd, or for an allowlist that is
+/// Writes, enables and starts the units. Does nothing without systemd, or for an allowlist that is
 /// not the host's.
 ///
 /// # Errors
 /// The caller is not root, or systemd refuses.
 pub fn install(allowlist_path: &Path) -> io::Result<()> {
-    let file = Path::new(UNIT_DIR).join(UNIT);
-    let is_masked = file.is_symlink();
-    if !is_supported(allowlist_path) || is_masked {
+    if !is_supported(allowlist_path) {
         return Ok(());
     }
+    write_and_enable(START_UNIT, include_str!("peerage-vms-start.service"))?;
+    if write_and_enable(UNIT, include_str!("peerage-vms.service"))? {
+        // During a boot, as in cloud-init, waiting for the start could deadlock.
+        systemctl(&["start", "--no-block", UNIT])?;
+    }
+    Ok(())
+}
 
-    let binary = installed_binary()?;
-    let text = include_str!("peerage-vms.service").replace("@BINARY@", &binary.to_string_lossy());
+/// Returns `false` if root has masked the unit.
+fn write_and_enable(unit: &str, template: &str) -> io::Result<bool> {
+    let file = Path::new(UNIT_DIR).join(unit);
+    if file.is_symlink() {
+        return Ok(false);
+    }
+
+    let text = template.replace("@BINARY@", &installed_binary()?.to_string_lossy());
     let previous = fs::read_to_string(&file).ok();
     if previous.as_ref() != Some(&text) {
         Replacement::new(&file).mode(0o644).write(text.as_bytes())?;
@@ -41,12 +54,11 @@ pub fn install(allowlist_path: &Path) -> io::Result<()> {
             systemctl(&["daemon-reload"])?;
         }
     }
-    systemctl(&["enable", "--no-reload", UNIT])?;
-    // During a boot, as in cloud-init, waiting for the start could deadlock.
-    systemctl(&["start", "--no-block", UNIT])
+    systemctl(&["enable", "--no-reload", unit])?;
+    Ok(true)
 }
 
-/// Removes the unit, unless the host still has a VM that needs it.
+/// Removes the units, unless the host still has a VM that needs them.
 ///
 /// # Errors
 /// The caller is not root, or systemd refuses.
@@ -55,8 +67,13 @@ pub fn remove_if_unused(allowlist_path: &Path) -> io::Result<()> {
     if !is_supported(allowlist_path) || !file.is_file() || has_vms(allowlist_path)? {
         return Ok(());
     }
-    systemctl(&["disable", "--no-reload", "--now", UNIT])?;
-    fs::remove_file(file)?;
+    for unit in [UNIT, START_UNIT] {
+        let file = Path::new(UNIT_DIR).join(unit);
+        if file.is_file() {
+            systemctl(&["disable", "--no-reload", "--now", unit])?;
+            fs::remove_file(file)?;
+        }
+    }
     systemctl(&["daemon-reload"])
 }
 
@@ -72,6 +89,15 @@ pub fn find_problem(state: &Path) -> Option<String> {
     let mut units = [UNIT, GUEST_TARGET].into_iter();
     let unit = units.find(|unit| systemctl(&["is-active", unit]).is_err())?;
     Some(format!("the unit {unit} is not active"))
+}
+
+/// Returns why the VMs in a state directory would not start and shut down in their order.
+pub fn find_order_problem(state: &Path) -> Option<String> {
+    if let Some(problem) = find_problem(state) {
+        return Some(problem);
+    }
+    let is_enabled = systemctl(&["is-enabled", START_UNIT]).is_ok();
+    (!is_enabled).then(|| format!("{START_UNIT} is not installed or not enabled"))
 }
 
 fn has_vms(allowlist_path: &Path) -> io::Result<bool> {

@@ -4,8 +4,8 @@
 //! others. libvirt's records of checkpoints exist only during the job, since a crash or a migration
 //! would make them disagree with the disks.
 //!
-//! A backup uses this on the VM's host. A *bitmap* tracks the blocks that were written since a
-//! backup, and a *checkpoint* is libvirt's name for one bitmap in each disk.
+//! A backup and the clone of a running VM use this on the VM's host. A *bitmap* tracks the blocks
+//! that were written since a backup, and a *checkpoint* is libvirt's name for one bitmap in each disk.
 
 use std::fs::{self, DirBuilder, File};
 use std::net::Shutdown;
@@ -26,12 +26,14 @@ use tracing::{info, warn};
 use crate::disk_metadata::{BITMAP_PREFIX, DiskEditor};
 use crate::error::{AtPath as _, interrupted, optional};
 use crate::freeze::while_frozen;
+use crate::host::Host;
 use crate::hypervisor::BACKUP_JOB_TIMEOUT;
 use crate::image_tool::CacheMode;
 use crate::sockets::Sockets;
 use crate::state::{EXPORT, LOCK_TIMEOUT, LockMode};
 use crate::storage::qemu_img::QemuImg;
 use crate::storage::volumes;
+use crate::vm::Vm;
 use crate::worker::Worker;
 
 // A backup reuses the socket names of a migration for its two NBD servers.
@@ -170,7 +172,7 @@ impl<'a> Export<'a> {
         let begin_job =
             || worker.hypervisor.backup_jobs().begin_backup(id, &job_xml, checkpoint.as_deref());
         if freeze == Freeze::IfPossible {
-            while_frozen(worker, id, &self.spec.name, begin_job)
+            while_frozen(worker, id, self.editor.domain_name(), begin_job)
         } else {
             begin_job()?;
             Ok(Consistency::Crash)
@@ -178,7 +180,7 @@ impl<'a> Export<'a> {
     }
 
     fn qemu_sockets(&self) -> Sockets {
-        Sockets::in_dir(&self.journal.qemu_sockets, &self.spec.name)
+        Sockets::in_dir(&self.journal.qemu_sockets, self.editor.domain_name())
     }
 
     /// Fails before the scratch space runs out, which would pause the VM.
@@ -246,6 +248,21 @@ impl<'a> Export<'a> {
     pub(crate) fn end(self) -> Result<()> {
         clean_up(self.worker, &self.spec.id, &self.journal)
     }
+}
+
+/// Refuses a VM whose I/O threads would crash QEMU at the end of the backup. On such a QEMU, a VM
+/// has them only if it was already running when it was adopted.
+pub(crate) fn check_io_threads(worker: &Worker, vm: &Vm) -> Result<()> {
+    let uses_io_threads = vm.live.as_ref().is_some_and(|live| live.platform.settings.io_threads);
+    if uses_io_threads && !Host::new(worker)?.capabilities.has_safe_io_threads() {
+        fail!(
+            Refused,
+            "{name} runs with I/O threads, with which a backup crashes QEMU before 9.0: stop the \
+             VM and start it again, which turns them off",
+            name = vm.spec.name
+        );
+    }
+    Ok(())
 }
 
 /// Returns a path that ends in six random hexadecimal digits.

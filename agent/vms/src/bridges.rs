@@ -45,6 +45,19 @@ pub(crate) fn has_uplink(bridge: &str) -> Result<bool> {
 }
 
 impl HostBridge {
+    /// Takes a port out of the VLANs that it was in, and makes it an access port of `tag`.
+    pub(crate) fn reset_port(&self, port: &str, tag: Option<u16>) -> Result<()> {
+        if self.is_vlan_aware {
+            // A port that joins a bridge is only in the default VLAN.
+            run(&["ip", "link", "set", "dev", port, "nomaster"])?;
+            run(&["ip", "link", "set", "dev", port, "master", &self.name])?;
+        }
+        match tag {
+            Some(tag) => self.set_vlan(port, tag),
+            None => Ok(()),
+        }
+    }
+
     /// Makes a port an access port of one VLAN.
     pub(crate) fn set_vlan(&self, port: &str, tag: u16) -> Result<()> {
         if self.default_vlan != 0 {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use peerage_guest::vm::VmId;
 use peerage_vm::backup::{OpenDisk, open_disks};
+use peerage_vm::domain::Domain;
 use peerage_vm::spec::Disk;
 use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
@@ -26,6 +27,7 @@ pub(crate) struct DiskEditor<'a> {
     id: &'a VmId,
     /// The disks that QEMU has open, by the names of their sources.
     open: BTreeMap<String, OpenDisk>,
+    domain_name: String,
 }
 
 /// What an image holds besides its data.
@@ -44,11 +46,16 @@ pub(crate) struct DiskMetadata {
 impl<'a> DiskEditor<'a> {
     pub(crate) fn new(worker: &'a Worker, id: &'a VmId) -> Result<Self> {
         let live_xml = worker.hypervisor.state(id)?.and_then(|state| state.live_xml);
-        let open = match live_xml {
-            Some(xml) => open_disks(&xml)?,
-            None => BTreeMap::new(),
+        let (open, domain_name) = match live_xml {
+            Some(xml) => (open_disks(&xml)?, Domain::parse(&xml)?.name),
+            None => Default::default(),
         };
-        Ok(Self { worker, id, open })
+        Ok(Self { worker, id, open, domain_name })
+    }
+
+    /// Returns the name of the running domain, by which its QEMU is found.
+    pub(crate) fn domain_name(&self) -> &str {
+        &self.domain_name
     }
 
     pub(crate) fn find_open(&self, disk: &Disk) -> Option<&OpenDisk> {

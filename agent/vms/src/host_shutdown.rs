@@ -1,7 +1,9 @@
-//! Shuts down the VMs that peerage manages, all at once, when their host shuts down.
+//! Shuts down the VMs that peerage manages when their host shuts down: in the reverse of their start
+//! order, and at once where that is equal.
 //!
 //! `peerage-vms.service` runs this as root, and it needs neither the agent nor the helper.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use peerage_vm::Result;
 use tracing::{info, warn};
 
 use crate::error::run;
+use crate::host_startup::startup_of;
 use crate::hypervisor::Hypervisor as _;
 use crate::libvirt::Libvirt;
 use crate::log;
@@ -39,6 +42,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Where libvirt keeps a status file for each running domain.
 const STATUS_DIR: &str = "/run/libvirt/qemu";
 
+pub(crate) fn is_shutting_down() -> Result<bool> {
+    let system_state = run(&["systemctl", "show", "--property=SystemState", "--value"])?;
+    Ok(system_state.trim() == "stopping")
+}
+
 /// Shuts the VMs down if the host is shutting down.
 ///
 /// # Errors
@@ -46,15 +54,31 @@ const STATUS_DIR: &str = "/run/libvirt/qemu";
 pub fn shutdown_main() -> Result<()> {
     log::begin(io::stderr);
     // The unit also stops when it is restarted or removed.
-    let system_state = run(&["systemctl", "show", "--property=SystemState", "--value"])?;
-    if system_state.trim() != "stopping" || !has_running_domains() {
+    if !is_shutting_down()? || !has_running_domains() {
         return Ok(());
     }
 
-    let timeout = read_timeout();
+    let default_timeout = read_timeout();
+    let state = StateDir(state_dir(Path::new(FILE)));
+    let mut groups = BTreeMap::<u64, Vec<(VmId, Duration)>>::new();
+    for id in vms_to_stop(&state)? {
+        let startup = startup_of(&state, &id);
+        let timeout =
+            startup.down.map_or(default_timeout, |seconds| Duration::from_secs(seconds.into()));
+        groups.entry(startup.rank()).or_default().push((id, timeout));
+    }
+    for group in groups.into_values().rev() {
+        shut_down_together(group);
+    }
+    Ok(())
+}
+
+/// Shuts VMs down at once, each within its timeout, and waits for all of them.
+fn shut_down_together(vms: Vec<(VmId, Duration)>) {
+    let longest = vms.iter().map(|(_, timeout)| *timeout).max().unwrap_or_default();
     let (running, all_ended) = mpsc::channel::<()>();
     // Each VM has its own thread and connection, since a call blocks while its QEMU hangs.
-    for id in vms_to_stop(&StateDir(state_dir(Path::new(FILE))))? {
+    for (id, timeout) in vms {
         let running = running.clone();
         thread::spawn(move || {
             if let Err(error) = shut_down(&id, timeout) {
@@ -64,10 +88,9 @@ pub fn shutdown_main() -> Result<()> {
         });
     }
     drop(running);
-    if all_ended.recv_timeout(timeout + DESTROY_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+    if all_ended.recv_timeout(longest + DESTROY_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         warn!("libvirt has not stopped all VMs");
     }
-    Ok(())
 }
 
 pub(crate) fn vms_to_stop(state: &StateDir) -> Result<Vec<VmId>> {

@@ -47,6 +47,11 @@ pub(crate) trait HostSystem {
     /// Returns the process of a running domain.
     fn qemu_pid(&self, name: &str) -> Option<Pid>;
 
+    /// Like [`qemu_pid`](Self::qemu_pid), for a caller that does not know the domain's name.
+    fn qemu_pid_of(&self, id: &VmId) -> Option<Pid> {
+        find_qemu(id)
+    }
+
     /// Stops a domain's QEMU with SIGSTOP, without libvirt. Returns whether the domain has one.
     fn freeze_qemu(&self, id: &VmId) -> Result<bool>;
 

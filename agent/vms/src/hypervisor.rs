@@ -9,6 +9,7 @@ use peerage_engines::{DomainState, MigrationParameters, RunState};
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::Result;
 use peerage_vm::domain::Domain;
+use peerage_vm::spec::Disk;
 use peerage_vm::storage::DiskSource;
 use serde_json::Value;
 
@@ -41,11 +42,20 @@ pub(crate) trait Hypervisor {
     /// Returns the state of a domain, if it exists.
     fn state(&self, id: &VmId) -> Result<Option<DomainState>>;
 
+    /// Returns whether a quick look shows that the XML of the domain `name` has none of these paths.
+    /// Otherwise only [`state`](Self::state) can tell.
+    fn is_known_not_to_use(&self, _name: &str, _paths: &[String]) -> bool {
+        false
+    }
+
     /// Creates or replaces a definition.
     fn define(&self, xml: &str) -> Result<()>;
 
     /// Removes a domain's definition and everything else that belongs to it, except for its disks.
     fn undefine(&self, id: &VmId) -> Result<()>;
+
+    /// Renames a stopped domain.
+    fn rename(&self, id: &VmId, name: &str) -> Result<()>;
 
     /// Sets whether a domain starts at boot.
     fn set_autostart(&self, id: &VmId, is_on: bool) -> Result<()>;
@@ -105,9 +115,40 @@ pub(crate) trait Hypervisor {
     /// Kills a domain's QEMU.
     fn destroy(&self, id: &VmId) -> Result<()>;
 
+    fn live_changes(&self) -> &dyn LiveChanges;
+
     fn backup_jobs(&self) -> &dyn BackupJobs;
 
     fn migration(&self) -> &dyn LiveMigration;
+}
+
+/// The calls that change the devices of a running domain, and leave its definition. A `target` is
+/// libvirt's name of a disk, such as `vda`.
+pub(crate) trait LiveChanges {
+    /// Plugs in a device.
+    fn attach_device(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Asks the guest to release a device. It also succeeds if the guest has not done that yet.
+    fn detach_device(&self, id: &VmId, xml: &str) -> Result<()>;
+
+    /// Replaces the element of one namespace in the metadata.
+    fn set_metadata(&self, id: &VmId, namespace: &str, xml: &str) -> Result<()>;
+
+    /// Pauses the guest, and flushes its disks.
+    fn pause(&self, id: &VmId) -> Result<()>;
+
+    /// Begins to mirror a disk to the volume of `destination`, which exists.
+    fn begin_mirror(&self, id: &VmId, target: &str, destination: &Disk) -> Result<()>;
+
+    /// Returns the bytes that a mirror has copied and has to copy, or `None` if it has ended.
+    fn mirror_progress(&self, id: &VmId, target: &str) -> Result<Option<(u64, u64)>>;
+
+    /// Ends a mirror that is ready, and switches its disk to the destination. libvirt then also
+    /// changes the definition, if that has the same disk.
+    fn pivot_mirror(&self, id: &VmId, target: &str) -> Result<()>;
+
+    /// Ends a mirror, and leaves its disk where it is.
+    fn abort_mirror(&self, id: &VmId, target: &str) -> Result<()>;
 }
 
 /// The calls that only the making of a backup needs. A *checkpoint* is libvirt's name for a dirty
@@ -180,4 +221,9 @@ pub(crate) fn parse_live_domain(state: Option<&DomainState>) -> Result<Option<Do
     let Some(state) = state else { return Ok(None) };
     let Some(xml) = &state.live_xml else { return Ok(None) };
     Domain::parse_running(xml, state.migratable_xml.as_ref().unwrap_or(xml)).map(Some)
+}
+
+/// Returns the hardware of a running domain as it is now.
+pub(crate) fn read_live_domain(hypervisor: &dyn Hypervisor, id: &VmId) -> Result<Option<Domain>> {
+    parse_live_domain(hypervisor.state(id)?.as_ref())
 }

@@ -2,11 +2,13 @@
 //!
 //! The client in `peerage_engines` is asynchronous, so each call runs on a private runtime.
 
+mod domain_files;
 #[cfg(test)]
 mod tests;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -16,6 +18,8 @@ use peerage_engines::{
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_model::guests::{Engine, Health, Source};
 use peerage_vm::adoption::with_volume_paths;
+use peerage_vm::render::mirror_xml;
+use peerage_vm::spec::Disk;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::process::Pid;
@@ -25,7 +29,7 @@ use tokio::time::timeout;
 
 use crate::error::AtPath as _;
 use crate::hypervisor::{
-    BACKUP_JOB_TIMEOUT, BackupJobs, Hypervisor, LiveMigration, SNAPSHOT_TIMEOUT,
+    BACKUP_JOB_TIMEOUT, BackupJobs, Hypervisor, LiveChanges, LiveMigration, SNAPSHOT_TIMEOUT,
 };
 
 /// The first start of a VM with a TPM generates keys, which can take a minute.
@@ -53,16 +57,6 @@ impl Libvirt {
     /// Asks a domain's guest to shut down, and does not wait for that.
     pub(crate) fn request_shutdown(&self, id: &VmId) -> Result<()> {
         self.call(async |admin| admin.request_shutdown(id).await)
-    }
-
-    /// Adds a device to a running domain.
-    pub(crate) fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(async |admin| admin.attach_device(id, xml).await)
-    }
-
-    /// Removes a device from a running domain.
-    pub(crate) fn detach_device(&self, id: &VmId, xml: &str) -> Result<()> {
-        self.call(async |admin| admin.detach_device(id, xml).await)
     }
 
     /// Runs `call` on the connection, with the default timeout.
@@ -156,6 +150,12 @@ impl Hypervisor for Libvirt {
         Ok(Some(state))
     }
 
+    fn is_known_not_to_use(&self, name: &str, paths: &[String]) -> bool {
+        let [definitions, statuses] =
+            [domain_files::DEFINITIONS, domain_files::STATUSES].map(Path::new);
+        domain_files::rule_out(definitions, statuses, name, paths)
+    }
+
     fn expand_cpu(&self, kind: &str, cpu_xml: &str) -> Result<String> {
         self.call(async |admin| admin.expand_cpu(kind, cpu_xml).await)
     }
@@ -166,6 +166,10 @@ impl Hypervisor for Libvirt {
 
     fn undefine(&self, id: &VmId) -> Result<()> {
         self.call(async |admin| admin.undefine(id).await)
+    }
+
+    fn rename(&self, id: &VmId, name: &str) -> Result<()> {
+        self.call(async |admin| admin.rename(id, name).await)
     }
 
     fn set_autostart(&self, id: &VmId, is_on: bool) -> Result<()> {
@@ -254,12 +258,50 @@ impl Hypervisor for Libvirt {
         }
     }
 
+    fn live_changes(&self) -> &dyn LiveChanges {
+        self
+    }
+
     fn backup_jobs(&self) -> &dyn BackupJobs {
         self
     }
 
     fn migration(&self) -> &dyn LiveMigration {
         self
+    }
+}
+
+impl LiveChanges for Libvirt {
+    fn attach_device(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.attach_device(id, xml).await)
+    }
+
+    fn detach_device(&self, id: &VmId, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.detach_device(id, xml).await)
+    }
+
+    fn set_metadata(&self, id: &VmId, namespace: &str, xml: &str) -> Result<()> {
+        self.call(async |admin| admin.set_live_metadata(id, namespace, xml).await)
+    }
+
+    fn pause(&self, id: &VmId) -> Result<()> {
+        self.call(async |admin| admin.pause(id).await)
+    }
+
+    fn begin_mirror(&self, id: &VmId, target: &str, destination: &Disk) -> Result<()> {
+        self.call(async |admin| admin.begin_mirror(id, target, &mirror_xml(destination)).await)
+    }
+
+    fn mirror_progress(&self, id: &VmId, target: &str) -> Result<Option<(u64, u64)>> {
+        self.call(async |admin| admin.mirror_progress(id, target).await)
+    }
+
+    fn pivot_mirror(&self, id: &VmId, target: &str) -> Result<()> {
+        self.call(async |admin| admin.pivot_mirror(id, target).await)
+    }
+
+    fn abort_mirror(&self, id: &VmId, target: &str) -> Result<()> {
+        self.call(async |admin| admin.abort_mirror(id, target).await)
     }
 }
 

@@ -21,7 +21,8 @@ use crate::operations::release::undo_adoption;
 use crate::operations::relocate::relocate;
 use crate::operations::remove::Disks;
 use crate::operations::{
-    adopt, ballooning, change, create, images, observe, recover, remove, snapshot, upload, usage,
+    adopt, ballooning, change, clone, create, images, observe, recover, remove, snapshot, upload,
+    usage,
 };
 use crate::state::StateDir;
 use crate::storage::drivers::HostDrivers;
@@ -159,7 +160,7 @@ pub(crate) fn dispatch(
             relocate(worker, &id, &storage, step).map(vm_outcome)
         }
         VmRequest::Clone(id, name, options) => {
-            create::clone(worker, &id, &name, &options).map(vm_outcome)
+            clone::clone(worker, &id, &name, &options).map(vm_outcome)
         }
         VmRequest::Remove(id, name) => {
             remove::remove(worker, &id, &name, Disks::Delete).map(vm_outcome)

@@ -19,6 +19,10 @@ pub(crate) struct SavedVm {
     /// The spec, with only the disks that have the snapshot.
     pub(crate) spec: VmSpec,
     pub(crate) files: StateFiles,
+    /// The hardware into which the snapshot's memory is loaded. It is for a takeover: this host has
+    /// the same in libvirt's record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) running: Option<VmSpec>,
 }
 
 impl Stored for SavedVm {
@@ -61,13 +65,14 @@ pub(crate) struct LibvirtSnapshot {
     pub(crate) snapshot: Snapshot,
     /// Whether it uses separate files. peerage takes only snapshots inside of the qcow2 disks.
     pub(crate) is_external: bool,
+    pub(crate) xml: String,
 }
 
 pub(crate) fn libvirt_snapshots(worker: &Worker, id: &VmId) -> Result<Vec<LibvirtSnapshot>> {
     let mut snapshots = Vec::new();
     for xml in worker.hypervisor.snapshots(id)? {
         let (snapshot, is_external) = parse_snapshot(&xml)?;
-        snapshots.push(LibvirtSnapshot { snapshot, is_external });
+        snapshots.push(LibvirtSnapshot { snapshot, is_external, xml });
     }
     Ok(snapshots)
 }

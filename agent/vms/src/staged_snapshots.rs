@@ -1,19 +1,35 @@
-//! The snapshots of a VM that was taken over, which wait until libvirt has its domain.
+//! The records of snapshots that libvirt has yet to get, in a file that survives a crash.
+//!
+//! They wait there while a VM that has arrived has no domain yet, and while a VM with snapshots is
+//! migrated live, which libvirt refuses as long as it knows of one.
 
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::snapshot::Snapshot;
 use peerage_vm::Result;
 use peerage_vm::format::{FIRST_FORMAT, Stored};
+use peerage_vm::migration::SnapshotOffer;
 use peerage_vm::snapshot::record_xml;
+use peerage_vm::spec::VmSpec;
 use serde::{Deserialize, Serialize};
+use tracing::info;
 
+use crate::snapshot_records::{SavedVm, libvirt_snapshots};
 use crate::state::STAGED_SNAPSHOTS;
+use crate::state_files::StateFiles;
+use crate::transaction::definition;
 use crate::worker::Worker;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct StagedSnapshots {
-    pub(crate) snapshots: Vec<Snapshot>,
-    pub(crate) current: Option<String>,
+struct StagedSnapshots {
+    /// In the order in which libvirt gets them.
+    records: Vec<StagedRecord>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StagedRecord {
+    xml: String,
+    /// The record without the memory, in case libvirt refuses the hardware for that.
+    fallback: Option<String>,
 }
 
 impl Stored for StagedSnapshots {
@@ -22,45 +38,116 @@ impl Stored for StagedSnapshots {
     }
 }
 
-impl StagedSnapshots {
-    pub(crate) fn write(&self, worker: &Worker, id: &VmId) -> Result<()> {
-        if self.snapshots.is_empty() {
-            return Ok(());
-        }
-        worker.state.write_json(id, STAGED_SNAPSHOTS, self)
-    }
-
-    /// Returns the snapshots with each parent before its children, as libvirt requires. The current
-    /// one is repeated at the end, because the last one that is recorded becomes current.
-    fn in_order(self) -> Vec<Snapshot> {
-        let mut waiting = self.snapshots;
-        let mut ordered: Vec<Snapshot> = Vec::new();
-        let has_parent_in = |list: &[Snapshot], child: &Snapshot| {
-            list.iter().any(|other| Some(&other.name) == child.parent.as_ref())
-        };
-        while !waiting.is_empty() {
-            let ready = waiting.iter().position(|snapshot| !has_parent_in(&waiting, snapshot));
-            // Only a forged cycle has none that is ready.
-            let mut snapshot = waiting.remove(ready.unwrap_or(0));
-            if !has_parent_in(&ordered, &snapshot) {
-                snapshot.parent = None;
-            }
-            ordered.push(snapshot);
-        }
-        let current = ordered.iter().find(|snapshot| Some(&snapshot.name) == self.current.as_ref());
-        ordered.extend(current.cloned());
-        ordered
-    }
+/// Stores what a rollback needs of a snapshot that has arrived, besides libvirt's record.
+pub(crate) fn save_arrived(
+    worker: &Worker,
+    arrived: &SnapshotOffer,
+    files: StateFiles,
+) -> Result<()> {
+    let Some(spec) = &arrived.spec else { return Ok(()) };
+    files.check_for(spec)?;
+    let saved = SavedVm { spec: spec.clone(), files, running: arrived.running.clone() };
+    worker.state.write_json(&spec.id, &SavedVm::extension(&arrived.snapshot), &saved)
 }
 
-/// Gives libvirt the staged snapshots of a VM, if it has any.
+/// Stages the records of the snapshots that have arrived with `vm`, and were checked for this host.
+pub(crate) fn stage_arrived(
+    worker: &Worker,
+    vm: &VmSpec,
+    arrived: &[SnapshotOffer],
+    current: Option<&str>,
+) -> Result<()> {
+    if arrived.is_empty() {
+        return Ok(());
+    }
+    // A rollback without memory takes its hardware from the saved spec, and not from the record.
+    let current_definition = definition(worker, vm)?;
+    let snapshots = arrived.iter().map(|one| one.snapshot.clone()).collect();
+    let mut records = Vec::new();
+    for snapshot in in_order(snapshots, current) {
+        let plain = Snapshot { memory: false, ..snapshot.clone() };
+        let plain = record_xml(&plain, &current_definition)?;
+        let offer = arrived.iter().find(|one| one.snapshot.name == snapshot.name);
+        records.push(match offer.and_then(|offer| offer.running.as_ref()) {
+            Some(running) => {
+                let xml = record_xml(&snapshot, &definition(worker, running)?)?;
+                StagedRecord { xml, fallback: Some(plain) }
+            }
+            None => StagedRecord { xml: plain, fallback: None },
+        });
+    }
+    worker.state.write_json(&vm.id, STAGED_SNAPSHOTS, &StagedSnapshots { records })
+}
+
+/// Takes all records of a VM away from libvirt, until [`record_staged`] gives them back.
+pub(crate) fn withdraw(worker: &Worker, id: &VmId) -> Result<()> {
+    let entries = libvirt_snapshots(worker, id)?;
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let current = worker.hypervisor.current_snapshot(id)?;
+    let snapshots = entries.iter().map(|entry| entry.snapshot.clone()).collect();
+    let mut records = Vec::new();
+    for snapshot in in_order(snapshots, current.as_deref()) {
+        let entry = entries.iter().find(|entry| entry.snapshot.name == snapshot.name);
+        records.extend(entry.map(|entry| StagedRecord { xml: entry.xml.clone(), fallback: None }));
+    }
+    worker.state.write_json(id, STAGED_SNAPSHOTS, &StagedSnapshots { records })?;
+
+    info!(vm = %id, count = entries.len(), "withdrawing the records of the snapshots");
+    for entry in &entries {
+        worker.hypervisor.forget_snapshot(id, &entry.snapshot.name)?;
+    }
+    Ok(())
+}
+
+/// Returns the snapshots with each parent before its children, as libvirt requires. The current one is
+/// repeated at the end, because the last one that is recorded becomes current.
+fn in_order(mut waiting: Vec<Snapshot>, current: Option<&str>) -> Vec<Snapshot> {
+    let mut ordered: Vec<Snapshot> = Vec::new();
+    let has_parent_in = |list: &[Snapshot], child: &Snapshot| {
+        list.iter().any(|other| Some(&other.name) == child.parent.as_ref())
+    };
+    while !waiting.is_empty() {
+        let ready = waiting.iter().position(|snapshot| !has_parent_in(&waiting, snapshot));
+        // Only a forged cycle has none that is ready.
+        let mut snapshot = waiting.remove(ready.unwrap_or(0));
+        if !has_parent_in(&ordered, &snapshot) {
+            snapshot.parent = None;
+        }
+        ordered.push(snapshot);
+    }
+    let current = ordered.iter().find(|snapshot| Some(snapshot.name.as_str()) == current);
+    ordered.extend(current.cloned());
+    ordered
+}
+
+/// Gives libvirt the staged records of a VM, if it has any.
 pub(crate) fn record_staged(worker: &Worker, id: &VmId) -> Result<()> {
     let Some(staged) = worker.state.read_json::<StagedSnapshots>(id, STAGED_SNAPSHOTS)? else {
         return Ok(());
     };
-    let Some(domain) = worker.hypervisor.state(id)? else { return Ok(()) };
-    for snapshot in staged.in_order() {
-        worker.hypervisor.record_snapshot(id, &record_xml(&snapshot, &domain.xml)?)?;
+    if worker.hypervisor.state(id)?.is_none() {
+        return Ok(());
+    }
+    for record in &staged.records {
+        give_to_libvirt(worker, id, record)?;
     }
     worker.state.remove_file(id, STAGED_SNAPSHOTS)
+}
+
+fn give_to_libvirt(worker: &Worker, id: &VmId, record: &StagedRecord) -> Result<()> {
+    let hypervisor = &worker.hypervisor;
+    let Err(error) = hypervisor.record_snapshot(id, &record.xml) else { return Ok(()) };
+    let Some(fallback) = &record.fallback else { return Err(error) };
+
+    // Only the same error twice in a row counts as a refusal.
+    worker.channel.warn_of_error(id, &error);
+    match hypervisor.record_snapshot(id, &record.xml) {
+        Err(second_error) if second_error == error => {
+            worker.channel.warn("that snapshot is kept without its memory");
+            hypervisor.record_snapshot(id, fallback)
+        }
+        result => result,
+    }
 }

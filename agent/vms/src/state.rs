@@ -38,9 +38,13 @@ pub(crate) const EXPORT: &str = "export";
 pub(crate) const FREEZE: &str = "freeze";
 /// The journal of a change to the snapshots.
 pub(crate) const SNAPSHOT_INTENT: &str = "intent";
+/// The devices that the running VM has yet to get or to lose.
+pub(crate) const HOTPLUG_INTENT: &str = "hotplug";
+/// The journal of the move of a running VM's disk.
+pub(crate) const MIRROR: &str = "mirror";
 /// The UEFI variables and TPM state that a restore writes after its commit.
 pub(crate) const STAGED_FIRMWARE: &str = "firmware";
-/// The snapshots that a takeover gives to libvirt after its commit.
+/// The records of snapshots that libvirt has yet to get, or to get back.
 pub(crate) const STAGED_SNAPSHOTS: &str = "staged-snapshots";
 /// What this host knows of its ownership. It is also the prefix of the related extensions.
 pub(crate) const OWNER: &str = "owner";
@@ -214,6 +218,8 @@ impl StateDir {
         let prefixes = [
             EXPORT,
             FREEZE,
+            HOTPLUG_INTENT,
+            MIRROR,
             SNAPSHOT_INTENT,
             STAGED_FIRMWARE,
             STAGED_SNAPSHOTS,

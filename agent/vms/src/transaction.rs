@@ -48,13 +48,12 @@ use peerage_vm::capabilities::QemuUser;
 use peerage_vm::domain::Domain;
 use peerage_vm::passthrough::{Inventory, NamedInventory};
 use peerage_vm::plan::Plan;
-use peerage_vm::render::assigned_domain_xml;
+use peerage_vm::render::named_domain_xml;
 use peerage_vm::spec::{Disk, VmSpec};
 use peerage_vm::storage::VolumeId;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
 
-use crate::durable;
 use crate::error::interrupted;
 use crate::hypervisor::parse_live_domain;
 use crate::ownership;
@@ -66,6 +65,7 @@ use crate::state::{Record, SEED};
 use crate::state_files;
 use crate::storage::{dependents, volumes};
 use crate::worker::Worker;
+use crate::{domain_name, durable, mirror, moved_snapshots};
 
 /// Writes the data of the new volumes of a spec, and updates their sizes.
 pub(crate) type VolumeFiller<'w> = Box<dyn FnOnce(&mut VmSpec) -> Result<()> + 'w>;
@@ -231,6 +231,8 @@ impl<'w> Transaction<'w> {
 
 /// Ends a VM's transaction, if it has one. The caller holds the VM's lock.
 pub(crate) fn settle(worker: &Worker, id: &VmId) -> Result<()> {
+    // Only QEMU knows whether the move of a running VM's disk is committed.
+    mirror::resolve(worker, id)?;
     let Some(Record { spec, other: Some(discarded), qemu_user }) = worker.state.read(id)? else {
         return Ok(());
     };
@@ -272,6 +274,11 @@ fn apply_spec(
     redefine(worker, &spec, &garbage)?;
     seed::remove_added(&worker.state, &spec, discarded)?;
     record_staged(worker, id)?;
+    for old in &garbage {
+        if let Some(new) = spec.successor_of(old) {
+            moved_snapshots::follow_disk(worker, id, old, new)?;
+        }
+    }
     // So does the owner record. On a full storage, only the attempt after the deletion can succeed.
     if !garbage.is_empty()
         && let Err(error) = ownership::publish(worker, &spec)
@@ -392,6 +399,10 @@ pub(crate) fn define(worker: &Worker, spec: &VmSpec) -> Result<()> {
 
 /// Returns the XML of a spec, with the devices of this host.
 pub(crate) fn definition(worker: &Worker, spec: &VmSpec) -> Result<String> {
+    named_definition(worker, spec, &spec.name)
+}
+
+fn named_definition(worker: &Worker, spec: &VmSpec, domain_name: &str) -> Result<String> {
     let inventory = if spec.devices.is_empty() {
         Inventory::default()
     } else {
@@ -399,15 +410,19 @@ pub(crate) fn definition(worker: &Worker, spec: &VmSpec) -> Result<String> {
     };
     let devices = NamedInventory { inventory: &inventory, mappings: &worker.policy.devices };
     let seed_path = worker.state.path(&spec.id, SEED);
-    Ok(assigned_domain_xml(spec, &seed_path, &devices.assignments(spec)))
+    Ok(named_domain_xml(spec, domain_name, &seed_path, &devices.assignments(spec)))
 }
 
 /// Like [`define`], for a VM that already has the cloud-init disk that it runs with.
 pub(crate) fn define_keeping_seed(worker: &Worker, spec: &VmSpec) -> Result<()> {
-    let xml = definition(worker, spec)?;
     let hypervisor = &worker.hypervisor;
+    let state = hypervisor.state(&spec.id)?;
+    let domain_name = domain_name::prepare(worker, spec, state.as_ref())?;
+    let xml = named_definition(worker, spec, &domain_name)?;
     hypervisor.define(&xml)?;
-    if hypervisor.state(&spec.id)?.is_some_and(|state| state.autostart != spec.onboot) {
+    // A new domain inherits a link that an earlier one of its name has left in libvirt's directory.
+    let state = if state.is_some() { state } else { hypervisor.state(&spec.id)? };
+    if state.is_some_and(|state| state.autostart != spec.onboot) {
         hypervisor.set_autostart(&spec.id, spec.onboot)?;
         // A change of autostart causes no libvirt event. Defining the same XML a second time
         // does, and that event makes the agent list its guests again.

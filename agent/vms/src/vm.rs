@@ -64,7 +64,7 @@ impl Vm {
         let Some(mut spec) = record.spec else {
             fail!(Busy, "the VM is being created or removed");
         };
-        let live = parse_live_domain(state.as_ref())?;
+        let live = parse_live_domain(state.as_ref())?.map(|live| live.with_card_names_of(&spec));
 
         // Root may change the following settings with virsh, so the values in libvirt take
         // precedence.
@@ -73,7 +73,7 @@ impl Vm {
         {
             let effective_domain = live.as_ref().unwrap_or(domain);
             spec.platform.pin_firmware(&effective_domain.platform);
-            spec.name = domain.name.clone();
+            spec.name = domain.vm_name.clone();
             spec.title = domain.title.clone();
             spec.description = domain.description.clone();
             spec.metadata = domain.metadata.clone();
@@ -87,6 +87,11 @@ impl Vm {
             is_saved: state.is_some_and(|state| state.is_saved),
             is_unsettled,
         })
+    }
+
+    /// Returns its name in libvirt, which can differ from its own: see [`crate::domain_name`].
+    pub(crate) fn domain_name(&self) -> &str {
+        self.defined.as_ref().map_or(&self.spec.name, |domain| &domain.name)
     }
 
     /// Returns the disks that the VM runs with, or will start with.

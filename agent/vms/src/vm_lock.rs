@@ -5,11 +5,11 @@ use std::fs::File;
 use peerage_guest::vm::VmId;
 use peerage_vm::{Result, fail};
 
-use crate::state::{LOCK_TIMEOUT, LockMode, SNAPSHOT_INTENT};
+use crate::state::{HOTPLUG_INTENT, LOCK_TIMEOUT, LockMode, SNAPSHOT_INTENT, STAGED_SNAPSHOTS};
 use crate::transaction::settle;
 use crate::vm::Vm;
 use crate::worker::Worker;
-use crate::{backup_export, ownership, snapshots};
+use crate::{backup_export, hotplug, migration_journal, ownership, snapshots, staged_snapshots};
 
 /// Locks a VM against starts and other operations, and first ends an interrupted operation.
 /// Fails if another host owns the VM.
@@ -23,8 +23,7 @@ pub(crate) fn lock_vm(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm,
 pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Result<(Vm, File)> {
     if is_unfinished(worker, id, &Vm::load(worker, id)?)? && !worker.context.is_dry_run {
         let _lock = worker.state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-        settle(worker, id)?;
-        snapshots::finish(worker, id)?;
+        finish_interrupted(worker, id)?;
     }
 
     // Another worker may have run in between, so the VM is loaded and checked again under the lock.
@@ -44,7 +43,30 @@ pub(crate) fn lock_definition(worker: &Worker, id: &VmId, mode: LockMode) -> Res
     Ok((vm, lock))
 }
 
-/// Returns whether a transaction or a change to the snapshots has begun and has not ended.
 fn is_unfinished(worker: &Worker, id: &VmId, vm: &Vm) -> Result<bool> {
-    Ok(vm.is_unsettled || worker.state.has(id, SNAPSHOT_INTENT)?)
+    Ok(vm.is_unsettled || has_intent(worker, id)?)
+}
+
+/// Returns whether work other than a transaction has begun on a VM, and has not ended.
+pub(crate) fn has_intent(worker: &Worker, id: &VmId) -> Result<bool> {
+    let state = &worker.state;
+    Ok(state.has(id, SNAPSHOT_INTENT)?
+        || state.has(id, HOTPLUG_INTENT)?
+        || lacks_snapshots(worker, id)?)
+}
+
+/// Returns whether a migration that has ended has not given libvirt the VM's snapshots back.
+fn lacks_snapshots(worker: &Worker, id: &VmId) -> Result<bool> {
+    Ok(worker.state.has(id, STAGED_SNAPSHOTS)?
+        && migration_journal::find_lock(&worker.state, id)?.is_none())
+}
+
+/// Finishes or undoes whatever was interrupted on a VM. The caller holds the VM's lock.
+pub(crate) fn finish_interrupted(worker: &Worker, id: &VmId) -> Result<()> {
+    settle(worker, id)?;
+    if lacks_snapshots(worker, id)? {
+        staged_snapshots::record_staged(worker, id)?;
+    }
+    snapshots::finish(worker, id)?;
+    hotplug::finish(worker, id)
 }

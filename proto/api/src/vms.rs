@@ -2,9 +2,10 @@
 
 pub use peerage_guest::vm::{
     ByteSize, CdChange, CdDetails, CdOptions, CloneOptions, CloudInitDetails, CloudInitOptions,
-    CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskOptions, Firmware, HardwareItem,
-    ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange, TEMPLATE_STATUS, VmChanges,
-    VmDetails, VmHost, VmId, VmName, VmOptions, VmResult, fields, hardware, ssh_keys,
+    CloudInitSetting, DiskChange, DiskDetails, DiskGrowth, DiskMove, DiskOptions, Firmware,
+    HardwareItem, ImageRef, NicChange, NicDetails, NicOptions, OsType, PendingChange, Startup,
+    TEMPLATE_STATUS, VmChanges, VmDetails, VmHost, VmId, VmName, VmOptions, VmResult, fields,
+    hardware, ssh_keys,
 };
 use peerage_model::access::{Privilege, Resource};
 use peerage_model::guests::Engine;
@@ -126,7 +127,8 @@ impl Operation for ChangeVm {
     }
 }
 
-/// Clones a stopped VM or a template, on its node. It also needs what creating the clone would.
+/// Clones a VM or a template. It also needs what creating the clone would, on the node of the source
+/// and on that of the clone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CloneVm {

@@ -47,6 +47,8 @@ pub enum Feature {
     VmHardware,
     /// Imports the VMs of Proxmox VE, VMware and VirtualBox.
     VmImport,
+    /// Hot-plugs devices, moves disks, renames VMs, orders their starts, and restores single disks.
+    LiveChanges,
 }
 
 /// The features of 0.2. Version 0.1 has none.
@@ -73,6 +75,7 @@ const ADVERTISED: &[Feature] = &[
     Feature::VmAddresses,
     Feature::VmHardware,
     Feature::VmImport,
+    Feature::LiveChanges,
 ];
 
 impl Feature {
@@ -98,6 +101,7 @@ impl Feature {
             Self::VmAddresses => "ips",
             Self::VmHardware => "hw",
             Self::VmImport => "vma",
+            Self::LiveChanges => "plug",
         }
     }
 }

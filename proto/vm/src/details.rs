@@ -33,6 +33,7 @@ impl VmSpec {
             cds: self.cd_drives().iter().map(cd_details).collect(),
             boot: self.boot.clone(),
             onboot: self.onboot,
+            startup: self.startup,
             protection: self.protection,
             store_secrets: false,
             template: self.template,

@@ -5,26 +5,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use peerage_guest::vm::hardware::CacheMode;
 use peerage_guest::vm::{ByteSize, HardwareItem, PendingChange};
 use roxmltree::Node;
 
 use crate::Result;
-pub use crate::hardware::disk::Drive;
 use crate::hardware::disk::source;
-use crate::metadata::{ForeignMetadata, parse_metadata};
+pub use crate::hardware::disk::{Drive, Mirror};
+use crate::metadata::{
+    ForeignMetadata, NAME_NAMESPACE, VLANS_NAMESPACE, own_element, parse_metadata,
+};
 use crate::models::{DiskBus, emulated_scsi_model};
 use crate::obstacles::find_obstacles;
 use crate::passthrough::DomainDevices;
-use crate::render::{SEED_ALIAS, domain_xml};
+use crate::render::{SEED_ALIAS, domain_xml, io_thread_count};
 use crate::spec::{CdDrive, Disk, FileRef, Nic, Platform, VmSpec, cd_name};
-use crate::xml::{number, parse, select, text, value};
+use crate::xml::{find, number, parse, select, text, value};
 
 /// The definition of a domain, or its state while it runs.
 #[derive(Debug, Clone)]
 pub struct Domain {
-    /// Its name.
+    /// Its name in libvirt.
     pub name: String,
+    /// The name of its VM. It differs after a running VM was renamed.
+    pub vm_name: String,
     /// Its title.
     pub title: Option<String>,
     /// Its description.
@@ -51,6 +54,8 @@ pub struct Domain {
     pub obstacles: Vec<String>,
     /// Whether it was started to receive a migration.
     pub is_incoming: bool,
+    /// The number of its I/O threads.
+    pub(crate) io_thread_count: u8,
     /// The boot order as kinds of device, such as `hd` and `cdrom`, if the XML gives it that way.
     boot_kinds: Vec<String>,
 }
@@ -62,7 +67,11 @@ pub struct Port {
     pub nic: Nic,
     /// The tap device, while the domain runs.
     pub tap: Option<String>,
-    boot_order: Option<u32>,
+    /// Whether the guest sees a cable in it.
+    pub is_link_up: bool,
+    /// Its alias, unless libvirt has chosen that.
+    pub(crate) alias: Option<String>,
+    pub(crate) boot_order: Option<u32>,
 }
 
 /// A device from which a domain could boot.
@@ -86,8 +95,12 @@ impl Domain {
         let boot_nodes = select(root, "os/boot");
         let platform = Platform::parse(root);
         let current_kib: Option<u64> = number(root, "currentMemory");
+        let name = text(root, "name").unwrap_or_default();
+        let vm_name = own_element(root, NAME_NAMESPACE).and_then(|node| text(node, ""));
         Ok(Self {
-            name: text(root, "name").unwrap_or_default(),
+            vm_name: vm_name.unwrap_or_else(|| name.clone()),
+            name,
+            io_thread_count: number(root, "iothreads").unwrap_or(0),
             title: text(root, "title"),
             description: text(root, "description"),
             metadata: parse_metadata(root),
@@ -120,6 +133,11 @@ impl Domain {
     /// Returns whether it has a disk's volume, in a drive or as a backing file.
     pub fn uses(&self, disk: &Disk) -> bool {
         self.sources.contains(&disk.source().name())
+    }
+
+    /// Returns the drive whose top layer is a disk's volume.
+    pub fn drive_of(&self, disk: &Disk) -> Option<&Drive> {
+        self.disks.iter().find(|drive| drive.path == disk.source().name())
     }
 
     /// Returns its boot order, with the names that the disks have in `spec`.
@@ -196,15 +214,26 @@ impl Domain {
         Ok(changes)
     }
 
+    /// Names each card that has no alias as `spec` does. Its position changes when another card is
+    /// unplugged.
+    #[must_use]
+    pub fn with_card_names_of(mut self, spec: &VmSpec) -> Self {
+        for port in self.ports.iter_mut().filter(|port| port.alias.is_none()) {
+            if let Some(nic) = spec.nics.iter().find(|nic| nic.mac == port.nic.mac) {
+                port.nic.index = nic.index;
+            }
+        }
+        self
+    }
+
     /// Returns a spec of the hardware that this running domain has now. It differs from `spec` if
     /// the user has made changes that take effect only at the next start.
     pub fn running_spec(&self, spec: &VmSpec) -> VmSpec {
         let mut disks = spec.disks.clone();
         for disk in &mut disks {
             disk.is_detached = !self.uses(disk);
-            if let Some(drive) = self.disks.iter().find(|drive| drive.path == disk.source().name())
-            {
-                disk.is_direct |= matches!(drive.cache(), CacheMode::None | CacheMode::Directsync);
+            if let Some(drive) = self.drive_of(disk) {
+                disk.is_direct |= drive.is_direct();
                 drive.copy_to(disk);
                 disk.set_cache(drive.cache());
             }
@@ -219,10 +248,12 @@ impl Domain {
             nvram_template: configured.nvram_template.clone(),
             ..self.platform.clone()
         };
+        // libvirt lists a hot-plugged card last, and a migration must keep that order.
+        let nics = self.ports.iter().map(|port| port.nic.clone()).collect();
         let mut running = VmSpec {
             platform,
             disks,
-            nics: self.ports.iter().map(|port| port.nic.clone()).collect(),
+            nics,
             boot: self.boot(spec),
             cloud_init: spec.cloud_init.clone().filter(|_| self.has_seed),
             ..spec.clone()
@@ -231,6 +262,10 @@ impl Domain {
         let find_image = |path: &str| spec.cd_images().find(|image| image.path() == path).cloned();
         self.copy_cd_drives(&mut running, find_image);
         self.complete_from(&mut running, spec);
+        // A migration cannot change the number of threads.
+        if io_thread_count(&running) != usize::from(self.io_thread_count) {
+            running.platform.settings.io_thread_count = Some(self.io_thread_count);
+        }
         running
     }
 
@@ -355,10 +390,17 @@ fn source_paths(disk_nodes: &[Node<'_, '_>]) -> BTreeSet<String> {
 
 fn parse_ports(root: Node<'_, '_>) -> Vec<Port> {
     let interfaces = select(root, "devices/interface");
+    let vlans = own_element(root, VLANS_NAMESPACE);
     let mut ports = Vec::new();
     for (position, node) in (0..=u8::MAX).zip(interfaces) {
+        let mut nic = Nic::parse(node, position);
+        if let Some(card) = vlans.and_then(|vlans| find(vlans, "card", "mac", &nic.mac)) {
+            nic.tag = number(card, "@tag");
+        }
         ports.push(Port {
-            nic: Nic::parse(node, position),
+            nic,
+            is_link_up: value(node, "link@state") != Some("down"),
+            alias: text(node, "alias@name").filter(|alias| alias.starts_with("ua-")),
             tap: text(node, "target@dev"),
             boot_order: number(node, "boot@order"),
         });

@@ -18,7 +18,8 @@ pub const FIRST_FORMAT: u32 = 1;
 /// The format that adds the history of changes to the cloud-init settings.
 pub const CLOUD_INIT_HISTORY_FORMAT: u32 = 2;
 
-/// The format that adds hardware revisions, and all hardware that 0.3 could not describe.
+/// The format that adds hardware revisions, all hardware that 0.3 could not describe, and the start
+/// order.
 pub const HARDWARE_FORMAT: u32 = 3;
 
 /// The newest format that this version reads.
@@ -32,7 +33,7 @@ pub trait Stored {
 
 impl Stored for VmSpec {
     fn lowest_format(&self) -> u32 {
-        if self.has_new_hardware() {
+        if self.has_new_hardware() || !self.startup.is_empty() {
             return HARDWARE_FORMAT;
         }
         lowest_format_of(&self.disks).max(lowest_format_of(&self.cloud_init))

@@ -15,6 +15,7 @@ mod details;
 pub mod domain;
 pub mod format;
 mod hardware;
+pub mod hotplug;
 pub mod image_content;
 pub mod image_header;
 pub mod import;

@@ -15,6 +15,30 @@ const TAGS_MAX: usize = 400;
 /// The names of peerage's own elements, which are looked up without their namespace.
 const OWN_ELEMENTS: [&str; 3] = ["template", "passthrough", "incoming"];
 
+/// The namespace of the VM's name, where that differs from the name of its domain.
+pub(crate) const NAME_NAMESPACE: &str = "urn:peerage:name";
+
+/// The namespace of the VM's start order, which a drain reads from the list of guests.
+pub(crate) const STARTUP_NAMESPACE: &str = "urn:peerage:startup";
+
+/// The namespace of the VLANs that the cards of a running domain have now.
+pub const VLANS_NAMESPACE: &str = "urn:peerage:vlans";
+
+/// Returns peerage's element of this namespace in a `<domain>`.
+pub(crate) fn own_element<'a, 'x>(root: Node<'a, 'x>, namespace: &str) -> Option<Node<'a, 'x>> {
+    let containers = select(root, "metadata");
+    let mut nodes = containers.iter().flat_map(Node::children);
+    nodes.find(|node| node.tag_name().namespace() == Some(namespace))
+}
+
+/// Returns whether a child of `<metadata>` has one of these namespaces.
+pub(crate) fn is_own_mark(node: Node<'_, '_>) -> bool {
+    matches!(
+        node.tag_name().namespace(),
+        Some(NAME_NAMESPACE | STARTUP_NAMESPACE | VLANS_NAMESPACE)
+    )
+}
+
 /// The text of exactly one element, in another program's namespace. A backup or a migration can
 /// forge it, so it is checked whenever it is read: it cannot end `<metadata>`, or pass for peerage's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

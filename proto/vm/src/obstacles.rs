@@ -7,7 +7,7 @@
 use peerage_guest::vm::hardware::{HyperV, SMBIOS_STRINGS, Smbios};
 use roxmltree::Node;
 
-use crate::metadata::ForeignMetadata;
+use crate::metadata::{ForeignMetadata, is_own_mark};
 use crate::models::DiskBus;
 use crate::render::{Q35_MEMORY_IN_40_BITS, SEED_ALIAS};
 use crate::spec::CDS_MAX;
@@ -157,7 +157,7 @@ fn collect_element_obstacles(node: Node<'_, '_>, obstacles: &mut Vec<String>) {
     }
 
     for child in node.children().filter(Node::is_element) {
-        if name == "metadata" && ForeignMetadata::from_node(child).is_ok() {
+        if name == "metadata" && (is_own_mark(child) || ForeignMetadata::from_node(child).is_ok()) {
             continue;
         }
         let child_name = child.tag_name().name();

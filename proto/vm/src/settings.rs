@@ -44,6 +44,10 @@ pub struct MachineSettings {
     pub scsi_controller: ScsiController,
     /// Whether the disks use their I/O threads. It follows the host's QEMU, and no guest sees it.
     pub io_threads: bool,
+    /// The number of I/O threads of a running VM, if hot-plugging has left it with more or fewer than
+    /// its disks call for. Only the description of a running VM has this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub io_thread_count: Option<u8>,
     /// The graphics card.
     pub display: DisplayModel,
     /// Its memory, in MiB.
@@ -103,6 +107,7 @@ impl Default for MachineSettings {
             tpm_model: TpmModel::Crb,
             scsi_controller: ScsiController::VirtioScsiPci,
             io_threads: false,
+            io_thread_count: None,
             display: DisplayModel::Vga,
             display_memory: DEFAULT_DISPLAY_MEMORY,
             tablet: true,

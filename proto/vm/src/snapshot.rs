@@ -8,7 +8,7 @@ use peerage_guest::vm::snapshot::Snapshot;
 use crate::domain::Domain;
 use crate::plan::repair_boot_order;
 use crate::spec::{Disk, VmSpec};
-use crate::xml::{Element, element, number, parse, select, text, value};
+use crate::xml::{Element, element, escape, number, parse, select, text, value};
 use crate::{Result, fail};
 
 /// Parses a record. Returns the snapshot, and `true` if the snapshot is external.
@@ -45,7 +45,7 @@ pub fn request_xml(snapshot: &Snapshot) -> String {
 }
 
 /// Returns the record of a snapshot that the disks already have. libvirt cannot take a snapshot of
-/// a running VM without its memory, so the record describes a snapshot of a stopped VM.
+/// a running VM without its memory, so such a record describes a snapshot of a stopped VM.
 ///
 /// # Errors
 /// `definition`, which is the domain's XML from libvirt, is not well-formed.
@@ -56,13 +56,61 @@ pub fn record_xml(snapshot: &Snapshot, definition: &str) -> Result<String> {
         .map(|disk| element("disk").set("name", disk.target).set("snapshot", "internal"));
     let parent =
         snapshot.parent.as_ref().map(|name| element("parent").child(element("name").text(name)));
+    let state = if snapshot.memory {
+        "<state>running</state><memory snapshot='internal'/>"
+    } else {
+        "<state>shutoff</state><memory snapshot='no'/>"
+    };
     let record = snapshot_element(snapshot)
-        .markup("<state>shutoff</state><memory snapshot='no'/>")
+        .markup(state)
         .child(element("creationTime").text(snapshot.time_ms / 1000))
         .children(parent)
         .child(element("disks").children(disks));
     // The builder takes only constant markup, so the definition is spliced in as the last child.
     Ok(record.to_string().replace("</domainsnapshot>", &format!("{definition}</domainsnapshot>")))
+}
+
+/// Returns the hardware into which the memory of a snapshot is loaded, or `None` if the snapshot has
+/// no memory. `spec` is the VM's spec at that time, which may have had pending changes.
+///
+/// # Errors
+/// The record is not well-formed.
+pub fn running_hardware(xml: &str, spec: &VmSpec) -> Result<Option<VmSpec>> {
+    let (snapshot, _is_external) = parse_snapshot(xml)?;
+    let document = parse(xml)?;
+    let domains = select(document.root_element(), "domain");
+    let Some(node) = domains.first().filter(|_| snapshot.memory) else { return Ok(None) };
+
+    let domain = Domain::parse(&xml[node.range()])?;
+    let running = domain.running_spec(&spec.without_secrets());
+    // Memory cannot be loaded into hardware that lacks anything.
+    let is_complete = domain.differences(&running)?.is_empty();
+    Ok(is_complete.then_some(running))
+}
+
+/// Returns whether the record of a snapshot names the volume of this disk.
+pub fn includes_disk(xml: &str, disk: &Disk) -> bool {
+    xml.contains(&quoted_source(disk))
+}
+
+/// Returns a record in which the volume of `old` is replaced by that of `new`.
+pub fn with_moved_disk(xml: &str, old: &Disk, new: &Disk) -> String {
+    let mut moved = String::new();
+    for part in xml.split_inclusive("<disk ") {
+        let mut text = part.replace(&quoted_source(old), &quoted_source(new));
+        if includes_disk(part, old) && !new.is_direct {
+            text = text
+                .replace(" cache='none'", " cache='writeback'")
+                .replace(" cache='directsync'", " cache='writethrough'")
+                .replace(" io='native'", "");
+        }
+        moved.push_str(&text);
+    }
+    moved
+}
+
+fn quoted_source(disk: &Disk) -> String {
+    format!("'{}'", escape(disk.source().name()))
 }
 
 /// Returns the VM's spec (its stored description) after a rollback. `saved` is the spec from the

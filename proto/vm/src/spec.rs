@@ -5,7 +5,7 @@
 
 use peerage_guest::vm::hardware::FIRST_REVISION;
 use peerage_guest::vm::passthrough::{DeviceKind, DeviceName};
-use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, VmId};
+use peerage_guest::vm::{ByteSize, Firmware, ImageFormat, OsType, Startup, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::cloud_init::CloudInit;
@@ -70,6 +70,9 @@ pub struct VmSpec {
     pub boot: Vec<String>,
     /// Whether libvirt starts it at boot.
     pub onboot: bool,
+    /// Its place in the start order of its host.
+    #[serde(default, skip_serializing_if = "Startup::is_empty")]
+    pub startup: Startup,
     /// Whether it and its disks cannot be removed.
     pub protection: bool,
     /// Whether it is a template, whose disks never change.
@@ -491,6 +494,13 @@ impl VmSpec {
 
     pub(crate) fn has_attached_disk(&self, index: u8) -> bool {
         self.attached_disks().any(|disk| disk.index == index)
+    }
+
+    /// Returns the disk that `former` has become, on the same or on another volume.
+    pub fn successor_of(&self, former: &Disk) -> Option<&Disk> {
+        self.disks
+            .iter()
+            .find(|disk| disk.index == former.index && disk.instance == former.instance)
     }
 
     /// Returns the backing files of its disks.

@@ -9,6 +9,7 @@
 use peerage_guest::vm::ImageFormat;
 
 use crate::spec::{Base, Chain, Disk, FileRef, LogicalVolume, VmSpec, Volume};
+use crate::{Result, fail};
 
 /// What a storage can do with its volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -231,6 +232,30 @@ impl Disk {
             capabilities.snapshots = SnapshotMethod::None;
         }
         capabilities
+    }
+
+    /// Checks that a copy of its file in `volume` would keep its snapshots.
+    ///
+    /// # Errors
+    /// That volume is no qcow2 file, or the disk's file is incomplete without its base.
+    pub fn check_snapshots_fit(&self, volume: &Volume) -> Result<()> {
+        let name = self.name();
+        if volume.capabilities().snapshots != SnapshotMethod::Qcow2 {
+            fail!(
+                Refused,
+                "{name} has snapshots, which the storage {storage} cannot hold: choose a directory \
+                 or a share, or remove the snapshots",
+                storage = volume.storage_label()
+            );
+        }
+        if !self.chain.bases.is_empty() {
+            fail!(
+                Refused,
+                "{name} is linked to a base, and a full copy of it would lose its snapshots: remove \
+                 them first"
+            );
+        }
+        Ok(())
     }
 }
 

@@ -2,7 +2,9 @@
 
 use peerage_guest::vm::VmId;
 
-use super::{CLOSE, CREATE, Domain, GET_XML, INACTIVE, SHUTDOWN, list_domains, open_connection};
+use super::{
+    CLOSE, CREATE, Domain, GET_XML, INACTIVE, SHUTDOWN, SUSPEND, list_domains, open_connection,
+};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::xdr::{LibvirtRpc, XdrReader, XdrWriter};
@@ -24,8 +26,10 @@ const COUNT_SNAPSHOTS: u32 = 187;
 const SET_MEMORY: u32 = 204;
 const UNDEFINE: u32 = 231;
 const BLOCK_RESIZE: u32 = 251;
+const SET_METADATA: u32 = 264;
 const GET_DOMAIN_CAPABILITIES: u32 = 342;
 const DEFINE: u32 = 350;
+const RENAME: u32 = 358;
 const BASELINE_HYPERVISOR_CPU: u32 = 394;
 
 /// Bits of `virDomainXMLFlags`: with passwords, and as a migration would send the domain.
@@ -47,6 +51,9 @@ const UPDATE_LIVE_FORCED: u32 = 1 | 4;
 
 /// The flag that changes only the running domain.
 const AFFECT_LIVE: u32 = 1;
+
+/// `VIR_DOMAIN_METADATA_ELEMENT`.
+const METADATA_ELEMENT: u32 = 2;
 
 /// The flag for a size in bytes.
 const RESIZE_BYTES: u32 = 1;
@@ -168,6 +175,25 @@ impl LibvirtAdmin {
     /// Asks a domain's guest to shut down, through its guest agent or else through ACPI.
     pub async fn request_shutdown(&mut self, id: &VmId) -> Result<()> {
         self.call(SHUTDOWN, domain(id).put_u32(0)).await.map(drop)
+    }
+
+    /// Pauses a running domain.
+    pub async fn pause(&mut self, id: &VmId) -> Result<()> {
+        self.call(SUSPEND, domain(id)).await.map(drop)
+    }
+
+    /// Renames a stopped domain.
+    pub async fn rename(&mut self, id: &VmId, name: &str) -> Result<()> {
+        self.call(RENAME, domain(id).put_u32(1).put_string(name).put_u32(0)).await.map(drop)
+    }
+
+    /// Replaces the element of one namespace in the metadata of a running domain.
+    pub async fn set_live_metadata(&mut self, id: &VmId, namespace: &str, xml: &str) -> Result<()> {
+        let mut arguments = domain(id).put_u32(METADATA_ELEMENT);
+        for text in [xml, "peerage", namespace] {
+            arguments = arguments.put_u32(1).put_string(text);
+        }
+        self.call(SET_METADATA, arguments.put_u32(AFFECT_LIVE)).await.map(drop)
     }
 
     /// Changes a device of a running domain.

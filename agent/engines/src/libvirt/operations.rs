@@ -1,6 +1,7 @@
 //! The operations on libvirt domains.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use peerage_guest::console::{ConsoleAvailability, ConsoleKind, ConsoleRequest};
@@ -8,12 +9,23 @@ use peerage_guest::host_access::HostAccess;
 use peerage_guest::{GuestError, GuestRef};
 use peerage_model::guests::{PowerOrder, PowerOutcome};
 use peerage_model::logs::{GuestLogQuery, LogPage};
+use tokio::time::timeout;
 
-use super::{apply_power_action, console, guest_agent};
+use super::{CLOSE, apply_power_action, console, guest_agent, open_domain};
 use crate::discovery::EngineSite;
 use crate::driver::EngineError;
 use crate::engine::{ConsoleResult, GuestEngine};
 use crate::logs::read_libvirt_log;
+use crate::xdr::XdrWriter;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+async fn domain_name(site: &EngineSite, id: &str) -> Result<String, EngineError> {
+    let (mut rpc, domain) = open_domain(site, id).await?;
+    // libvirt logs an error if a client disconnects without closing.
+    let _ = rpc.call_procedure(CLOSE, XdrWriter::default()).await;
+    Ok(domain.name)
+}
 
 pub(crate) struct LibvirtEngine<'s>(pub(crate) &'s EngineSite);
 
@@ -24,7 +36,13 @@ impl GuestEngine for LibvirtEngine<'_> {
     }
 
     async fn read_log(&self, query: &GuestLogQuery) -> Result<LogPage, EngineError> {
-        read_libvirt_log(query).await
+        // The file is named after the domain, which can have the VM's former name. The log matters
+        // most when libvirt hangs, so that is not waited for.
+        let name = match timeout(LOOKUP_TIMEOUT, domain_name(self.0, &query.id)).await {
+            Ok(Ok(name)) => name,
+            _ => query.name.clone(),
+        };
+        read_libvirt_log(&GuestLogQuery { name, ..query.clone() }).await
     }
 
     async fn list_consoles(

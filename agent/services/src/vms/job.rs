@@ -3,6 +3,7 @@
 //! A job runs a worker, the privileged process that works on libvirt and the disks. It then waits
 //! until this node's list of guests shows the result.
 
+use futures_util::future::BoxFuture;
 use peerage_api::ApiError;
 use peerage_guest::vm::{
     BackupRef, BackupRequest, OwnershipRequest, RelocationStep, RestoreOptions, VmContext,
@@ -19,6 +20,21 @@ use super::identity::guest_key;
 use super::worker::into_vm;
 use crate::guests::ChangeCause;
 
+/// What a job does with its VM after the worker has ended. It returns the task's summary and result.
+pub type FollowUp = Box<
+    dyn FnOnce(VmDetails, JobContext) -> BoxFuture<'static, Result<(String, VmResult), ApiError>>
+        + Send,
+>;
+
+/// What a job does besides running its worker.
+#[derive(Default)]
+pub struct JobExtras {
+    /// The start of the task's output. The worker does not know these warnings.
+    pub warnings: Vec<String>,
+    /// The job's last step.
+    pub follow_up: Option<FollowUp>,
+}
+
 pub(super) const CANCEL_EFFECT: &str =
     "the work so far is undone; a task that is too far along for that runs to its end";
 
@@ -32,11 +48,11 @@ impl Vms {
         plan: &VmDetails,
         user: &str,
     ) -> String {
-        self.start_job_after(|_| async { Ok(()) }, request, context, plan, user, Vec::new()).await
+        let extras = JobExtras::default();
+        self.start_job_after(|_| async { Ok(()) }, request, context, plan, user, extras).await
     }
 
-    /// Like [`start_job`](Self::start_job), but the job first runs `preparation`. The task's output
-    /// starts with the `warnings`, which the worker does not know.
+    /// Like [`start_job`](Self::start_job), but the job first runs `preparation`.
     pub async fn start_job_after<F: Future<Output = Result<(), ApiError>> + Send + 'static>(
         &self,
         preparation: impl FnOnce(JobContext) -> F,
@@ -44,9 +60,12 @@ impl Vms {
         context: VmContext,
         plan: &VmDetails,
         user: &str,
-        warnings: Vec<String>,
+        JobExtras { warnings, follow_up }: JobExtras,
     ) -> String {
         let (action, privilege) = match request {
+            VmRequest::Backup(ref restore) if restore.single_disk().is_some() => {
+                ("guest.restore", Privilege::GuestModify)
+            }
             VmRequest::Relocate(.., RelocationStep::Compare) => {
                 ("guest.verify", Privilege::GuestModify)
             }
@@ -78,7 +97,7 @@ impl Vms {
                 job.report(&warning_line(warning));
             }
             let preparation = preparation(job.clone());
-            let work = self.clone().run_job(request, context, job);
+            let work = self.clone().run_job(request, context, follow_up, job);
             async move {
                 preparation.await?;
                 work.await
@@ -91,6 +110,7 @@ impl Vms {
         self,
         request: VmRequest,
         context: VmContext,
+        follow_up: Option<FollowUp>,
         job: JobContext,
     ) -> Result<Completion<VmResult>, ApiError> {
         let _cause_guard = expected_change(&request)
@@ -131,6 +151,10 @@ impl Vms {
             self.request_recovery();
         }
 
+        if let Some(follow_up) = follow_up {
+            let (summary, result) = follow_up(vm, job).await?;
+            return Ok(Completion::ok(summary, result).stored());
+        }
         let summary = describe_success(&request, &vm.name);
         Ok(Completion::ok(summary, VmResult::from(vm)).stored())
     }
@@ -167,6 +191,9 @@ fn describe_success(request: &VmRequest, name: &str) -> String {
         VmRequest::Ownership(_) => format!("the VM {name} was recovered"),
         VmRequest::Adopt(_) => format!("the VM {name} was adopted"),
         VmRequest::UndoAdoption(_) => format!("the VM {name} was given back to libvirt"),
+        VmRequest::Backup(restore) if restore.single_disk().is_some() => {
+            format!("a disk of the backup was added to the VM {name}")
+        }
         VmRequest::Backup(_) => format!("the VM {name} was restored"),
         _ => format!("the VM {name} was created"),
     }
@@ -176,14 +203,16 @@ pub(super) fn task_subject(id: &VmId) -> String {
     format!("guest/{}/{id}", Engine::Libvirt)
 }
 
-/// Returns whether the listed `guest` shows the state, autostart and MAC addresses of `vm`.
+/// Returns whether the listed `guest` shows the name, state, autostart and MAC addresses of `vm`.
 pub(super) fn is_listed_as(guest: &Guest, vm: &VmDetails) -> bool {
     let macs = vm.nets.iter().map(|nic| nic.mac.clone()).collect();
     // The list of guests limits the size of each entry, so apply those limits before comparing.
     let expected_macs = Guest { macs, ..guest.clone() }.bounded().macs;
     let is_running = !guest.state.is_off();
     let starts_at_boot = guest.manager.is_some();
+    let expected_name = Guest { name: vm.name.clone(), ..guest.clone() }.bounded().name;
     guest.state != State::Starting
+        && guest.name == expected_name
         && is_running == vm.running
         && starts_at_boot == vm.onboot
         && guest.macs == expected_macs

@@ -24,9 +24,8 @@ use super::maintenance::verify_and_prune;
 use super::repository::Repository;
 use super::storage_thread::StorageThread;
 use super::transfer::NewBackup;
-use crate::backup_export::Export;
+use crate::backup_export::{Export, check_io_threads};
 use crate::disk_metadata::DiskEditor;
-use crate::host::Host;
 use crate::state::LockMode;
 use crate::vm::Vm;
 use crate::vm_lock::lock_vm;
@@ -104,21 +103,6 @@ fn discard_incomplete(repository: &Repository, catalog: &Catalog, cluster: &str)
         if is_of_this_cluster && !is_committed {
             repository.discard(&name)?;
         }
-    }
-    Ok(())
-}
-
-/// Refuses a VM whose I/O threads would crash QEMU at the end of the backup. On such a QEMU, a VM
-/// has them only if it was already running when it was adopted.
-fn check_io_threads(worker: &Worker, vm: &Vm) -> Result<()> {
-    let uses_io_threads = vm.live.as_ref().is_some_and(|live| live.platform.settings.io_threads);
-    if uses_io_threads && !Host::new(worker)?.capabilities.has_safe_io_threads() {
-        fail!(
-            Refused,
-            "{name} runs with I/O threads, with which a backup crashes QEMU before 9.0: stop the \
-             VM and start it again, which turns them off",
-            name = vm.spec.name
-        );
     }
     Ok(())
 }

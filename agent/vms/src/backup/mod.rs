@@ -58,6 +58,7 @@ mod remote;
 pub(crate) mod repository;
 mod requests;
 mod restore;
+mod restore_disk;
 mod storage_thread;
 #[cfg(test)]
 mod tests;

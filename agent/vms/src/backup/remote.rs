@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixStream;
 use std::sync::mpsc::Receiver;
 use std::thread;
 
@@ -17,6 +18,8 @@ use peerage_vm::{Result, fail};
 use serde::{Deserialize, Serialize};
 
 use super::contents::{Contents, verify_and_read_contents};
+use super::copy::read_error;
+use super::nbd::NbdClient;
 use super::storage_thread::StorageThread;
 use crate::backup_export::random_socket_dir;
 use crate::channel::cancelled;
@@ -95,6 +98,15 @@ fn export(worker: &Worker, disk: &Disk, chain: &Chain) -> Result<()> {
         });
         qemu_img.export(&layers, &socket, &disk.name(), None, CacheMode::Writeback)
     })
+}
+
+/// Opens and closes the export of a disk, so that the sender goes on to its next one.
+pub(super) fn skip_disk(worker: &Worker, disk: &Disk) -> Result<()> {
+    let (connection, agent_end) = UnixStream::pair().at("NBD")?;
+    worker.channel.send_socket(&VmEvent::Stream(DataChannel::Copy), agent_end.as_fd());
+    drop(agent_end);
+    // qemu-nbd ends only after a client that has completed the handshake.
+    NbdClient::open(connection, &disk.name(), None).map(drop).map_err(read_error)
 }
 
 /// Waits for the sender's offer. Any other input, now or later, cancels the restore.

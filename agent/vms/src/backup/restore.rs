@@ -14,6 +14,7 @@ use tracing::{info, warn};
 
 use super::contents::{Contents, verify_and_read_contents};
 use super::remote::{Offer, receive_offer};
+use super::restore_disk::restore_disk;
 use super::storage_thread::StorageThread;
 use crate::host::Host;
 use crate::operations::create::{FinalState, build};
@@ -27,7 +28,7 @@ use crate::vm_lock::lock_vm;
 use crate::worker::Worker;
 
 /// Where the data of a backup's disks is.
-enum DiskLocation {
+pub(super) enum DiskLocation {
     ThisNode,
     /// With the number of bytes that each disk needs, by its index.
     OtherNode(BTreeMap<u8, u64>),
@@ -83,6 +84,9 @@ fn restore_with(
     options: &RestoreOptions,
     read_backup: impl FnOnce() -> Result<(Contents, DiskLocation)>,
 ) -> Result<VmDetails> {
+    if let Some(request) = &options.disk {
+        return restore_disk(worker, options, request, read_backup);
+    }
     let locked_vm = if options.in_place { Some(lock_original(worker, id)?) } else { None };
 
     let mode = worker.run_mode();
@@ -100,7 +104,8 @@ fn restore_with(
     plan.warnings.extend(losses.unwrap_or_default());
     if let DiskLocation::OtherNode(needed_bytes) = location {
         for (index, fill) in &mut plan.fills {
-            *fill = Fill::Remote(needed_bytes.get(index).copied().unwrap_or(chains[index].size.0));
+            let bytes = needed_bytes.get(index).copied().unwrap_or(chains[index].size.0);
+            *fill = Fill::Remote { export: format!("disk{index}"), bytes };
         }
     }
     // UEFI variables fit only the firmware build that wrote them, so this may drop them.

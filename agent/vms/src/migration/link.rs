@@ -39,11 +39,16 @@ pub(super) enum Message {
         /// The newest format of a spec that the target can store. 0.3 does not send it.
         #[serde(default)]
         newest_format: Option<u32>,
+        /// Whether the target has read the offer's snapshots. 0.3 ignores them.
+        #[serde(default)]
+        takes_snapshots: bool,
     },
     /// The source begins the transfer, with the VM's UEFI variables, TPM state and cloud-init disk.
     Start(StateFiles),
-    /// The target waits for the next disk that is not in use.
+    /// The target waits for the next snapshot, or else for the next disk that is not in use.
     Listening,
+    /// The UEFI variables and the TPM state of the offer's next snapshot.
+    Snapshot(StateFiles),
     /// An XML document that one host's libvirt passes to the other's, to set up a live migration.
     Cookie(String),
     /// The source has sent everything, and its VM does not run. `files` has the state files that

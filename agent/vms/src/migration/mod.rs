@@ -68,6 +68,7 @@ mod monitor;
 mod qemu_control;
 mod settlement;
 mod side;
+mod snapshots;
 mod source;
 mod source_checks;
 mod source_transfer;

@@ -16,6 +16,7 @@ use tracing::warn;
 use super::link::Message;
 use super::side::Side;
 use crate::migration_journal::boot_id;
+use crate::staged_snapshots::record_staged;
 use crate::storage::volumes;
 use crate::transaction::define;
 
@@ -102,7 +103,7 @@ impl Side<'_> {
             }
             _ => {}
         }
-        Ok(())
+        record_staged(self.worker, id)
     }
 
     /// Starts a VM that has lost its memory. A failed start is only a warning. A disk that cannot

@@ -17,6 +17,7 @@ use super::link::{Link, Message};
 use crate::error::interrupted;
 use crate::migration_journal::Journal;
 use crate::ownership::{self, Authority};
+use crate::staged_snapshots::record_staged;
 use crate::state::Record;
 use crate::storage::cleanup_marks::CleanupMark;
 use crate::storage::{dependents, volumes};
@@ -135,6 +136,8 @@ impl<'a> Side<'a> {
     pub(super) fn record_ownership(&self) -> Result<Option<VmSpec>> {
         let record = self.worker.state.read(self.vm())?;
         let Some(Record { spec: Some(spec), qemu_user, .. }) = record else { return Ok(None) };
+        // A source that keeps the VM after all has withdrawn them, and the owner records list them.
+        record_staged(self.worker, &spec.id)?;
         let authority =
             if self.is_decided_by_operator { Authority::Operator } else { Authority::Handover };
         ownership::acquire(self.worker, &spec, authority)?;

@@ -20,6 +20,7 @@ use tracing::warn;
 
 use super::link::{Link, Message};
 use super::side::Side;
+use super::snapshots;
 use super::source_checks::{check_disks_can_be_deleted, check_vm};
 use super::source_transfer::Transfer;
 use crate::host::Host;
@@ -73,8 +74,9 @@ pub(crate) fn send(
     let mut side = store_journal(worker, &link, journal)?;
     drop(vm_lock);
 
-    let sockets = Sockets::new(worker, &offer.id, &offer.spec.name);
-    let transfer = Transfer { worker, link: &link, offer: &offer, sockets: &sockets };
+    let domain_name = vm.domain_name();
+    let sockets = Sockets::new(worker, &offer.id, domain_name);
+    let transfer = Transfer { worker, link: &link, offer: &offer, sockets: &sockets, domain_name };
     let transfer_result = transfer.run(&mut side);
     sockets.remove_dir();
     match transfer_result {
@@ -106,11 +108,16 @@ fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Re
     // storage. Dropping the probes removes them.
     let probes = Probes::write(worker, &offer.spec, &offer.id);
     link.send(&Message::Offer(offer.clone().into()));
-    let (target_checks, disks_to_copy, shared_storages, newest_format) = match link.receive()? {
-        Message::Answer { checks, copied, shared, newest_format } => {
-            (checks, copied, shared, newest_format)
-        }
-        message => return Err(message.into_error()),
+    let answer = link.receive()?;
+    let Message::Answer {
+        checks: target_checks,
+        copied: disks_to_copy,
+        shared: shared_storages,
+        newest_format,
+        takes_snapshots,
+    } = answer
+    else {
+        return Err(answer.into_error());
     };
     drop(probes);
 
@@ -119,6 +126,12 @@ fn negotiate(worker: &Worker, link: &Link, vm: &Vm, departure: &Departure) -> Re
         results.push(CheckKind::Versions.failed(
             "the target runs an older version, which cannot store all settings of this VM: \
              upgrade it",
+        ));
+    }
+    if !takes_snapshots && !offer.snapshots.is_empty() {
+        results.push(CheckKind::Snapshots.failed(
+            "the target runs an older version, which cannot take snapshots over: upgrade it, or \
+             remove them",
         ));
     }
     if let Err(why) = check_disks_can_be_deleted(worker, &offer.spec, &disks_to_copy) {
@@ -202,7 +215,7 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
     let capabilities = Host::new(worker)?.capabilities;
 
     let local = LocalOwnership::read(&worker.state, &spec.id)?;
-    Ok(Offer {
+    let mut offer = Offer {
         id: VmId::from_random(rand::random()),
         is_paused: run_state != RunState::Running,
         storage: departure.storage.clone(),
@@ -214,9 +227,16 @@ fn build_offer(worker: &Worker, vm: &Vm, departure: &Departure) -> Result<Offer>
         generation: local.generation.try_into().unwrap_or(u32::MAX),
         stores_secrets: local.stores_secrets,
         processor: capabilities.processor,
+        snapshots: Vec::new(),
+        current_snapshot: None,
+        file_lengths: BTreeMap::new(),
         running,
         spec,
-    })
+    };
+    if vm.has_snapshots {
+        snapshots::add_to_offer(worker, &mut offer)?;
+    }
+    Ok(offer)
 }
 
 /// Commits the migration after the target's vote, and runs the handover to its end. The downtime

@@ -11,6 +11,7 @@ use peerage_vm::{Result, fail};
 
 use crate::libvirt::qemu_pid;
 use crate::ownership;
+use crate::snapshot_records::libvirt_snapshots;
 use crate::state::SEED;
 use crate::storage::dependents;
 use crate::vm::{ExternalEdits, Vm};
@@ -18,7 +19,6 @@ use crate::worker::Worker;
 
 /// Returns the checks that need nothing of the target.
 pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
-    let name = &vm.spec.name;
     if let Some(refusal) = check_devices(worker, vm) {
         return vec![refusal];
     }
@@ -26,14 +26,25 @@ pub(super) fn check_vm(worker: &Worker, vm: &Vm) -> Vec<MigrationCheck> {
         Ok(check) => check,
         Err(why) => CheckKind::State.failed_with(&why),
     };
-    let snapshots_check = if vm.has_snapshots {
-        CheckKind::Snapshots.failed(format!(
-            "{name} has snapshots: delete them first, with `peerage guest snapshot remove`"
-        ))
-    } else {
-        CheckKind::Snapshots.ok("the VM has no snapshots")
-    };
-    vec![state_check.for_any_target(), snapshots_check.for_any_target()]
+    let mut checks = vec![state_check.for_any_target()];
+    // The target reports on the snapshots that it can take.
+    if !vm.has_snapshots {
+        checks.push(CheckKind::Snapshots.ok("the VM has no snapshots").for_any_target());
+    } else if let Err(why) = check_snapshots_are_internal(worker, vm) {
+        checks.push(CheckKind::Snapshots.failed_with(&why).for_any_target());
+    }
+    checks
+}
+
+fn check_snapshots_are_internal(worker: &Worker, vm: &Vm) -> Result<()> {
+    if libvirt_snapshots(worker, &vm.spec.id)?.iter().any(|entry| entry.is_external) {
+        fail!(
+            Refused,
+            "{name} has an external snapshot, which cannot be migrated: delete it with virsh first",
+            name = vm.spec.name
+        );
+    }
+    Ok(())
 }
 
 /// Returns why the VM's host devices forbid the migration. The target checks that it has them.
@@ -76,19 +87,20 @@ fn check_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
         );
     }
 
-    let check = check_run_state(worker, spec)?;
-    // libvirt refuses snapshots too, which have a check of their own.
+    let check = check_run_state(worker, vm)?;
+    // libvirt refuses a VM with snapshots, so for that it checks only once the migration has begun.
     if !vm.has_snapshots {
-        check_with_libvirt(worker, &running_spec)?;
+        check_with_libvirt(worker, vm, &running_spec)?;
     }
     Ok(check)
 }
 
 /// Has libvirt compare the running domain with the XML that the target will start. It knows more of
 /// a guest's ABI than a spec does.
-fn check_with_libvirt(worker: &Worker, running_spec: &VmSpec) -> Result<()> {
+fn check_with_libvirt(worker: &Worker, vm: &Vm, running_spec: &VmSpec) -> Result<()> {
     let id = &running_spec.id;
-    let xml = incoming_xml(running_spec, &worker.state.path(id, SEED));
+    let as_domain = VmSpec { name: vm.domain_name().to_owned(), ..running_spec.clone() };
+    let xml = incoming_xml(&as_domain, &worker.state.path(id, SEED));
     let xml = xml_for_source(worker, id, &xml)?;
     if let Err(why) = worker.hypervisor.migration().check_migration(id, &xml) {
         fail!(
@@ -109,12 +121,12 @@ pub(super) fn xml_for_source(worker: &Worker, id: &VmId, xml: &str) -> Result<St
     }
 }
 
-fn check_run_state(worker: &Worker, spec: &VmSpec) -> Result<MigrationCheck> {
-    let name = &spec.name;
-    match worker.hypervisor.run_state(&spec.id)? {
+fn check_run_state(worker: &Worker, vm: &Vm) -> Result<MigrationCheck> {
+    let name = &vm.spec.name;
+    match worker.hypervisor.run_state(&vm.spec.id)? {
         RunState::Running => Ok(CheckKind::State.ok("the VM is running, and is migrated live")),
         RunState::PausedByUser | RunState::PausedByMigration => {
-            check_disks_are_active(name)?;
+            check_disks_are_active(vm)?;
             Ok(CheckKind::State
                 .warning("the VM stays paused, and cannot be migrated again until it is resumed"))
         }
@@ -128,8 +140,9 @@ fn check_run_state(worker: &Worker, spec: &VmSpec) -> Result<MigrationCheck> {
 /// Refuses a paused VM that may not have run since an earlier migration brought it here. QEMU
 /// activates the disks of such a VM only when it resumes, and QEMU 7.2 crashes at the end of a
 /// migration with inactive disks.
-fn check_disks_are_active(name: &str) -> Result<()> {
-    if may_have_arrived_by_migration(name) {
+fn check_disks_are_active(vm: &Vm) -> Result<()> {
+    let name = &vm.spec.name;
+    if may_have_arrived_by_migration(vm.domain_name()) {
         fail!(
             Refused,
             "{name} is paused after an earlier migration, and its QEMU could crash in another \

@@ -19,13 +19,15 @@ use super::handover::REPORT_TIMEOUT;
 use super::link::{Link, Message};
 use super::monitor::{self, GuestState};
 use super::side::Side;
+use super::snapshots;
 use super::source_checks::xml_for_source;
 use crate::error::AtPath as _;
 use crate::host::Host;
 use crate::sockets::Sockets;
+use crate::staged_snapshots;
 use crate::state_files::SentFiles;
 use crate::storage::qemu_img::QemuImg;
-use crate::storage::volumes;
+use crate::storage::{volumes, whole_file};
 use crate::worker::Worker;
 
 /// What the source needs to send one VM.
@@ -36,6 +38,8 @@ pub(super) struct Transfer<'a> {
     /// The description of the VM that the target has accepted.
     pub(super) offer: &'a Offer,
     pub(super) sockets: &'a Sockets,
+    /// The VM's name in this host's libvirt. The target's domain gets the VM's own name.
+    pub(super) domain_name: &'a str,
 }
 
 /// The result of libvirt's Perform phase.
@@ -54,7 +58,8 @@ impl Transfer<'_> {
     pub(super) fn run(&self, side: &mut Side<'_>) -> Result<Option<Instant>> {
         let spec = &self.offer.spec;
         // This is the hardware that the VM runs with now, or `None` if the VM is stopped.
-        let running_spec = self.offer.running.as_ref();
+        let running_spec = self.offer.running.as_ref().map(|running| self.as_domain(running));
+        let running_spec = running_spec.as_ref();
         let disks_to_copy = side.journal.copied.clone();
 
         // These markers on the storages allow this host to delete its volumes after the commit.
@@ -65,10 +70,11 @@ impl Transfer<'_> {
         let initial_files = sent_files.read_changes(self.worker, spec)?;
         self.link.send(&Message::Start(initial_files));
         expect_report(self.link.receive()?, MigrationPhase::Receiving)?;
+        snapshots::send(self.worker, self.link, self.offer)?;
 
         for disk in idle_disks(spec, running_spec, &disks_to_copy) {
             match self.link.receive()? {
-                Message::Listening => send_idle_disk(self.worker, disk)?,
+                Message::Listening => send_idle_disk(self.worker, self.offer, disk)?,
                 message => return Err(message.into_error()),
             }
         }
@@ -80,6 +86,8 @@ impl Transfer<'_> {
                 self.sockets.migration_parameters(&self.worker.state, running_spec, &disks_to_copy);
             parameters.xml = xml_for_source(self.worker, &spec.id, &parameters.xml)?;
             self.listen_for_qemu()?;
+            // An abort gives them back.
+            staged_snapshots::withdraw(self.worker, &spec.id)?;
             let outcome = self.migrate_live(&parameters)?;
             cookie = Some(outcome.cookie);
             paused_at = outcome.paused_at;
@@ -95,6 +103,10 @@ impl Transfer<'_> {
         self.worker.channel.check_cancelled()?;
         self.check_not_resumed()?;
         Ok(paused_at)
+    }
+
+    fn as_domain(&self, spec: &VmSpec) -> VmSpec {
+        VmSpec { name: self.domain_name.to_owned(), ..spec.clone() }
     }
 
     /// Opens the local sockets to which QEMU sends the memory and the disks.
@@ -113,7 +125,9 @@ impl Transfer<'_> {
         let begin_cookie = libvirt.begin_migration(parameters)?;
         self.link.send(&Message::Cookie(begin_cookie));
         let prepare_cookie = match self.link.receive()? {
-            Message::Cookie(cookie) => sanitize_cookie(&cookie, &offer.spec, &offer.id)?,
+            Message::Cookie(cookie) => {
+                sanitize_cookie(&cookie, &self.as_domain(&offer.spec), &offer.id)?
+            }
             message => return Err(message.into_error()),
         };
 
@@ -186,7 +200,7 @@ fn expect_report(message: Message, expected: MigrationPhase) -> Result<()> {
 }
 
 /// Sends an idle disk to the target's qemu-nbd, over a connection that the agents relay.
-fn send_idle_disk(worker: &Worker, disk: &Disk) -> Result<()> {
+fn send_idle_disk(worker: &Worker, offer: &Offer, disk: &Disk) -> Result<()> {
     worker.channel.report(format_args!("sending {} ({})", disk.name(), disk.chain.size));
     // The agent needs the disk's size to decide when the copy has stalled. So this event is sent
     // directly, and bypasses the rate limit for progress reports.
@@ -197,6 +211,10 @@ fn send_idle_disk(worker: &Worker, disk: &Disk) -> Result<()> {
     drop(agent_end);
 
     let qemu_img = QemuImg::new(&worker.channel, &disk.name())?;
-    let layers = volumes::open(worker, &disk.chain)?;
+    let layers = if offer.file_lengths.contains_key(&disk.index) {
+        vec![whole_file::open(worker, &disk.chain)?]
+    } else {
+        volumes::open(worker, &disk.chain)?
+    };
     qemu_img.send(&layers, qemu_end.into(), &disk.name())
 }

@@ -26,7 +26,8 @@ use super::side::Side;
 use super::target_host::TargetHost;
 use super::target_transfer::{Transfer, write_record};
 use crate::migration_journal::{self as journal, Journal, boot_id};
-use crate::operations::create::{NAMES_TIMEOUT, check_room};
+use crate::operations::create::check_room;
+use crate::operations::names::lock_names;
 use crate::ownership::local::LocalOwnership;
 use crate::sockets::Sockets;
 use crate::state::{LOCK_TIMEOUT, LockMode};
@@ -56,6 +57,7 @@ pub(crate) fn receive(
     let checks = arrival.checks.clone();
     link.send(&Message::Answer {
         newest_format: Some(NEWEST_FORMAT),
+        takes_snapshots: true,
         checks: checks.clone(),
         copied: arrival.copied.clone(),
         shared: shared.clone(),
@@ -99,7 +101,7 @@ pub(crate) fn receive(
 /// the results of the checks that say whether it can move here.
 fn plan_and_check(worker: &Worker, host: &TargetHost<'_>, offer: &Offer) -> Arrival {
     let mut arrival = plan_arrival(host, offer);
-    if let Err(why) = check_no_conflict(worker, &arrival.spec) {
+    if let Err(why) = check_no_conflict(worker, offer, &arrival.spec) {
         arrival.checks.checks.push(CheckKind::State.failed_with(&why));
     }
     arrival
@@ -114,9 +116,9 @@ struct Reservation {
 impl Reservation {
     /// Takes the locks, and repeats the check that `plan_and_check` made without them.
     fn take(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<Self> {
-        let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+        let names_lock = lock_names(worker)?;
         let vm_lock = worker.state.lock(&spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
-        check_no_conflict(worker, spec)?;
+        check_no_conflict(worker, offer, spec)?;
         if Journal::read(&worker.state, &offer.id)?.is_some() {
             fail!(Refused, "the other node has reused the ID of a migration");
         }
@@ -201,7 +203,7 @@ fn shared_storages(host: &TargetHost<'_>, spec: &VmSpec) -> BTreeSet<String> {
 
 /// Checks that the VM's UUID, files and name are unused on this host, and that the host may have
 /// one more VM.
-fn check_no_conflict(worker: &Worker, spec: &VmSpec) -> Result<()> {
+fn check_no_conflict(worker: &Worker, offer: &Offer, spec: &VmSpec) -> Result<()> {
     let domains = worker.hypervisor.list()?;
     let name = &spec.name;
     if domains.iter().any(|(id, _)| *id == spec.id)
@@ -220,12 +222,24 @@ fn check_no_conflict(worker: &Worker, spec: &VmSpec) -> Result<()> {
             "the target already has {path}, which the migration would replace: move it away"
         );
     }
-    if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
-        fail!(
-            Exists,
-            "{} already has another VM named {name}: remove one of them, or choose another node",
-            worker.context.node
-        );
+    if let Some((id, _)) = domains.iter().find(|(_, other)| other.eq_ignore_ascii_case(name)) {
+        let node = &worker.context.node;
+        let other = worker.state.read(id)?.and_then(|record| record.spec);
+        if other.is_none_or(|other| other.name.eq_ignore_ascii_case(name)) {
+            fail!(
+                Exists,
+                "{node} already has another VM named {name}: rename one of them, or choose another \
+                 node"
+            );
+        }
+        // Only a stopped VM can arrive under another name of its domain.
+        if offer.running.is_some() {
+            fail!(
+                Exists,
+                "libvirt on {node} still knows a renamed VM as {name}: stop that VM and change any \
+                 of its settings, or migrate this one while it is stopped"
+            );
+        }
     }
     check_room(worker, name, &domains)
 }

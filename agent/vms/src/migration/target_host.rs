@@ -62,6 +62,10 @@ impl ArrivalHost for TargetHost<'_> {
         &self.host
     }
 
+    fn node_name(&self) -> &str {
+        &self.worker.context.node
+    }
+
     fn free_memory(&self) -> ByteSize {
         self.free_memory
     }

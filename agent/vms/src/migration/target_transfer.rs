@@ -17,13 +17,14 @@ use tracing::warn;
 
 use super::link::{Link, Message};
 use super::side::Side;
+use super::snapshots;
 use super::source_transfer::idle_disks;
 use crate::image_tool::{CacheMode, Layer};
 use crate::sockets::Sockets;
 use crate::state::Record;
 use crate::state_files::StateFiles;
 use crate::storage::qemu_img::QemuImg;
-use crate::storage::volumes;
+use crate::storage::{volumes, whole_file};
 use crate::transaction::{define, define_keeping_seed};
 use crate::worker::Worker;
 
@@ -85,6 +86,7 @@ impl<'a> Transfer<'a> {
         self.create_volumes_and_update_specs()?;
         self.store_and_define_vm(initial_files)?;
         self.link.send(&Message::Report(Some(MigrationPhase::Receiving)));
+        snapshots::receive(self.worker, self.link, self.offer, &self.spec)?;
 
         self.sockets.create_dir()?;
         for disk in idle_disks(&self.spec, self.running_spec.as_ref(), &self.disks_to_copy) {
@@ -138,12 +140,20 @@ impl<'a> Transfer<'a> {
 
     /// Receives an idle disk through qemu-nbd, and syncs it.
     fn receive_idle_disk(&self, disk: &Disk) -> Result<()> {
+        let file_length = self.offer.file_lengths.get(&disk.index);
+        let layers = match file_length {
+            Some(length) => vec![whole_file::open_destination(disk, *length)?],
+            None => volumes::open(self.worker, &disk.chain)?,
+        };
         self.link.send(&Message::Listening);
-        let layers = volumes::open(self.worker, &disk.chain)?;
         let socket = self.sockets.path(DataChannel::Copy);
         let server = QemuImg::new(&self.worker.channel, &disk.path())?;
         server.receive(&layers, &socket, &disk.name(), CacheMode::of(disk))?;
-        layers[0].sync()
+        layers[0].sync()?;
+        if file_length.is_some() {
+            whole_file::check_copy(self.worker, disk)?;
+        }
+        Ok(())
     }
 
     /// Runs libvirt's Prepare phase, which starts the QEMU that receives the VM. Returns the

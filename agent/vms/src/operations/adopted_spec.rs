@@ -43,7 +43,7 @@ pub(super) fn derive_spec(
 
     let mut spec = VmSpec {
         id: id.clone(),
-        name: domain.name.clone(),
+        name: domain.vm_name.clone(),
         title: domain.title.clone(),
         description: domain.description.clone(),
         metadata: domain.metadata.clone(),
@@ -56,6 +56,7 @@ pub(super) fn derive_spec(
         further_cds: Vec::new(),
         boot: Vec::new(),
         onboot: state.autostart,
+        startup: old.map(|old| old.startup).unwrap_or_default(),
         protection: old.is_some_and(|old| old.protection),
         template: old.is_some_and(|old| old.template),
         cloud_init,

@@ -1,19 +1,28 @@
-//! Changes a VM. Disks grow and CDs change at once, and the rest at its next start.
+//! Changes a VM. Disks, network cards and CDs change at once where that is possible, and the rest at
+//! its next start.
 //!
 //! The *spec* is peerage's description of the VM, and a *plan* has the new spec with warnings for
 //! the user. `live` is the hardware of the running VM, and is `None` while the VM is stopped.
 
+use std::fs::File;
+
 use peerage_guest::vm::{VmChanges, VmDetails, VmId};
+use peerage_helper::shutdown_unit;
 use peerage_vm::domain::{Domain, Drive, cd_item};
+use peerage_vm::hotplug::HotplugIntent;
 use peerage_vm::plan::{Plan, plan_change};
+use peerage_vm::snapshot::includes_disk;
 use peerage_vm::spec::{CDROM, CdDrive, Disk, FileRef, VmSpec};
 use peerage_vm::storage::LiveGrowth;
 use peerage_vm::{Result, fail};
 use tracing::warn;
 
+use super::move_disk;
+use super::names::{check_name_is_free, lock_names};
 use super::remove::check_deletable;
 use crate::disk_metadata::DiskEditor;
 use crate::host::Host;
+use crate::hotplug;
 use crate::open_files::check_open_files;
 use crate::ownership;
 use crate::ownership::local::{LocalOwnership, set_stores_secrets};
@@ -30,6 +39,9 @@ use crate::worker::Worker;
 /// Plans, checks and applies a change. Returns the VM as it is afterwards, or as it would be after
 /// a dry run.
 pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<VmDetails> {
+    // Until the record has the new name, no other VM may take it.
+    let reserves_name = changes.name.is_some() && !worker.context.is_dry_run;
+    let names_lock = if reserves_name { Some(lock_names(worker)?) } else { None };
     let (mut vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
     let on_edits = if changes.force { ExternalEdits::Discard } else { ExternalEdits::Refuse };
     vm.check_unchanged(on_edits)?;
@@ -39,6 +51,16 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
 
     let host = Host::new(worker)?.replacing(Some(old));
     let mut plan = plan_change(&host, old, live, changes)?;
+    if plan.spec.name != old.name {
+        check_name_is_free(worker, &plan.spec.name, Some(id), &worker.hypervisor.list()?)?;
+    }
+    if changes.startup.is_some_and(|startup| !startup.is_empty())
+        && let Some(problem) = shutdown_unit::find_order_problem(&worker.state.0)
+    {
+        plan.warnings.push(format!(
+            "the order has no effect, because {problem}: as root, run `peerage helper allow vms`"
+        ));
+    }
     if plan.spec.platform.firmware != old.platform.firmware {
         plan.warnings.extend(secure_boot::certificate_warning(worker.system.root(), &plan.spec));
     }
@@ -55,22 +77,61 @@ pub(crate) fn change(worker: &Worker, id: &VmId, changes: &VmChanges) -> Result<
         plan.warnings.push(warning.to_owned());
     }
 
+    // An invalid move must not leave the other changes half done.
+    let moved = check_moves(worker, &vm, &plan, changes)?;
+
     if worker.context.is_dry_run {
         let current = LocalOwnership::read(&worker.state, id)?.stores_secrets;
         let store_secrets = changes.store_secrets.unwrap_or(current);
-        return Ok(VmDetails { store_secrets, ..preview(worker, &plan, live, changes)? });
+        return Ok(VmDetails { store_secrets, ..preview(worker, &vm, &plan, moved, changes)? });
     }
-    apply(worker, &host, &vm, plan, changes)?;
+
+    if !only_moves_disks(changes) {
+        apply(worker, &host, &vm, plan, changes, names_lock)?;
+    }
+    for request in &changes.move_disks {
+        let vm = Vm::load(worker, id)?;
+        move_disk::check(worker, &vm, &vm.spec, request)?.run(worker, &vm)?;
+    }
     Vm::load(worker, id)?.details(worker)
 }
 
+fn only_moves_disks(changes: &VmChanges) -> bool {
+    let others = VmChanges { move_disks: Vec::new(), ..changes.clone() };
+    !changes.move_disks.is_empty() && others == VmChanges::default()
+}
+
+/// Returns `plan` as it is after the moves of disks.
+fn check_moves(worker: &Worker, vm: &Vm, plan: &Plan, changes: &VmChanges) -> Result<Plan> {
+    let mut moved = plan.clone();
+    for (position, request) in changes.move_disks.iter().enumerate() {
+        if changes.move_disks[..position].iter().any(|other| other.disk == request.disk) {
+            fail!(Invalid, "{disk:.40} can move to only one storage", disk = request.disk);
+        }
+        let checked = move_disk::check(worker, vm, &moved.spec, request)?;
+        moved.spec = checked.plan.spec;
+        moved.warnings.extend(checked.plan.warnings);
+    }
+    Ok(moved)
+}
+
+/// Describes the VM after `plan`, with the disks that it has after the `moved` plan.
 fn preview(
     worker: &Worker,
+    vm: &Vm,
     plan: &Plan,
-    live: Option<&Domain>,
+    moved: Plan,
     changes: &VmChanges,
 ) -> Result<VmDetails> {
+    let live = vm.live.as_ref();
     let mut details = plan_details(plan, live)?;
+    details.disks = moved.spec.to_details().disks;
+    details.warnings = moved.warnings;
+    if let Some(live) = live {
+        let intent = HotplugIntent::of_change(&vm.spec, &plan.spec, changes);
+        let warnings = hotplug::preview(&plan.spec, live, &intent, &mut details.pending);
+        details.warnings.extend(warnings);
+    }
     details.pending.extend(seed::pending_change(&worker.state, &plan.spec, live)?);
     // A CD changes at once, so it does not wait for the next start.
     for (cd, drive) in changed_media(&plan.spec, live, changes) {
@@ -81,19 +142,31 @@ fn preview(
     Ok(details)
 }
 
-/// Commits the plan, and then passes the new CD and disk sizes on to the running VM.
-fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChanges) -> Result<()> {
+/// Commits the plan, and then passes the new devices, CDs and disk sizes on to the running VM.
+fn apply(
+    worker: &Worker,
+    host: &Host<'_>,
+    vm: &Vm,
+    plan: Plan,
+    changes: &VmChanges,
+    names_lock: Option<File>,
+) -> Result<()> {
     let old = &vm.spec;
     for warning in &plan.warnings {
         worker.channel.warn(warning);
     }
     let removed = removed_disks(old, &plan.spec);
+    if vm.live.is_some() {
+        hotplug::begin(worker, &old.id, &HotplugIntent::of_change(old, &plan.spec, changes))?;
+    }
     let mut transaction = Transaction::begin(worker, Some(old), plan, host.capabilities.qemu_user)?;
+    drop(names_lock);
     if changes.keep_disks {
         transaction.kept_volumes = removed.iter().map(|disk| disk.volume_id()).collect();
     }
     // Growing a disk cannot be undone, so it is the last step before the commit.
-    let new = transaction.run(|new| grow_disks(worker, vm, new))?;
+    let result = transaction.run(|new| grow_disks(worker, vm, new));
+    let new = hotplug::discard_on_failure(worker, &old.id, result)?;
 
     if let Some(live) = &vm.live {
         let result = change_media(worker, &new, live, changes);
@@ -115,7 +188,7 @@ fn apply(worker: &Worker, host: &Host<'_>, vm: &Vm, plan: Plan, changes: &VmChan
         set_stores_secrets(&worker.state, &new.id, stores_secrets)?;
         ownership::publish(worker, &new)?;
     }
-    Ok(())
+    hotplug::finish(worker, &new.id)
 }
 
 /// Returns the CD drives whose medium the user has changed, each with its drive in the running VM.
@@ -177,7 +250,7 @@ fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
     let becomes_template = new.template && !old.template;
     // Rolling back to a snapshot needs all of its disks. It also rewrites the disks, which would
     // corrupt the linked clones that use a template's disks as their base.
-    if vm.has_snapshots && (!deleted.is_empty() || becomes_template) {
+    if vm.has_snapshots && (becomes_template || is_in_a_snapshot(worker, id, deleted)?) {
         fail!(
             Refused,
             "{} has snapshots: delete them first, with `peerage guest snapshot remove`",
@@ -195,6 +268,14 @@ fn check_data_loss(worker: &Worker, vm: &Vm, new: &VmSpec, changes: &VmChanges) 
     Ok(())
 }
 
+fn is_in_a_snapshot(worker: &Worker, id: &VmId, disks: &[&Disk]) -> Result<bool> {
+    if disks.is_empty() {
+        return Ok(false);
+    }
+    let records = worker.hypervisor.snapshots(id)?;
+    Ok(records.iter().any(|xml| disks.iter().any(|disk| includes_disk(xml, disk))))
+}
+
 /// Returns the warnings about the disks that the change removes.
 fn removal_warnings(vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Vec<String> {
     let removed = removed_disks(&vm.spec, new);
@@ -207,7 +288,7 @@ fn removal_warnings(vm: &Vm, new: &VmSpec, changes: &VmChanges) -> Vec<String> {
         };
         warnings.push(warning);
     }
-    if vm.has_snapshots && !removed.is_empty() {
+    if vm.has_snapshots && changes.keep_disks && !removed.is_empty() {
         warnings.push(
             "the VM can no longer be rolled back to the snapshots that include a removed disk"
                 .to_owned(),

@@ -1,31 +1,23 @@
-//! Creates and clones VMs. Both make a plan, which [`build`] carries out in a transaction.
+//! Creates VMs. Every kind of new VM has a plan, which [`build`] carries out in a transaction.
 
-use std::fs;
-use std::time::Duration;
-
-use peerage_guest::vm::{CloneOptions, VmDetails, VmId, VmName, VmOptions};
+use peerage_guest::vm::{VmDetails, VmId, VmName, VmOptions};
 use peerage_helper::vms::RECORD_EXTENSION;
-use peerage_vm::plan::{Plan, plan_clone, plan_creation};
+use peerage_vm::plan::{Plan, plan_creation};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail, fail_at};
 
-use crate::error::{AtPath as _, optional};
+use super::names::{check_name_is_free, lock_names};
 use crate::host::Host;
 use crate::memory::free_memory;
 use crate::state::{LOCK_TIMEOUT, LockMode};
-use crate::storage::{space, volumes};
+use crate::storage::space;
 use crate::transaction::{Transaction, VolumeFiller};
-use crate::vm::{ExternalEdits, plan_details};
-use crate::vm_lock::lock_vm;
+use crate::vm::plan_details;
 use crate::worker::Worker;
-use crate::{durable, secure_boot, selinux};
+use crate::{secure_boot, selinux};
 
 /// The default of `max_vms`.
 const VMS_MAX: usize = 1000;
-
-/// How long a creation waits while others reserve their names. Each reservation takes one synced
-/// write.
-pub(crate) const NAMES_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state in which a new VM is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,31 +33,6 @@ pub(crate) fn create(worker: &Worker, name: &VmName, options: &VmOptions) -> Res
     let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
     let no_last_step = |_: &VmSpec| Ok(());
     build(worker, &host, plan, no_last_step, final_state)
-}
-
-pub(crate) fn clone(
-    worker: &Worker,
-    id: &VmId,
-    name: &VmName,
-    options: &CloneOptions,
-) -> Result<VmDetails> {
-    let (mut source, _lock) = lock_vm(worker, id, LockMode::Shared)?;
-    if source.live.is_some() {
-        fail!(
-            Refused,
-            "{} is running, so a copy of its disks would be inconsistent: stop it first",
-            source.spec.name
-        );
-    }
-    source.check_unchanged(ExternalEdits::Refuse)?;
-    // The recorded sizes may be outdated, because root can grow a disk with virsh.
-    for disk in source.spec.disks.iter_mut().filter(|disk| !disk.is_detached) {
-        disk.chain.size = volumes::observed_size(worker, &disk.chain)?;
-    }
-    let host = Host::new(worker)?;
-    let plan = plan_clone(&host, &source.spec, name, options)?;
-    let final_state = if options.start { FinalState::Running } else { FinalState::Stopped };
-    build(worker, &host, plan, |spec| copy_nvram(worker, &source.spec, spec), final_state)
 }
 
 /// Checks the plan of a new VM and, unless this is a dry run, creates the VM and starts it if
@@ -130,7 +97,7 @@ fn reserve_name_and_create<'w>(
     // Another creation may have taken the name since the first check. This lock keeps other
     // creations out until `Transaction::begin` has written the VM's record, which reserves the
     // name.
-    let names_lock = worker.state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    let names_lock = lock_names(worker)?;
     check_room(worker, &plan.spec.name, domains)?;
     let _vm_lock = worker.state.lock(&plan.spec.id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     check_uuid_is_free(worker, &plan.spec.id, domains)?;
@@ -143,9 +110,8 @@ fn reserve_name_and_create<'w>(
 /// Checks that this node can take one more VM with this name. `domains` has the UUID and the name
 /// of each of libvirt's domains.
 pub(crate) fn check_room(worker: &Worker, name: &str, domains: &[(VmId, String)]) -> Result<()> {
-    let managed_ids = worker.state.list(RECORD_EXTENSION)?;
-    check_name_is_free(worker, name, domains, &managed_ids)?;
-    check_vm_limit(worker, managed_ids.len())
+    check_name_is_free(worker, name, None, domains)?;
+    check_vm_limit(worker, worker.state.list(RECORD_EXTENSION)?.len())
 }
 
 /// Checks a UUID that an import has brought. Undoing the creation would delete a VM that has it.
@@ -164,34 +130,6 @@ pub(crate) fn check_uuid_is_free(
     Ok(())
 }
 
-fn check_name_is_free(
-    worker: &Worker,
-    name: &str,
-    domains: &[(VmId, String)],
-    managed_ids: &[VmId],
-) -> Result<()> {
-    if domains.iter().any(|(_, domain_name)| domain_name.eq_ignore_ascii_case(name)) {
-        fail_at!("name", Exists, "this node already has a VM named {name}: choose another name");
-    }
-
-    // A VM that libvirt does not know still reserves its name through peerage's record of it.
-    for id in managed_ids {
-        let is_defined = domains.iter().any(|(domain_id, _)| domain_id == id);
-        if !is_defined
-            && let Ok(Some(record)) = worker.state.read(id)
-            && record.specs().any(|spec| spec.name.eq_ignore_ascii_case(name))
-        {
-            fail_at!(
-                "name",
-                Exists,
-                "the name {name} belongs to the VM {id}, which is being created or removed, or \
-                 was undefined with virsh"
-            );
-        }
-    }
-    Ok(())
-}
-
 fn check_vm_limit(worker: &Worker, vm_count: usize) -> Result<()> {
     let limit = worker.policy.vms.max_vms.unwrap_or(VMS_MAX);
     if vm_count >= limit {
@@ -200,20 +138,6 @@ fn check_vm_limit(worker: &Worker, vm_count: usize) -> Result<()> {
             "this node has reached its limit of {limit} VMs: as root, raise `max_vms` of [vms] in \
              helper.toml"
         );
-    }
-    Ok(())
-}
-
-/// Copies the UEFI variables, which hold the boot entries. A VM that has never run has none.
-fn copy_nvram(worker: &Worker, source: &VmSpec, clone: &VmSpec) -> Result<()> {
-    let Some(from) = &source.platform.nvram else { return Ok(()) };
-    let Some(to) = &clone.platform.nvram else { return Ok(()) };
-    let is_copied = optional(fs::copy(&from.path, &to.path).at(&to.path))?.is_some();
-    if is_copied {
-        let copy = fs::File::open(&to.path).at(&to.path)?;
-        durable::sync_file(&copy, &to.path)?;
-        let dir = worker.system.nvram_dir();
-        durable::sync_dir(fs::File::open(dir).at(dir)?, dir)?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use peerage_vm::{Result, fail};
 use crate::bridges::HostBridge;
 use crate::storage::direct_io;
 use crate::worker::Worker;
-use crate::{migration_journal, start_marks};
+use crate::{host_startup, migration_journal, start_marks};
 
 /// Lists the VMs, without touching a storage.
 pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
@@ -29,6 +29,7 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
             Ok(record) => {
                 let Some(spec) = record.and_then(|record| record.spec) else { continue };
                 vm.locations = spec.attached_disks().map(location_of).collect();
+                vm.startup = spec.startup;
                 vm.has_min_memory = spec.platform.settings.min_memory.is_some();
                 vm.obstacle = find_missing_network(worker, &spec, &bridges);
                 vm.warnings = direct_io::find_on_zfs(worker.system.as_ref(), &mount_table, &spec);
@@ -40,7 +41,10 @@ pub(crate) fn observe_host(worker: &Worker) -> Result<HostObservation> {
         }
         host.vms.insert(id, vm);
     }
-    if !host.vms.is_empty() {
+    host.is_starting_in_order = host_startup::is_in_progress(worker.system.root());
+    if host.vms.values().any(|vm| vm.startup.affects_boot()) {
+        host.shutdown_problem = shutdown_unit::find_order_problem(&worker.state.0);
+    } else if !host.vms.is_empty() {
         host.shutdown_problem = shutdown_unit::find_problem(&worker.state.0);
     }
     Ok(host)

@@ -14,11 +14,11 @@ use tracing::warn;
 
 use super::upload;
 use crate::backup_export;
+use crate::freeze;
 use crate::migration_journal;
-use crate::state::{LOCK, LockMode, SNAPSHOT_INTENT, TOMBSTONE, UPLOAD};
-use crate::transaction::settle;
+use crate::state::{LOCK, LockMode, TOMBSTONE, UPLOAD};
+use crate::vm_lock::{finish_interrupted, has_intent};
 use crate::worker::Worker;
-use crate::{freeze, snapshots};
 
 /// How long a recovery goes on reporting that a VM was removed.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -95,15 +95,12 @@ fn recover_vm_or_upload(worker: &Worker, id: &VmId) -> Result<()> {
 
     let _lock = worker.state.lock(id, LockMode::Exclusive, Duration::ZERO)?;
     match worker.state.read(id)? {
-        Some(_) => {
-            settle(worker, id)?;
-            snapshots::finish(worker, id)
-        }
+        Some(_) => finish_interrupted(worker, id),
         None => upload::clean_up(worker, id),
     }
 }
 
 fn has_unfinished_work(worker: &Worker, id: &VmId) -> Result<bool> {
     let Some(record) = worker.state.read(id)? else { return Ok(true) };
-    Ok(record.has_transaction() || worker.state.has(id, SNAPSHOT_INTENT)?)
+    Ok(record.has_transaction() || has_intent(worker, id)?)
 }

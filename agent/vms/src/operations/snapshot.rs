@@ -9,7 +9,9 @@ use std::fs::File;
 use peerage_guest::vm::snapshot::{Snapshot, SnapshotChange};
 use peerage_guest::vm::{ByteSize, Consistency, VmDetails, VmErrorKind, VmId};
 use peerage_vm::plan::PlanHost as _;
-use peerage_vm::snapshot::{record_xml, request_xml, rolled_back_spec};
+use peerage_vm::snapshot::{
+    parse_snapshot, record_xml, request_xml, rolled_back_spec, running_hardware,
+};
 use peerage_vm::spec::VmSpec;
 use peerage_vm::{Result, fail};
 use tracing::{info, warn};
@@ -187,8 +189,9 @@ fn take_and_commit(
 fn save_spec_and_firmware(worker: &Worker, spec: &VmSpec, name: &str) -> Result<()> {
     let id = &spec.id;
     let files = StateFiles::read_firmware(worker, spec)?;
-    let saved = SavedVm { files, spec: spec.clone() };
-    let listed = read_snapshot(worker, id, name)?;
+    let xml = worker.hypervisor.snapshot_xml(id, name)?;
+    let saved = SavedVm { files, spec: spec.clone(), running: running_hardware(&xml, spec)? };
+    let (listed, _is_external) = parse_snapshot(&xml)?;
     worker.state.write_json(id, &SavedVm::extension(&listed), &saved)
 }
 
@@ -199,8 +202,9 @@ fn snapshot_open_disks(
     editor: &DiskEditor<'_>,
     name: &str,
 ) -> Result<()> {
-    let consistency =
-        while_frozen(worker, &spec.id, &spec.name, || editor.snapshot_open(&spec.disks, name))?;
+    let consistency = while_frozen(worker, &spec.id, editor.domain_name(), || {
+        editor.snapshot_open(&spec.disks, name)
+    })?;
     if consistency == Consistency::Frozen {
         worker.channel.report("the file systems were frozen");
     }
@@ -269,7 +273,7 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str, lock: File) -> Result<VmDetai
     }
     if snapshot.memory {
         let (resumed, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
-        intent::keep_running_generation_id(worker, &resumed)?;
+        intent::restore_definition(worker, &resumed)?;
     }
     Vm::load(worker, id)?.details(worker)
 }

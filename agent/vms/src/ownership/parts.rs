@@ -38,7 +38,8 @@ pub(crate) fn snapshot_name(record: &OwnerRecord, snapshot: &Snapshot) -> String
 
 pub(super) fn encode_snapshot(record: &OwnerRecord, mut saved: SavedVm) -> Result<Vec<u8>> {
     if record.secrets.is_none() {
-        saved = SavedVm { spec: saved.spec.without_secrets(), files: StateFiles::default() };
+        saved.spec = saved.spec.without_secrets();
+        saved.files = StateFiles::default();
     }
     serde_json::to_vec(&WithFormat::new(&saved)).at(&saved.spec.id)
 }

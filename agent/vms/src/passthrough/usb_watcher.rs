@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use super::sysfs::{read_named, read_usb_addresses};
 use crate::error::{AtPath as _, run};
-use crate::hypervisor::Hypervisor as _;
+use crate::hypervisor::{Hypervisor as _, LiveChanges as _};
 use crate::libvirt::{Libvirt, qemu_pid};
 use crate::log;
 use crate::state::StateDir;

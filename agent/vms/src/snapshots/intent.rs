@@ -124,17 +124,22 @@ fn roll_back(worker: &Worker, vm: &Vm, name: &str) -> Result<()> {
     mark_as_current(worker, id, name)
 }
 
-/// Stores the generation ID that libvirt has made up when it resumed a snapshot's memory, so that
-/// the guest does not see another change at its next start. The caller holds the VM's lock.
-pub(crate) fn keep_running_generation_id(worker: &Worker, vm: &Vm) -> Result<()> {
-    let Some(live) = &vm.live else { return Ok(()) };
-    let running_id = &live.platform.settings.generation_id;
-    if running_id.is_none() || vm.spec.platform.settings.generation_id.is_none() {
+/// Defines a VM again after libvirt has resumed a snapshot's memory, which also brings back the
+/// definition of that time, with its notes. The caller holds the VM's lock.
+pub(crate) fn restore_definition(worker: &Worker, vm: &Vm) -> Result<()> {
+    let Some(Record { spec: Some(stored), .. }) = worker.state.read(&vm.spec.id)? else {
         return Ok(());
+    };
+    // libvirt has made up a generation ID, and the guest must not see another at its next start.
+    let mut new = stored.clone();
+    let generation_id = &mut new.platform.settings.generation_id;
+    if let Some(live) = &vm.live
+        && live.platform.settings.generation_id.is_some()
+        && generation_id.is_some()
+    {
+        generation_id.clone_from(&live.platform.settings.generation_id);
     }
-    let mut new = vm.spec.clone();
-    new.platform.settings.generation_id.clone_from(running_id);
-    replace_spec(worker, &vm.spec, new)
+    replace_spec(worker, &stored, new)
 }
 
 /// Closes the VM's serial console, and stops the VM without a shutdown.

@@ -1,7 +1,7 @@
 //! The snapshots that a VM has, and which kinds it can get.
 
 use peerage_guest::vm::Firmware;
-use peerage_guest::vm::snapshot::{Snapshot, SnapshotList};
+use peerage_guest::vm::snapshot::{SNAPSHOTS_MAX, Snapshot, SnapshotList};
 use peerage_vm::spec::Disk;
 use peerage_vm::storage::SnapshotMethod;
 use peerage_vm::{Result, fail};
@@ -9,9 +9,6 @@ use peerage_vm::{Result, fail};
 use crate::snapshot_records::{FOREIGN, LibvirtSnapshot, SavedVm, libvirt_snapshots};
 use crate::vm::{ExternalEdits, Vm};
 use crate::worker::Worker;
-
-/// Maximum number of snapshots of a VM. Each has a file in the state directory.
-pub(crate) const SNAPSHOTS_MAX: usize = 100;
 
 /// Returns a VM's snapshots, with the reasons why it cannot get another one.
 pub(crate) fn list(worker: &Worker, vm: &Vm) -> Result<SnapshotList> {

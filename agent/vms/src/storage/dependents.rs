@@ -81,14 +81,17 @@ pub(crate) fn check_other_records(
 
 /// Checks libvirt's domains, including the foreign ones, both as they run and as they are defined.
 fn check_other_domains(worker: &Worker, volumes: &[&Volume], owner: Option<&VmId>) -> Result<()> {
-    for (id, _) in worker.hypervisor.list()? {
-        // The domain may have been removed since it was listed.
-        let Some(state) = worker.hypervisor.state(&id)? else { continue };
-        if Some(&id) == owner {
+    let paths = Vec::from_iter(volumes.iter().map(|volume| volume.source().name()));
+    for (id, name) in worker.hypervisor.list()? {
+        let is_managed = worker.state.has(&id, RECORD_EXTENSION)?;
+        if Some(&id) == owner
+            || (is_managed && worker.hypervisor.is_known_not_to_use(&name, &paths))
+        {
             continue;
         }
 
-        let is_managed = matches!(worker.state.read(&id), Ok(Some(_)));
+        // The domain may have been removed since it was listed.
+        let Some(state) = worker.hypervisor.state(&id)? else { continue };
         for xml in state.live_xml.iter().chain([&state.xml]) {
             let domain = Domain::parse(xml)?;
             // A foreign domain may also reach a volume through a symbolic link, or as a backing

@@ -77,7 +77,7 @@ pub(crate) fn find_on_zfs(
 }
 
 fn has_opened_directly(system: &dyn HostSystem, spec: &VmSpec, paths: &[String]) -> bool {
-    let Some(pid) = system.qemu_pid(&spec.name) else { return false };
+    let Some(pid) = system.qemu_pid_of(&spec.id) else { return false };
     let files = directly_opened_files(pid);
     paths.iter().any(|path| files.contains(Path::new(path)))
 }

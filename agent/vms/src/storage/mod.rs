@@ -18,3 +18,4 @@ pub(crate) mod probes;
 pub(crate) mod qemu_img;
 pub(crate) mod space;
 pub(crate) mod volumes;
+pub(crate) mod whole_file;

@@ -197,12 +197,22 @@ impl QemuImg {
 
     /// Has the agent connect to another node's NBD export, and copies that to `target`, which reads
     /// as zeros. The agent ends a copy that stalls.
-    pub(crate) fn fetch(mut self, export: &str, target: &[Layer], cache: CacheMode) -> Result<()> {
+    pub(crate) fn fetch(self, export: &str, target: &[Layer], cache: CacheMode) -> Result<()> {
         let (connection, agent_end) = UnixStream::pair().map_err(|error| self.failed(error))?;
         self.channel.send_socket(&VmEvent::Stream(DataChannel::Copy), agent_end.as_fd());
         drop(agent_end);
+        self.copy_export(connection.into(), export, target, cache)
+    }
 
-        let from = self.pass_export(connection.into(), export)?;
+    /// Copies the NBD export at the other end of `connection` to `target`, which reads as zeros.
+    pub(crate) fn copy_export(
+        mut self,
+        connection: OwnedFd,
+        export: &str,
+        target: &[Layer],
+        cache: CacheMode,
+    ) -> Result<()> {
+        let from = self.pass_export(connection, export)?;
         let to = self.pass_chain(target, FileAccess::ReadWrite)?;
         self.copy_bytes = NonZeroU64::new(target[0].size.0);
         self.run_convert(&from, &to, target[0].format, cache)

@@ -106,7 +106,7 @@ fn initial_bytes(worker: &Worker, plan: &Plan, disk: &Disk, growth: u64) -> Resu
         }
         return worker.driver(&source.volume).measure_copy(worker.driver_context(), source);
     }
-    if let Some((_, Fill::Remote(bytes))) = fill {
+    if let Some((_, Fill::Remote { bytes, .. } | Fill::Deferred(bytes))) = fill {
         return Ok(*bytes);
     }
     Ok(EMPTY_DISK_SPACE.0)

@@ -35,9 +35,9 @@ pub(crate) fn create(
         let source_path = original.volume.path();
         worker.channel.report(format_args!("copying {} to {}", source_path, disk.name()));
         worker.images.copy(&source, &target, CacheMode::of(disk))?;
-    } else if let Fill::Remote(_) = fill {
+    } else if let Fill::Remote { export, .. } = fill {
         worker.channel.report(format_args!("copying {} from the other node", disk.name()));
-        QemuImg::new(&worker.channel, &path)?.fetch(&disk.name(), &target, CacheMode::of(disk))?;
+        QemuImg::new(&worker.channel, &path)?.fetch(export, &target, CacheMode::of(disk))?;
     }
 
     let top_layer = &target[0];

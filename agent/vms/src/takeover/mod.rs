@@ -32,7 +32,8 @@ use self::snapshots::PlannedSnapshots;
 use crate::error::interrupted;
 use crate::migration::TargetHost;
 use crate::operations::adopt::has_permit;
-use crate::operations::create::{NAMES_TIMEOUT, check_room};
+use crate::operations::create::check_room;
+use crate::operations::names::lock_names;
 use crate::ownership::claim_generation;
 use crate::ownership::local::{LocalIdentity, LocalOwnership};
 use crate::ownership::parts::{SECRETS_PREFIX, Secrets};
@@ -190,7 +191,7 @@ fn commit(worker: &Worker, plan: Plan) -> Result<()> {
     let state = &worker.state;
     let id = &spec.id;
     worker.system.install_hook(state)?;
-    let names_lock = state.lock("names", LockMode::Exclusive, NAMES_TIMEOUT)?;
+    let names_lock = lock_names(worker)?;
     let _vm_lock = state.lock(id, LockMode::Exclusive, LOCK_TIMEOUT)?;
     check_no_conflict(worker, &spec)?;
     worker.channel.check_cancelled()?;
@@ -212,7 +213,7 @@ fn commit(worker: &Worker, plan: Plan) -> Result<()> {
     local.write(state, id)?;
     state.remove_file(id, TOMBSTONE)?;
     firmware.write_firmware(worker, &spec)?;
-    snapshots.stage(worker, id)?;
+    snapshots.stage(worker, &spec)?;
     // With the same spec as the old and the new one, `settle` deletes nothing.
     let committed = Record::committed(qemu_user, Some(spec.clone()), spec.clone());
     state.write(id, &committed).map_err(interrupted)?;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use peerage_guest::vm::{VmErrorKind, VmId};
+use peerage_vm::domain::Domain;
 use serde_json::Value;
 
 use super::fakes::host::TestHost;
@@ -159,8 +160,21 @@ impl Sweep<'_> {
         }
     }
 
+    /// Asserts that no guest is left paused or mirrored, or with other disks than its record has.
+    fn assert_running_vms_are_whole(&self) {
+        for (id, domain) in self.host.machine.save().domains {
+            let Some(live_xml) = &domain.live_xml else { continue };
+            assert!(!domain.is_paused && domain.mirror.is_none(), "{id}");
+            let spec = self.host.worker.state.read(&id).unwrap().unwrap().spec.unwrap();
+            for drive in Domain::parse(live_xml).unwrap().disks {
+                assert!(spec.disk_with_source(&drive.path).is_some(), "{}", drive.path);
+            }
+        }
+    }
+
     /// Returns what has changed, and puts the machine back into the old state.
     fn take_changes(&self) -> Changes {
+        self.assert_running_vms_are_whole();
         let state = self.host.machine.save();
         self.host.machine.load(&state, &self.old);
         self.changes(&state)

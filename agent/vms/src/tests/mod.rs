@@ -8,6 +8,7 @@ mod fixtures;
 mod formats;
 mod host_kinds;
 mod imports;
+mod live_changes;
 mod observations;
 mod operations;
 mod owner_guards;

@@ -56,6 +56,7 @@ mod template;
 mod translator;
 mod updates;
 mod vm_backups;
+mod vm_changes;
 mod vm_health;
 mod vm_import;
 mod vm_recovery;
@@ -192,6 +193,7 @@ pub(super) struct MessageCatalog {
     pub(super) vm_import: vm_import::VmImport,
     pub(super) vm_recovery: vm_recovery::VmRecovery,
     pub(super) passthrough: passthrough::Passthrough,
+    pub(super) vm_changes: vm_changes::VmChanges,
     pub(super) vm_health: vm_health::VmHealth,
 }
 
@@ -230,6 +232,7 @@ static ENGLISH: MessageCatalog = MessageCatalog {
     vm_import: vm_import::ENGLISH,
     vm_recovery: vm_recovery::ENGLISH,
     passthrough: passthrough::ENGLISH,
+    vm_changes: vm_changes::ENGLISH,
     vm_health: vm_health::ENGLISH,
 };
 
@@ -268,6 +271,7 @@ static CHINESE: MessageCatalog = MessageCatalog {
     vm_import: vm_import::CHINESE,
     vm_recovery: vm_recovery::CHINESE,
     passthrough: passthrough::CHINESE,
+    vm_changes: vm_changes::CHINESE,
     vm_health: vm_health::CHINESE,
 };
 

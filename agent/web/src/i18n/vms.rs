@@ -125,8 +125,8 @@ texts! {
         attach_means: "The VM gets this disk again, with its data.", "虛擬機將重新取得此磁碟及其資料。";
         delete_disk_means: "This deletes the disk and its data. It cannot be undone.", "這會刪除磁碟及其資料，且無法復原。";
         detach_disk_means:
-            "If the running VM uses the disk, it is only detached. Remove it again after a shutdown to delete it.",
-            "若執行中的虛擬機正在使用此磁碟，則只會卸離。關機後再移除一次即可刪除。";
+            "If the running VM uses the disk, it is only detached. Remove it again to delete it.",
+            "若執行中的虛擬機正在使用此磁碟，則只會卸離。再移除一次即可刪除。";
         remove_card_means: "The VM loses its connection through this device.", "虛擬機將失去經由此裝置的連線。";
         no_device: "The VM no longer has this device.", "虛擬機已沒有此裝置。";
         changed_meanwhile: "The VM has changed since you opened this page. Check it, and confirm again.", "開啟此頁面後虛擬機已有變更。請檢查後再次確認。";

@@ -150,7 +150,7 @@ on_backup! {
 
 on_backup! {
     /// Verifies a backup and restores it. It also needs the privileges to create the VM or, in
-    /// place, to change it.
+    /// place or for one disk, `guest.modify` on the VM that changes.
     RestoreVm -> VmTask, "vm-backups/{node}/{storage}/{uuid}/{backup}/restore", {
         /// The name or ID of the node that has the backup, if `node` does not. Both hosts must
         /// allow migrations.

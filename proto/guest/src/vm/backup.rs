@@ -3,12 +3,14 @@
 //! A *worker* is the root process that carries out one request on the agent's host. A *job* makes
 //! backups on a schedule, and prunes its old ones.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use peerage_model::vm_backups::Retention;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::hardware::Bus;
 use super::names::{BackupName, VmId, VmName};
 use super::size::ByteSize;
 
@@ -85,6 +87,9 @@ pub struct VmBackup {
     pub origin: BackupOrigin,
     /// The size of its own files.
     pub size: ByteSize,
+    /// The size of each of its disks, by name. A node of version 0.3 reports none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub disks: BTreeMap<String, ByteSize>,
     /// Whether a backup with an earlier date was made after it, because a clock was wrong.
     #[serde(default)]
     pub out_of_order: bool,
@@ -133,6 +138,14 @@ pub enum BackupRequest {
 }
 
 impl BackupRequest {
+    /// Returns the disk to restore, if the request restores only one.
+    pub fn single_disk(&self) -> Option<&DiskRestore> {
+        match self {
+            Self::Restore(_, options) | Self::RestoreFrom(_, options, _) => options.disk.as_ref(),
+            _ => None,
+        }
+    }
+
     /// Returns the ID of the backups' storage.
     pub fn storage(&self) -> &str {
         match self {
@@ -193,6 +206,23 @@ pub struct RestoreOptions {
     pub network: Option<String>,
     /// Whether to start the VM.
     pub start: bool,
+    /// The one disk to restore, as an additional disk of an existing VM. Of the other options, only
+    /// `storage` applies then, whose default is that of the VM's first disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskRestore>,
+}
+
+/// A disk of a backup, and the VM that gets a copy of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskRestore {
+    /// Its name in the backup, such as `disk0`.
+    pub name: String,
+    /// The UUID of the VM, which must be on the node that restores. It may be running.
+    pub to: VmId,
+    /// The bus of the copy. The default is that of the VM's first disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bus: Option<Bus>,
 }
 
 /// The backups that a worker has seen.

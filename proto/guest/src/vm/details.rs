@@ -12,6 +12,7 @@ use super::names::{DeviceName, ImageName, VmId};
 use super::options::{Firmware, OsType, VmChanges};
 use super::passthrough::DeviceDetails;
 use super::size::ByteSize;
+use super::startup::Startup;
 
 /// The engine's status of a template in the list of guests.
 pub const TEMPLATE_STATUS: &str = "template";
@@ -69,6 +70,9 @@ pub struct VmDetails {
     pub boot: Vec<String>,
     /// Whether it starts when its host boots.
     pub onboot: bool,
+    /// Its place among the VMs that start at boot, and shut down with the host.
+    #[serde(default, skip_serializing_if = "Startup::is_empty")]
+    pub startup: Startup,
     /// Whether it and its disks are protected from removal.
     pub protection: bool,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks.

@@ -72,6 +72,16 @@ pub struct DiskGrowth {
     pub relative: bool,
 }
 
+/// The new storage of a disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskMove {
+    /// The disk, such as `disk0`.
+    pub disk: String,
+    /// The ID of the storage.
+    pub storage: String,
+}
+
 /// A network card.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -29,12 +29,13 @@ pub mod pve_config;
 mod size;
 pub mod snapshot;
 pub mod ssh_keys;
+mod startup;
 mod storage;
 mod usage;
 
 pub use backup::{
-    BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, JobOrder,
-    RestoreOptions, VmBackup,
+    BackupOrder, BackupOrigin, BackupRef, BackupReport, BackupRequest, Consistency, DiskRestore,
+    JobOrder, RestoreOptions, VmBackup,
 };
 pub use checksum::{CHECKSUM_FILE_BYTES_MAX, Checksum, ChecksumError};
 pub use details::{
@@ -42,7 +43,7 @@ pub use details::{
     TEMPLATE_STATUS, VmDetails, VmHost, VmResult,
 };
 pub use devices::{
-    CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, NicChange, NicOptions,
+    CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
 };
 pub use difference::{Difference, printable};
 pub use error::{VmError, VmErrorKind};
@@ -62,5 +63,6 @@ pub use ownership::{
 };
 pub use protocol::{ExpectedImage, FRAME_BYTES_MAX, VmContext, VmEvent, VmOutcome, VmRequest};
 pub use size::{ByteSize, ParseSizeError};
+pub use startup::{ParseStartupError, Startup};
 pub use storage::{StorageBackend, StorageUse, VmStorage};
 pub use usage::{BridgeUsage, RelocationStep, VmUsage, VolumeUsage};

@@ -8,12 +8,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::devices::{
-    CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, NicChange, NicOptions,
+    CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, NicChange, NicOptions,
 };
 use super::hardware::{HardwareSettings, Smbios};
 use super::names::{ImageRef, VmName};
 use super::passthrough::{DeviceName, DeviceOptions};
 use super::size::ByteSize;
+use super::startup::Startup;
 
 /// The usable VLAN IDs of IEEE 802.1Q.
 pub const VLAN_TAGS: RangeInclusive<u16> = 1..=4094;
@@ -191,6 +192,19 @@ impl fmt::Debug for CloudInitOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct VmChanges {
+    /// Its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<VmName>,
+    /// Its notes. An empty text removes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notes: Option<String>,
+    /// Whether to discard the pending changes of the running VM, before the other changes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub revert: bool,
+    /// Whether added, removed and reconnected disks and network cards wait for the next start. By
+    /// default the running VM gets them at once, where its hardware allows that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_hotplug: bool,
     /// The memory.
     pub memory: Option<ByteSize>,
     /// The number of cores, in all sockets together.
@@ -213,7 +227,11 @@ pub struct VmChanges {
     pub set_disks: Vec<DiskChange>,
     /// The disks to grow.
     pub grow_disks: Vec<DiskGrowth>,
-    /// The disks to delete. One that the running VM uses is only detached, at the next start.
+    /// The disks to move to another storage, one by one, after the other changes. Each old volume
+    /// is deleted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub move_disks: Vec<DiskMove>,
+    /// The disks to delete. One that the running VM uses is only detached.
     pub remove_disks: Vec<String>,
     /// Whether the volumes of `remove_disks` stay on their storages.
     pub keep_disks: bool,
@@ -249,6 +267,10 @@ pub struct VmChanges {
     pub boot: Option<Vec<String>>,
     /// Whether it starts when its host boots.
     pub onboot: Option<bool>,
+    /// Its place among the VMs that start at boot, and shut down with the host. It replaces all of
+    /// the current one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub startup: Option<Startup>,
     /// Whether it and its disks are protected from removal.
     pub protection: Option<bool>,
     /// Whether its UEFI variables, TPM state and cloud-init login are also kept beside its disks,
@@ -291,6 +313,16 @@ impl VmChanges {
             || nics.any(NicOptions::has_settings)
     }
 
+    /// Returns whether it needs a node and a helper with the feature `plug`.
+    pub fn needs_live_changes(&self) -> bool {
+        self.name.is_some()
+            || self.notes.is_some()
+            || self.revert
+            || self.no_hotplug
+            || self.startup.is_some()
+            || !self.move_disks.is_empty()
+    }
+
     /// Returns whether it sets or clears any cloud-init setting.
     pub fn changes_cloud_init(&self) -> bool {
         !self.cloud_init.is_default() || !self.clear_cloud_init.is_empty()
@@ -311,6 +343,10 @@ impl VmChanges {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CloneOptions {
+    /// The name or ID of the node that gets the clone. The default is that of the source. The clone
+    /// is made beside its source, and then migrated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
     /// Whether its disks are overlays instead of copies. By default they are if the source is a
     /// template, its storages allow it, and `storage` is null.
     pub linked: Option<bool>,

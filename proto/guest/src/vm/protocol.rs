@@ -91,7 +91,7 @@ pub enum VmRequest {
     Change(VmId, Box<VmChanges>),
     /// Makes a stopped VM follow the storage with this ID to the directory in the context.
     Relocate(VmId, String, RelocationStep),
-    /// Clones a stopped VM.
+    /// Clones a VM.
     Clone(VmId, VmName, Box<CloneOptions>),
     /// Deletes a stopped VM and its disks. The string must be the VM's name.
     Remove(VmId, String),
@@ -184,6 +184,15 @@ impl VmRequest {
             Self::Create(_, options) => options.has_new_hardware(),
             Self::Change(_, changes) => changes.has_new_hardware(),
             Self::AdjustBalloons => true,
+            _ => false,
+        }
+    }
+
+    /// Returns whether it needs a helper with the feature `plug`.
+    pub fn needs_live_changes(&self) -> bool {
+        match self {
+            Self::Change(_, changes) => changes.needs_live_changes(),
+            Self::Backup(request) => request.single_disk().is_some(),
             _ => false,
         }
     }

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::error::{VmError, VmErrorKind};
 use super::names::SnapshotName;
 
+/// Maximum number of snapshots of a VM. Each has a file in its host's state directory.
+pub const SNAPSHOTS_MAX: usize = 100;
+
 /// Maximum length of a description, in bytes.
 const DESCRIPTION_BYTES_MAX: usize = 1024;
 

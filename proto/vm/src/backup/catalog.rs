@@ -116,6 +116,7 @@ impl Catalog {
                 name: vm_name,
                 origin: manifest.map(|manifest| manifest.origin.clone()).unwrap_or_default(),
                 size: manifest.map(total_size).unwrap_or_default(),
+                disks: manifest.map(disk_sizes).unwrap_or_default(),
                 out_of_order: out_of_order.contains(name),
                 verified_ms: self.chain_verified_ms(name),
                 problem: self.check(name).err().map(|error| error.message),
@@ -133,6 +134,10 @@ impl Catalog {
         }
         times_ms.into_iter().min()
     }
+}
+
+fn disk_sizes(manifest: &Manifest) -> BTreeMap<String, ByteSize> {
+    manifest.spec.disks.iter().map(|disk| (disk.name(), disk.chain.size)).collect()
 }
 
 fn total_size(manifest: &Manifest) -> ByteSize {

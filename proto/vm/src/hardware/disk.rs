@@ -12,6 +12,15 @@ use crate::settings::DiskSettings;
 use crate::spec::{Chain, Disk, DrivePort, FileRef, PciAddress, VmSpec};
 use crate::xml::{find, number, text, value};
 
+/// The state of a block copy, in which QEMU mirrors a disk to another volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mirror {
+    /// It is copying, or ending.
+    Busy,
+    /// It has copied everything, and follows the guest's writes.
+    Ready,
+}
+
 /// A disk or a CD drive.
 #[derive(Debug, Clone)]
 pub struct Drive {
@@ -21,6 +30,8 @@ pub struct Drive {
     pub pool: Option<String>,
     /// Its format.
     pub format: ImageFormat,
+    /// The state of its block copy, if it has one.
+    pub mirror: Option<Mirror>,
     /// The path and the format of each backing file that the XML lists, from the top down.
     pub bases: Vec<(String, ImageFormat)>,
     /// Its name in libvirt, such as `vda`.
@@ -133,6 +144,9 @@ impl Drive {
                 ssd: value(node, "target@rotation_rate") == Some("1"),
                 backup: true,
             },
+            mirror: find(node, "mirror", "job", "copy").map(|mirror| {
+                if mirror.attribute("ready") == Some("yes") { Mirror::Ready } else { Mirror::Busy }
+            }),
             drive_address: address,
             emulated_scsi: node.parent().and_then(parse_emulated_scsi),
         }
@@ -151,6 +165,11 @@ impl Drive {
     /// Returns the cache mode in effect.
     pub(crate) fn cache(&self) -> CacheMode {
         self.settings.cache.unwrap_or(CacheMode::Writeback)
+    }
+
+    /// Returns whether it bypasses the host's page cache.
+    pub fn is_direct(&self) -> bool {
+        matches!(self.cache(), CacheMode::None | CacheMode::Directsync)
     }
 
     /// Returns where it is connected, as text.

@@ -16,4 +16,5 @@ pub(crate) mod platform;
 mod platform_xml;
 pub(crate) mod ports;
 mod quirks;
+mod slots;
 pub(crate) mod validation;

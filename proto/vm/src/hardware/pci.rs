@@ -21,10 +21,13 @@ use crate::{Result, fail_at};
 
 /// The slots of the root bus for network cards and disks. The first [`NICS_MAX`] are meant for the
 /// cards. The chipset uses none of them.
-const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
+pub(super) const SLOTS: Range<u8> = 0x08..0x08 + NICS_MAX + DISKS_MAX;
 
 /// The slots of the root bus that neither chipset, nor a card or a disk prefers.
-const SPARE_SLOTS: [u8; 3] = [0x1a, 0x1d, 0x1e];
+pub(super) const SPARE_SLOTS: [u8; 3] = [0x1a, 0x1d, 0x1e];
+
+/// The slots of a PCI bridge that no card or disk prefers.
+const CONTROLLER_SLOTS: [u8; 13] = [1, 2, 3, 4, 5, 6, 7, 0x1a, 0x1b, 0x1c, 0x1d, 0x1e, 0x1f];
 
 /// The slot of i440fx's south bridge.
 const I440FX_CHIPSET_SLOT: u8 = 1;
@@ -38,8 +41,9 @@ struct Placed {
 }
 
 impl VmSpec {
-    /// Returns the address on the root bus at this position in [`SLOTS`], or the next free one. A
-    /// VM that was defined outside peerage can have its devices in any slot.
+    /// Returns the address at this position in [`SLOTS`], or the next free one, preferably on a bus
+    /// that allows hot-plugging. A VM that was defined outside peerage can have its devices in any
+    /// slot.
     pub(crate) fn unused_pci_address(
         &self,
         position: u8,
@@ -47,7 +51,9 @@ impl VmSpec {
     ) -> Option<PciAddress> {
         // The search wraps around after the last slot.
         let slots = SLOTS.skip(position.into()).chain(SLOTS);
-        self.first_free_slot(slots.filter(|slot| !reserved.contains(&[0, *slot, 0])))
+        self.free_hotplug_address(slots.clone(), reserved).or_else(|| {
+            self.first_free_slot(slots.filter(|slot| !reserved.contains(&[0, *slot, 0])))
+        })
     }
 
     /// Returns the address on the root bus that disks and cards would take last.
@@ -60,7 +66,14 @@ impl VmSpec {
         self.placed_devices().iter().map(|device| device.address[0]).collect()
     }
 
-    fn first_free_slot(&self, mut slots: impl Iterator<Item = u8>) -> Option<PciAddress> {
+    pub(super) fn is_slot_free(&self, [bus, slot, _]: PciAddress) -> bool {
+        self.placed_devices().iter().all(|device| device.address[..2] != [bus, slot])
+    }
+
+    pub(super) fn first_free_slot(
+        &self,
+        mut slots: impl Iterator<Item = u8>,
+    ) -> Option<PciAddress> {
         let devices = self.placed_devices();
         let is_free = |slot: &u8| devices.iter().all(|device| device.address[..2] != [0, *slot]);
         slots.find(is_free).map(|slot| [0, slot, 0])
@@ -112,8 +125,15 @@ impl VmSpec {
             }
             let preferred = self.preferred_slot(device).into_iter();
             let slots = preferred.chain(SPARE_SLOTS).chain(SLOTS.rev());
+            // A disk may bring its controller while the VM runs.
+            let hotplug_address = match device {
+                BuiltInDevice::Scsi(_) => {
+                    self.free_hotplug_address(CONTROLLER_SLOTS.into_iter(), &[])
+                }
+                _ => None,
+            };
             // If the root bus is full, libvirt adds a bridge.
-            if let Some(address) = self.first_free_slot(slots) {
+            if let Some(address) = hotplug_address.or_else(|| self.first_free_slot(slots)) {
                 self.platform.settings.pci_addresses.0.insert(device, PciLocation(address));
             }
         }

@@ -3,7 +3,7 @@
 use peerage_guest::vm::hardware::{FirmwareSize, NEWEST_REVISION};
 use peerage_guest::vm::import::{SourceNic, SourceVm};
 use peerage_guest::vm::passthrough::DeviceKind;
-use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, VmName, printable};
+use peerage_guest::vm::{ByteSize, Difference, Firmware, OsType, Startup, VmName, printable};
 
 use crate::cloud_init::CloudInit;
 use crate::models::{CpuModel, DiskBus, NicModel};
@@ -33,6 +33,7 @@ pub struct ForeignVm {
     pub(crate) cloud_init: Option<CloudInit>,
     pub(crate) is_template: bool,
     pub(crate) is_protected: bool,
+    pub(crate) startup: Startup,
     pub(crate) differences: Vec<Difference>,
 }
 
@@ -102,6 +103,7 @@ impl ForeignVm {
             cloud_init: None,
             is_template: false,
             is_protected: false,
+            startup: Startup::default(),
             differences: Vec::new(),
         };
         vm.set_notes(notes);

@@ -6,7 +6,10 @@ mod convergence;
 mod cookie;
 mod handover;
 
-pub use arrival::{Arrival, ArrivalHost, Capacity, Offer, plan_arrival, plan_takeover};
+pub use arrival::{
+    Arrival, ArrivalHost, Capacity, Offer, SnapshotOffer, localize_snapshot, plan_arrival,
+    plan_takeover,
+};
 pub use convergence::{Convergence, ConvergenceError, Sample};
 pub use cookie::{downtime_ms, sanitize_cookie};
 pub use handover::{Action, Participant, advance};

@@ -12,8 +12,12 @@ use super::disks::DiskContent;
 use super::draft::{Draft, Plan};
 use super::host::{PlanHost, host_facts};
 use crate::domain::Domain;
+use crate::format::{HARDWARE_FORMAT, Stored as _};
 use crate::spec::{CDROM, CdDrive, Disk, Nic, VmSpec};
 use crate::{Result, fail, fail_at};
+
+/// Maximum size of the notes, as in Proxmox VE.
+const NOTES_BYTES_MAX: usize = 8192;
 
 /// Plans changes. `running_domain` is libvirt's view of the VM, or `None` if the VM is stopped.
 ///
@@ -26,6 +30,11 @@ pub fn plan_change(
     changes: &VmChanges,
 ) -> Result<Plan> {
     let mut draft = Draft::new(host, spec.clone());
+    if changes.revert {
+        draft.revert(running_domain)?;
+    }
+    // The further steps compare with this, and not with the changes that were discarded.
+    let spec = &draft.spec.clone();
     let requested = &changes.hardware;
     draft.spec.platform.change(changes, host_facts(host))?;
     draft.check_cpu_flags(requested)?;
@@ -37,6 +46,7 @@ pub fn plan_change(
     );
     draft.warn_of_other_sockets(spec, &changes.hardware);
     draft.follow_chipset(spec)?;
+    let has_new_bridge = changes.upgrade_hardware && draft.spec.add_hotplug_bridge();
     remove_cds(&mut draft.spec, &changes.remove_cds)?;
     change_disks(&mut draft, spec, running_domain, changes)?;
     change_nics(&mut draft, changes)?;
@@ -60,10 +70,19 @@ pub fn plan_change(
     draft.warn_of_idle_settings(requested);
     let lacked_devices =
         spec.platform.settings.quirks.iter().any(|quirk| quirk.is_missing_device());
-    if changes.upgrade_hardware && spec.platform.revision == NEWEST_REVISION && !lacked_devices {
+    let was_upgraded =
+        spec.platform.revision == NEWEST_REVISION && !lacked_devices && !has_new_bridge;
+    if changes.upgrade_hardware && was_upgraded {
         draft.warnings.push(format!("{} already has the newest hardware revision", spec.name));
     }
-    if draft.spec.has_new_hardware() && !spec.has_new_hardware() {
+    if changes.startup.is_some_and(|startup| startup.affects_boot()) && !draft.spec.onboot {
+        draft.warnings.push(
+            "the VM does not start at boot, so its order applies only to the shutdown: add \
+             --onboot true"
+                .to_owned(),
+        );
+    }
+    if draft.spec.lowest_format() >= HARDWARE_FORMAT && spec.lowest_format() < HARDWARE_FORMAT {
         draft.warnings.push(
             "after this change, nodes of version 0.3 can neither run the VM nor restore its new \
              backups"
@@ -74,6 +93,13 @@ pub fn plan_change(
 }
 
 fn change_options(spec: &mut VmSpec, changes: &VmChanges) -> Result<()> {
+    if let Some(name) = &changes.name {
+        spec.name = name.to_string();
+    }
+    if let Some(notes) = &changes.notes {
+        spec.description = normalize_notes(notes)?;
+    }
+    spec.startup = changes.startup.unwrap_or(spec.startup);
     spec.protection = changes.protection.unwrap_or(spec.protection);
     spec.template = changes.template.unwrap_or(spec.template);
 
@@ -84,6 +110,26 @@ fn change_options(spec: &mut VmSpec, changes: &VmChanges) -> Result<()> {
         fail!(Refused, "a template cannot start, so it cannot start at boot");
     }
     Ok(())
+}
+
+/// Returns the notes as libvirt gives them back, or `None` if they are blank.
+fn normalize_notes(notes: &str) -> Result<Option<String>> {
+    let notes = notes.replace("\r\n", "\n").replace('\r', "\n");
+    if notes.len() > NOTES_BYTES_MAX {
+        fail_at!(
+            "notes",
+            Invalid,
+            "the notes have more than {NOTES_BYTES_MAX} bytes: shorten them"
+        );
+    }
+    let is_invalid_in_xml = |c: char| {
+        (c.is_control() && c != '\n' && c != '\t') || matches!(c, '\u{fffe}' | '\u{ffff}')
+    };
+    if notes.contains(is_invalid_in_xml) {
+        fail_at!("notes", Invalid, "the notes contain a control character: remove it");
+    }
+    let notes = notes.trim_end();
+    Ok(if notes.is_empty() { None } else { Some(notes.to_owned()) })
 }
 
 fn remove_cds(spec: &mut VmSpec, names: &[String]) -> Result<()> {
@@ -176,7 +222,10 @@ fn check_disks_may_change(spec: &VmSpec, changes: &VmChanges) -> Result<()> {
 
 fn set_disk(draft: &mut Draft<'_>, DiskChange { disk, to }: &DiskChange) -> Result<()> {
     if to.storage.is_some() || to.size.is_some() {
-        fail!(Invalid, "the settings of {disk} include no storage or size: use --grow-disk");
+        fail!(
+            Invalid,
+            "the settings of {disk} include no storage or size: use --grow-disk or --move-disk"
+        );
     }
     let position = disk_position(&draft.spec, disk)?;
     let disk = draft.spec.disks.remove(position);
@@ -212,8 +261,8 @@ fn remove_or_detach_disk(draft: &mut Draft<'_>, removed: &Disk, running_domain: 
         draft.spec.disks.push(Disk { is_detached: true, ..removed.clone() });
         let disk = removed.name();
         draft.warnings.push(format!(
-            "{disk} is in use, so it is detached and keeps its data: \
-            to delete it, stop the VM and remove it again"
+            "{disk} is in use, so it is only detached and keeps its data: to delete it, remove it \
+             again once the VM has released it"
         ));
     }
 }
@@ -294,7 +343,11 @@ fn attached_disk_names(spec: &VmSpec) -> Vec<String> {
     spec.attached_disks().map(Disk::name).collect()
 }
 
-fn disk_position(spec: &VmSpec, name: &str) -> Result<usize> {
+/// Returns the position of the disk with this name.
+///
+/// # Errors
+/// The VM has no such disk.
+pub fn disk_position(spec: &VmSpec, name: &str) -> Result<usize> {
     let names: Vec<String> = spec.disks.iter().map(Disk::name).collect();
     require_device(&names, name)
 }

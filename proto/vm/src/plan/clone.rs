@@ -4,7 +4,7 @@
 //! template, whose disks never change. The steps edit a [`Draft`] of the plan, and create nothing.
 
 use peerage_guest::vm::hardware::HardwareSettings;
-use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, VmId, VmName};
+use peerage_guest::vm::{CloneOptions, CloudInitOptions, Firmware, Startup, VmId, VmName};
 
 use super::change::repair_boot_order;
 use super::disks::DiskContent;
@@ -14,7 +14,7 @@ use crate::cloud_init::CloudInit;
 use crate::spec::{Disk, Nic, VmSpec};
 use crate::{Result, fail};
 
-/// Plans a clone of a stopped VM.
+/// Plans a clone.
 ///
 /// # Errors
 /// An option is invalid, or the host cannot or may not provide what the source has.
@@ -33,6 +33,7 @@ pub fn plan_clone(
         disks: Vec::new(),
         nics: Vec::new(),
         onboot: false,
+        startup: Startup::default(),
         protection: false,
         template: false,
         ..source.clone()

@@ -4,7 +4,9 @@
 //! description), the volumes to create and the warnings for the user.
 
 use peerage_guest::vm::hardware::{Bus, CardModel};
-use peerage_guest::vm::{CdOptions, CloudInitOptions, Firmware, OsType, VmId, VmName, VmOptions};
+use peerage_guest::vm::{
+    CdOptions, CloudInitOptions, Firmware, OsType, Startup, VmId, VmName, VmOptions,
+};
 
 use super::disks::DiskContent;
 use super::draft::{Draft, EMULATION_WARNING, Plan};
@@ -33,6 +35,7 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
         // The firmware skips an empty disk, so the CD boots only until a system is installed.
         boot: vec!["disk0".to_owned(), CDROM.to_owned()],
         onboot: options.onboot,
+        startup: Startup::default(),
         protection: false,
         template: false,
         cloud_init: None,
@@ -46,6 +49,10 @@ pub fn plan_creation(host: &dyn PlanHost, name: &VmName, options: &VmOptions) ->
     draft.check_cpu_flags(&options.hardware)?;
 
     draft.reserve_addresses(&options.disks, options.nets.iter().flatten());
+    // A user who names an address or a controller lays out the buses.
+    if !draft.has_requested_addresses() && options.hardware.pci_controllers.is_none() {
+        draft.spec.add_hotplug_bridge();
+    }
     add_disks(&mut draft, options)?;
     for nic in options.nets.iter().flatten() {
         let mut nic = nic.clone();

@@ -22,8 +22,15 @@ pub enum Fill {
     Empty,
     /// A copy of this data.
     Copy(Chain),
-    /// A copy of the disk that another node sends, which needs this many bytes.
-    Remote(u64),
+    /// A copy of a disk that another node sends.
+    Remote {
+        /// The name of that disk.
+        export: String,
+        /// The space that the copy needs.
+        bytes: u64,
+    },
+    /// Zeros, over which the operation then copies this many bytes itself.
+    Deferred(u64),
     /// A snapshot of this volume, which is in the same part of the storage as the new one.
     Snapshot(VolumeId),
 }
@@ -71,6 +78,10 @@ impl<'h> Draft<'h> {
         self.requested_addresses.extend(of_disks.chain(of_nics).map(|address| address.0));
     }
 
+    pub(super) fn has_requested_addresses(&self) -> bool {
+        !self.requested_addresses.is_empty()
+    }
+
     /// Returns a free address for the network card or the disk at this position.
     pub(super) fn unused_pci_address(&self, position: u8) -> Option<PciAddress> {
         self.spec.unused_pci_address(position, &self.requested_addresses)
@@ -80,6 +91,7 @@ impl<'h> Draft<'h> {
     pub(super) fn finish(self) -> Result<Plan> {
         let Self { host, mut spec, fills, warnings, .. } = self;
         spec.platform.choose_io_threads(host.capabilities());
+        spec.platform.settings.io_thread_count = None;
         spec.remove_overridden_quirks();
         spec.disks.sort_by_key(|disk| disk.index);
         spec.nics.sort_by_key(|nic| nic.index);

@@ -99,6 +99,7 @@ fn initial_spec(vm: &ForeignVm, id: &VmId, options: &ImportOptions) -> VmSpec {
         further_cds: Vec::new(),
         boot: Vec::new(),
         onboot: false,
+        startup: vm.startup,
         protection: vm.is_protected,
         template: vm.is_template,
         cloud_init,

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, VmId, VmName};
+use peerage_guest::vm::{Firmware, NicOptions, RestoreOptions, Startup, VmId, VmName};
 
 use super::change::repair_boot_order;
 use super::disks::DiskContent;
@@ -127,7 +127,16 @@ fn new_vm_spec(host: &dyn PlanHost, saved: &VmSpec, options: &RestoreOptions) ->
         // The guest is already set up, so cloud-init must not repeat that.
         saved.cloud_init.clone().map(|settings| settings.restored(&saved.id))
     };
-    Ok(VmSpec { id, name, cd: None, onboot: false, protection: false, cloud_init, ..saved.clone() })
+    Ok(VmSpec {
+        id,
+        name,
+        cd: None,
+        onboot: false,
+        startup: Startup::default(),
+        protection: false,
+        cloud_init,
+        ..saved.clone()
+    })
 }
 
 /// Plans a new volume for each disk of the backup.

@@ -4,7 +4,7 @@
 use roxmltree::Node;
 
 use crate::Result;
-use crate::xml::{element, parse, select};
+use crate::xml::{element, parse, select, value};
 
 /// The types of controller of which libvirt adds the first by itself.
 const IMPLIED_CONTROLLERS: [&str; 4] = ["pci", "sata", "ide", "virtio-serial"];
@@ -15,7 +15,28 @@ const IMPLIED_CONTROLLERS: [&str; 4] = ["pci", "sata", "ide", "virtio-serial"];
 /// # Errors
 /// A document is not well-formed.
 pub fn comparable_xml(xml: &str, migratable_xml: &str) -> Result<String> {
-    with_running_order(&with_running_cpu(xml, migratable_xml)?, migratable_xml)
+    let xml = with_running_cpu(xml, migratable_xml)?;
+    let xml = with_running_order(&xml, migratable_xml)?;
+    with_running_disk_order(&xml, migratable_xml)
+}
+
+/// libvirt compares disks by their position too, and puts a hot-plugged one on a new bus last.
+fn with_running_disk_order(xml: &str, migratable_xml: &str) -> Result<String> {
+    let document = parse(xml)?;
+    let running = parse(migratable_xml)?;
+    let running_disks = select(running.root_element(), "devices/disk");
+    let disks = select(document.root_element(), "devices/disk");
+
+    let mut ordered = disks.clone();
+    ordered.sort_by_key(|disk| {
+        let target = value(*disk, "target@dev");
+        running_disks.iter().position(|other| value(*other, "target@dev") == target)
+    });
+    let mut result = xml.to_owned();
+    for (place, disk) in disks.iter().zip(ordered).rev() {
+        result.replace_range(place.range(), &xml[disk.range()]);
+    }
+    Ok(result)
 }
 
 /// libvirt has completed the CPU at the start, in a way that depends on its version, and the

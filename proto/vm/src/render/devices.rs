@@ -29,8 +29,10 @@ const VNC: &str = "<graphics type='vnc'><listen type='none'/></graphics>";
 pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
     let settings = &spec.platform.settings;
     let placed = |device: Element, name| device.children(built_in_address(spec, name));
-    let interfaces =
-        spec.nics.iter().map(|nic| interface(nic).children(boot_order(spec, &nic.name())));
+    let interfaces = spec
+        .nics
+        .iter()
+        .map(|nic| interface(nic, Some(&card_alias(nic))).children(boot_order(spec, &nic.name())));
     // libvirt adds the serial controller if it has no address.
     let serial_controller = built_in_address(spec, BuiltInDevice::Serial)
         .map(|address| element("controller").set("type", "virtio-serial").child(address));
@@ -66,16 +68,20 @@ pub(super) fn devices_element(spec: &VmSpec, seed_path: &str) -> Element {
         .children(has_rng.then(|| placed(random_source, BuiltInDevice::Rng)))
 }
 
-fn interface(nic: &Nic) -> Element {
-    let kind = if nic.is_libvirt_network { "network" } else { "bridge" };
+pub(crate) fn card_alias(nic: &Nic) -> String {
     let vlan = nic.tag.map(|tag| format!("{VLAN_MARK}{tag}")).unwrap_or_default();
+    format!("ua-{}{vlan}", nic.name())
+}
+
+pub(super) fn interface(nic: &Nic, alias: Option<&str>) -> Element {
+    let kind = if nic.is_libvirt_network { "network" } else { "bridge" };
     element("interface")
         .set("type", kind)
         .child(element("mac").set("address", &nic.mac))
         .child(element("source").set(kind, &nic.network))
         .child(element("model").set("type", &nic.model))
         .children(nic.queues.map(|queues| element("driver").set("queues", queues)))
-        .child(element("alias").set("name", format!("ua-{}{vlan}", nic.name())))
+        .children(alias.map(|alias| element("alias").set("name", alias)))
         .children(nic.mtu.map(|mtu| element("mtu").set("size", mtu)))
         .children(nic.address.map(pci_address_element))
 }

@@ -37,6 +37,7 @@ enum ThreadUser {
 /// The I/O threads of a VM, by their position.
 pub(super) struct IoThreads {
     users: Vec<ThreadUser>,
+    count: usize,
     are_used: bool,
 }
 
@@ -60,17 +61,20 @@ impl IoThreads {
                 users.push(user);
             }
         }
-        Some(Self { users, are_used: spec.platform.settings.io_threads })
+        let settings = &spec.platform.settings;
+        // There is always one thread, by which the revision is recognized in the XML.
+        let count = settings.io_thread_count.map_or(users.len(), usize::from).max(1);
+        Some(Self { users, count, are_used: settings.io_threads })
     }
 
-    /// There is always one thread, by which the revision is recognized in the XML.
     pub(super) fn to_element(&self) -> Element {
-        element("iothreads").text(self.users.len().max(1))
+        element("iothreads").text(self.count)
     }
 
     fn id_of(&self, user: &ThreadUser) -> Option<usize> {
         let position = self.users.iter().position(|other| other == user)?;
-        self.are_used.then_some(position + 1)
+        // A hot-plugged disk shares a thread until the next start.
+        self.are_used.then_some(position % self.count + 1)
     }
 }
 
@@ -95,18 +99,9 @@ pub(super) fn drive_elements(spec: &VmSpec, seed_path: &str) -> Vec<Element> {
 /// without.
 pub(super) fn controller_elements(spec: &VmSpec) -> Vec<Element> {
     let threads = IoThreads::of(spec);
-    let emulated_model = emulated_scsi_model(spec.platform.settings.scsi_controller);
     let mut controllers = Vec::new();
     for index in 0..spec.controller_count(&DiskBus::Scsi, spec.attached_disks()) {
-        let user = ThreadUser::ScsiController(index);
-        let thread = threads.as_ref().and_then(|threads| threads.id_of(&user));
-        let controller = element("controller")
-            .set("type", "scsi")
-            .set("index", index)
-            .set("model", emulated_model.unwrap_or("virtio-scsi"))
-            .children(thread.map(|id| element("driver").set("iothread", id)))
-            .children(built_in_address(spec, BuiltInDevice::Scsi(index)));
-        controllers.push(controller);
+        controllers.push(scsi_controller(spec, index, threads.as_ref()));
     }
     for index in 0..spec.controller_count(&DiskBus::Sata, spec.attached_disks()) {
         if let Some(address) = built_in_address(spec, BuiltInDevice::Sata(index)) {
@@ -115,6 +110,22 @@ pub(super) fn controller_elements(spec: &VmSpec) -> Vec<Element> {
         }
     }
     controllers
+}
+
+pub(super) fn scsi_controller(spec: &VmSpec, index: u8, threads: Option<&IoThreads>) -> Element {
+    let emulated_model = emulated_scsi_model(spec.platform.settings.scsi_controller);
+    let thread = threads.and_then(|threads| threads.id_of(&ThreadUser::ScsiController(index)));
+    element("controller")
+        .set("type", "scsi")
+        .set("index", index)
+        .set("model", emulated_model.unwrap_or("virtio-scsi"))
+        .children(thread.map(|id| element("driver").set("iothread", id)))
+        .children(built_in_address(spec, BuiltInDevice::Scsi(index)))
+}
+
+/// Returns the number of I/O threads that a VM starts with.
+pub(crate) fn io_thread_count(spec: &VmSpec) -> usize {
+    IoThreads::of(spec).map_or(0, |threads| threads.count)
 }
 
 /// Returns the XML that changes the medium in the drive of a running VM.
@@ -141,11 +152,16 @@ fn file_source(file: &FileRef) -> Element {
     source.markup_if(file.dir.storage.is_some(), "<seclabel model='dac' relabel='no'/>")
 }
 
-fn hard_disk(spec: &VmSpec, disk: &Disk, threads: Option<&IoThreads>) -> Element {
-    let (kind, source) = match disk.source() {
+/// Returns the `type` of a `<disk>`, and its `<source>`.
+pub(super) fn disk_source(disk: &Disk) -> (&'static str, Element) {
+    match disk.source() {
         DiskSource::File(file) => ("file", file_source(&file)),
         DiskSource::Block(path) => ("block", element("source").set("dev", path)),
-    };
+    }
+}
+
+pub(super) fn hard_disk(spec: &VmSpec, disk: &Disk, threads: Option<&IoThreads>) -> Element {
+    let (kind, source) = disk_source(disk);
     let target = element("target")
         .set("dev", disk.target())
         .set("bus", &disk.bus)

@@ -12,13 +12,17 @@ mod common;
 mod comparison;
 mod devices;
 mod drives;
+mod hotplug;
 mod passthrough;
 mod platform;
 mod usb;
 
 pub use comparison::comparable_xml;
-pub(crate) use devices::VLAN_MARK;
-pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS, medium_xml};
+pub(crate) use devices::{VLAN_MARK, card_alias};
+pub(crate) use drives::{CD_ALIAS_PREFIX, SEED_ALIAS, io_thread_count, medium_xml};
+pub use hotplug::{
+    card_xml, controller_xml, disk_xml, mirror_xml, unplug_card_xml, unplug_disk_xml, vlans_xml,
+};
 pub use passthrough::usb_hostdev_xml;
 pub(crate) use platform::Q35_MEMORY_IN_40_BITS;
 
@@ -26,7 +30,7 @@ use self::devices::devices_element;
 use self::drives::IoThreads;
 use self::passthrough::{declarations, pci_hostdevs, usb_device_controller, vga_override};
 use self::platform::{clock_element, cpu_element, features_element, os_element, sysinfo_element};
-use crate::metadata::metadata_element;
+use crate::metadata::{NAME_NAMESPACE, STARTUP_NAMESPACE, metadata_element};
 use crate::passthrough::Assignment;
 use crate::quirks::Quirk;
 use crate::spec::VmSpec;
@@ -46,11 +50,32 @@ pub fn assigned_domain_xml(
     seed_path: &str,
     assignments: &[Assignment<'_>],
 ) -> String {
+    named_domain_xml(spec, &spec.name, seed_path, assignments)
+}
+
+/// Like [`assigned_domain_xml`], for a domain with this name. libvirt cannot rename a running
+/// domain, so the VM's own name goes into the metadata if it differs.
+pub fn named_domain_xml(
+    spec: &VmSpec,
+    domain_name: &str,
+    seed_path: &str,
+    assignments: &[Assignment<'_>],
+) -> String {
     const TEMPLATE: &str = "<peerage:template xmlns:peerage='urn:peerage'/>";
-    let has_metadata = spec.template || !spec.devices.is_empty() || !spec.metadata.is_empty();
+    let is_renamed = domain_name != spec.name;
+    let has_order = !spec.startup.is_empty();
+    let has_marks = spec.template || is_renamed || has_order;
+    let has_metadata = has_marks || !spec.devices.is_empty() || !spec.metadata.is_empty();
+    // libvirt keeps only one element of each namespace.
+    let name = element("peerage:name").set("xmlns:peerage", NAME_NAMESPACE).text(&spec.name);
+    let order =
+        element("peerage:startup").set("xmlns:peerage", STARTUP_NAMESPACE).text(spec.startup);
     let metadata = metadata_element(&spec.metadata)
         .markup_if(spec.template, TEMPLATE)
+        .children(is_renamed.then_some(name))
+        .children(has_order.then_some(order))
         .children(declarations(spec));
+    let spec = &VmSpec { name: domain_name.to_owned(), ..spec.clone() };
     domain_element(spec, seed_path, assignments)
         .children(has_metadata.then_some(metadata))
         .children(vga_override(spec, assignments))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use peerage_guest::vm::snapshot::Snapshot;
 use peerage_guest::vm::{ByteSize, CheckKind, CheckResult, VmId};
 use serde_json::{Value, json};
 
@@ -10,7 +11,9 @@ use super::hardware::first_revision;
 use crate::Result;
 use crate::capabilities::Processor;
 use crate::format::{FIRST_FORMAT, HARDWARE_FORMAT};
-use crate::migration::{Arrival, ArrivalHost, Capacity, Offer, plan_arrival};
+use crate::migration::{
+    Arrival, ArrivalHost, Capacity, Offer, SnapshotOffer, localize_snapshot, plan_arrival,
+};
 use crate::plan::PlanHost;
 use crate::render::incoming_xml;
 use crate::settings::SpicePort;
@@ -66,6 +69,10 @@ impl Target {
 }
 
 impl ArrivalHost for Target {
+    fn node_name(&self) -> &str {
+        "pve-2"
+    }
+
     fn plan_host(&self) -> &dyn PlanHost {
         &self.host
     }
@@ -158,6 +165,42 @@ fn shared_disk_moves_live_only_if_both_hosts_can_use_it_at_once() {
         Target::shared().accept(&offer);
         Target::shared().assert_refuses(&start(offer), CheckKind::Storage, text);
     }
+}
+
+fn with_snapshot(offer: Offer) -> Offer {
+    let snapshot = Snapshot {
+        name: "before".to_owned(),
+        parent: None,
+        description: String::new(),
+        time_ms: 0,
+        memory: true,
+        problem: None,
+    };
+    let spec = Some(offer.spec.clone());
+    Offer { snapshots: vec![SnapshotOffer { snapshot, running: spec.clone(), spec }], ..offer }
+}
+
+#[test]
+fn snapshot_keeps_its_memory_only_where_the_guest_sees_the_same_hardware() {
+    let target = Target::shared();
+    let mut offer = with_snapshot(running(json!({})));
+    target.assert_check(&offer, CheckKind::Snapshots, CheckResult::Ok, "keeps its snapshots");
+
+    offer.snapshots[0].running.as_mut().unwrap().nics[0].network = "absent".to_owned();
+    target.assert_check(&offer, CheckKind::Snapshots, CheckResult::Warning, "loses its memory");
+}
+
+#[test]
+fn forged_snapshot_cannot_name_another_volume() {
+    let target = Target::shared();
+    let mut offer = with_snapshot(stopped(json!({})));
+    let vm = target.accept(&offer).spec;
+    let other = target.host.new_volume("nas", &VmId::from_random(7), 0).unwrap();
+    offer.snapshots[0].spec.as_mut().unwrap().disks[0].chain.volume = other;
+
+    let (snapshot, _) =
+        localize_snapshot(&target, &vm, &offer.snapshots[0], &offer.processor).unwrap();
+    assert_eq!(snapshot.spec.unwrap().disks[0].chain.volume, vm.disks[0].chain.volume);
 }
 
 #[test]

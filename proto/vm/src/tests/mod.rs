@@ -13,6 +13,7 @@ mod handover;
 mod hardware;
 mod hardware_copies;
 mod headers;
+mod hotplug;
 mod ovf_imports;
 mod passthrough;
 mod plans;

@@ -44,6 +44,14 @@ fn import(lines: &str) -> ImportPlan {
 }
 
 #[test]
+fn start_order_is_kept_and_an_unreadable_one_is_a_difference() {
+    let ImportPlan { plan, differences } = import("startup: order=2,up=30,down=60");
+    assert_eq!(plan.spec.startup.to_string(), "order=2,up=30,down=60");
+    assert_eq!(differences, []);
+    assert_eq!(import("startup: order=first").differences.len(), 1);
+}
+
+#[test]
 fn default_vm_has_no_difference_and_keeps_its_ids() {
     let ImportPlan { plan, differences } =
         import("ide2: none,media=cdrom\nboot: order=ide2;scsi0;net0");

@@ -5,14 +5,14 @@ use clap::builder::BoolishValueParser;
 use peerage_api::ApiError;
 use peerage_api::devices::{DeviceName, DeviceOptions};
 use peerage_api::vms::{
-    CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskOptions, GetVm, ImageRef, NicChange,
-    NicOptions, VmChanges, VmDetails,
+    CdChange, CdOptions, ChangeVm, DiskChange, DiskGrowth, DiskMove, DiskOptions, GetVm, ImageRef,
+    NicChange, NicOptions, Startup, VmChanges, VmDetails, VmName,
 };
 
 use super::cloud_init::CloudInitChangeArgs;
 use super::devices::{
     OrNone, parse_cd, parse_cd_change, parse_disk, parse_disk_change, parse_growth,
-    parse_iso_or_none, parse_net, parse_net_change,
+    parse_iso_or_none, parse_move, parse_net, parse_net_change,
 };
 use super::hardware_flags::HardwareFlags;
 use super::job::{JobArgs, VmAction};
@@ -27,6 +27,18 @@ pub struct SetArgs {
     /// The VM, as [NODE/]NAME or [NODE/]UUID
     #[arg(add = guest_completer())]
     guest: String,
+    /// Rename the VM; the guest's own host name stays
+    #[arg(long)]
+    name: Option<VmName>,
+    /// Replace its notes; an empty text removes them
+    #[arg(long, value_name = "TEXT", alias = "description")]
+    notes: Option<String>,
+    /// Discard the changes that are pending until its next start
+    #[arg(long)]
+    revert: bool,
+    /// Leave added, removed and reconnected disks and cards pending until its next start
+    #[arg(long)]
+    no_hotplug: bool,
     #[command(flatten)]
     hardware: HardwareFlags<VmChanges>,
     /// Give a VM of version 0.3, or an adopted one, the tuning and the devices of a new VM
@@ -42,6 +54,9 @@ pub struct SetArgs {
     /// Grow a disk to a size, or with + by a size, such as disk0=+10G
     #[arg(long, value_name = "DISK=[+]SIZE", value_parser = parse_growth)]
     grow_disk: Vec<DiskGrowth>,
+    /// Move a disk to another storage, also while the VM runs, such as disk0=nas1
+    #[arg(long, value_name = "DISK=STORAGE", value_parser = parse_move)]
+    move_disk: Vec<DiskMove>,
     /// Delete a disk with its data; one that the running VM uses is only detached
     #[arg(long, value_name = "DISK", value_delimiter = ',')]
     remove_disk: Vec<String>,
@@ -91,6 +106,10 @@ pub struct SetArgs {
     /// Whether it starts when its host boots
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     onboot: Option<bool>,
+    /// Its place among the VMs that start at boot, such as order=1,up=30,down=60, or none; up is the
+    /// delay until the next VM, and down the timeout of its shutdown, in seconds
+    #[arg(long, value_name = "ORDER")]
+    startup: Option<Startup>,
     /// Whether it and its disks are protected from removal
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     protection: Option<bool>,
@@ -115,6 +134,12 @@ pub struct SetArgs {
 pub(super) async fn change_vm(args: SetArgs, client: &Client, console: &mut Console) -> CliResult {
     let (cloud_init, clear_cloud_init) = args.cloud_init.read(console)?;
     let changes = VmChanges {
+        name: args.name,
+        notes: args.notes,
+        revert: args.revert,
+        no_hotplug: args.no_hotplug,
+        startup: args.startup,
+        move_disks: args.move_disk,
         upgrade_hardware: args.upgrade_hardware,
         add_disks: args.add_disk,
         set_disks: args.set_disk,

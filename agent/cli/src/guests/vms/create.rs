@@ -83,7 +83,7 @@ pub struct CloneArgs {
     /// The VM or template, as [NODE/]NAME or [NODE/]UUID
     #[arg(add = guest_completer())]
     guest: String,
-    /// The name of the clone
+    /// The clone, as NAME or NODE/NAME [default node: that of the source]
     name: NewVmName,
     /// Make its disks overlays on those of the template [default for a template]
     #[arg(long, conflicts_with_all = ["full", "storage"])]
@@ -167,13 +167,9 @@ pub(super) async fn create_vm(
 pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Console) -> CliResult {
     let source = with_node(&args.guest, Risk::Harmless, client).await?;
     let (node, uuid) = select_vm(&source, client).await?;
-    let NewVmName { node: target_node, name } = args.name;
-    if let Some(target) = target_node
-        && !source.starts_with(&format!("{target}/"))
-    {
-        let error = usage_error("a clone is created on the node of its source".to_owned());
-        return Err(error.hint(format!("give only its name, {name}")).into());
-    }
+    let NewVmName { node: target, name } = args.name;
+    // A node of version 0.3 refuses any target, even itself.
+    let target = target.filter(|target| !source.starts_with(&format!("{target}/")));
 
     // Without either flag, the node decides whether the clone is linked.
     let linked = if args.linked {
@@ -184,6 +180,7 @@ pub(super) async fn clone_vm(args: CloneArgs, client: &Client, console: &mut Con
         None
     };
     let options = CloneOptions {
+        target,
         linked,
         storage: args.storage,
         cloud_init: args.cloud_init.read(console)?,

@@ -7,8 +7,8 @@ use peerage_api::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, DeviceField, NIC_FIELDS, ValueError,
 };
 use peerage_api::vms::{
-    ByteSize, CdChange, CdOptions, DiskChange, DiskGrowth, DiskOptions, ImageRef, NicChange,
-    NicOptions,
+    ByteSize, CdChange, CdOptions, DiskChange, DiskGrowth, DiskMove, DiskOptions, ImageRef,
+    NicChange, NicOptions,
 };
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +21,8 @@ pub(super) enum DeviceError {
     Disk,
     #[error("write DISK=SIZE or DISK=+SIZE, such as disk0=+10G")]
     Growth,
+    #[error("write DISK=STORAGE, such as disk0=nas1")]
+    Move,
     #[error("a disk cannot shrink")]
     Shrink,
     #[error("write NETWORK[,tag=N][,mac=M], such as vmbr0,tag=20")]
@@ -135,6 +137,16 @@ pub(super) fn parse_growth(text: &str) -> Result<DiskGrowth, DeviceError> {
     let amount = size.strip_prefix('+').unwrap_or(size);
     let size = ByteSize::parse_disk(amount).map_err(DeviceError::Size)?;
     Ok(DiskGrowth { disk: disk.to_owned(), size, relative })
+}
+
+/// Parses `DISK=STORAGE`.
+pub(super) fn parse_move(text: &str) -> Result<DiskMove, DeviceError> {
+    match text.split_once('=') {
+        Some((disk, storage)) if !disk.is_empty() && !storage.is_empty() => {
+            Ok(DiskMove { disk: disk.to_owned(), storage: storage.to_owned() })
+        }
+        _ => Err(DeviceError::Move),
+    }
 }
 
 /// Parses `NETWORK[,tag=N][,mac=M]`.

@@ -80,6 +80,9 @@ fn hardware_table(node: &str, vm: &VmDetails) -> Table {
 
     add("boot", &vm.boot.join(","));
     add("onboot", &vm.onboot.to_string());
+    if !vm.startup.is_empty() {
+        add("startup", &vm.startup.to_string());
+    }
     add("protection", &vm.protection.to_string());
     add("secrets", if vm.store_secrets { "also on the storage" } else { "only on the host" });
     add("template", &vm.template.to_string());

@@ -1,19 +1,21 @@
-//! `peerage guest restore`, which restores a backup as a new VM, or in place of the original.
+//! `peerage guest restore`, which restores a backup as a new VM, in place of the original, or as one
+//! more disk of a VM.
 
 use clap::Args;
 use peerage_api::ApiError;
 use peerage_api::guests::{Guest, ListGuests};
-use peerage_api::vm_backups::{BackupRef, RestoreOptions, RestoreVm, VmBackup};
-use peerage_api::vms::VmName;
+use peerage_api::vm_backups::{BackupRef, DiskRestore, RestoreOptions, RestoreVm, VmBackup};
+use peerage_api::vms::hardware::Bus;
+use peerage_api::vms::{VmId, VmName};
 
 use super::backup_dates::warn_if_in_future;
 use super::backup_selector::{Choice, Nodes, select_backup};
 use super::job::{JobArgs, VmAction};
 use crate::completion::{
-    network_completer, node_completer, node_prefix_completer, object_completer,
+    guest_completer, network_completer, node_completer, node_prefix_completer, object_completer,
 };
 use crate::confirm::Confirmation;
-use crate::guests::selector::usage_error;
+use crate::guests::selector::{select_vm, usage_error};
 use crate::{CliResult, Client, Console};
 
 #[derive(Debug, Args)]
@@ -29,7 +31,18 @@ pub struct RestoreVmArgs {
     /// Replace the disks and the hardware of the original, which must be stopped
     #[arg(long)]
     in_place: bool,
-    /// The storage for the disks [default: each keeps the ID of its storage]
+    /// Restore only this disk, such as disk0, as an additional disk of the original, which may be
+    /// running
+    #[arg(long, value_name = "DISK", conflicts_with_all = ["name", "on", "in_place", "net", "start"])]
+    disk: Option<String>,
+    /// The VM that gets the disk of --disk, as [NODE/]NAME or [NODE/]UUID [default: the original]
+    #[arg(long, value_name = "VM", requires = "disk", add = guest_completer())]
+    to: Option<String>,
+    /// The bus of the disk of --disk: virtio, scsi, sata or ide [default: that of the VM's first disk]
+    #[arg(long, value_name = "BUS", requires = "disk")]
+    bus: Option<Bus>,
+    /// The storage for the disks [default: each keeps the ID of its storage; with --disk, that of the
+    /// VM's first disk]
     #[arg(long, value_name = "ID", add = object_completer("storage"))]
     storage: Option<String>,
     /// Connect all network cards to this network, or leave them out with `none`
@@ -55,9 +68,17 @@ pub(super) async fn restore_vm(
     client: &Client,
     console: &mut Console,
 ) -> CliResult {
-    let Destination { node, name } = parse_destination(args.name.as_deref(), args.on)?;
+    let Destination { mut node, name } = parse_destination(args.name.as_deref(), args.on)?;
+    let is_disk_of_original = args.disk.is_some() && args.to.is_none();
+    let mut disk = None;
+    if let Some(name) = args.disk {
+        let (vm_node, to) = select_disk_target(&args.backup, args.to, client).await?;
+        node = Some(vm_node);
+        disk = Some(DiskRestore { name, to, bus: args.bus });
+    }
+    let changes_vm = args.in_place || disk.is_some();
 
-    let (node, selected) = if args.in_place {
+    let (node, selected) = if args.in_place || is_disk_of_original {
         select_backup_of_existing_vm(&args.backup, node, client, console).await?
     } else {
         select_backup(&args.backup, Nodes::All(node), Choice::Newest, client, console).await?
@@ -72,6 +93,7 @@ pub(super) async fn restore_vm(
         storage: args.storage,
         network: args.net,
         start: args.start,
+        disk,
     };
     let request = RestoreVm {
         node,
@@ -90,8 +112,29 @@ pub(super) async fn restore_vm(
     }
 
     let accepted = console.with_progress("checking", client.call(&request)).await?;
-    let action = if args.in_place { VmAction::Change } else { VmAction::Create };
+    let action = if changes_vm { VmAction::Change } else { VmAction::Create };
     args.job.follow_and_report(action, &accepted, client, console).await
+}
+
+/// Returns the node and the UUID of the VM that gets a restored disk. By default that is the VM in
+/// `selector`, which is STORAGE/VM/TIME.
+async fn select_disk_target(
+    selector: &str,
+    to: Option<String>,
+    client: &Client,
+) -> Result<(String, VmId), ApiError> {
+    if let Some(vm) = to {
+        return select_vm(&vm, client).await;
+    }
+    let original = selector.split('/').nth(1).unwrap_or_default();
+    let vm = find_existing_vm(original, None, client).await?;
+    match vm.and_then(|vm| Some((vm.node_id, vm.key.parse().ok()?))) {
+        Some(found) => Ok(found),
+        None => {
+            let error = usage_error(format!("there is not exactly one VM named {original:?}"));
+            Err(error.hint("name the VM that gets the disk with --to"))
+        }
+    }
 }
 
 /// Selects the backup for a restore in place, and returns it with the name of the node to use.
@@ -152,7 +195,8 @@ async fn find_existing_vm(
     let mut vms = client.call(&ListGuests { target: "engine:libvirt".to_owned() }).await?;
     vms.retain(|vm| {
         let is_named = vm.name.eq_ignore_ascii_case(name_or_uuid) || vm.key == name_or_uuid;
-        let is_on_node = node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node));
+        let is_on_node =
+            node.is_none_or(|node| vm.node.eq_ignore_ascii_case(node) || vm.node_id == node);
         // Only an outdated entry of the list has an age.
         let is_current = vm.age_s.is_none();
         is_named && is_on_node && is_current

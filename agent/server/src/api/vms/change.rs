@@ -11,7 +11,7 @@ use peerage_api::vms::{
 use peerage_api::{Operation as _, RequestResult};
 use peerage_guest::vm::VmRequest;
 use peerage_guest::vm::snapshot::SnapshotChange;
-use peerage_model::access::{Caller, Privilege};
+use peerage_model::access::{Caller, Privilege, Resource};
 
 use super::AUDIT;
 use super::planner::{ALL_NETWORKS, ALL_STORAGES, Planner, network_path, storage_path};
@@ -26,6 +26,9 @@ impl Handle<ChangeVm> for Agent {
             if request.changes.has_new_hardware() {
                 self.check_hardware_feature(&other.id)?;
             }
+            if request.changes.needs_live_changes() {
+                self.check_live_changes_feature(&other.id)?;
+            }
             let request = ChangeVm { node: other.id.to_string(), ..request };
             return self.forward(caller, other, &request).await;
         }
@@ -35,6 +38,10 @@ impl Handle<ChangeVm> for Agent {
         // Whether a VM starts at boot is up to those who may start and stop it.
         if onboot_after(&vm, &request.changes) != vm.onboot {
             visibility.authorize(Privilege::GuestPower.on(request.resource()))?;
+        }
+        // A delay holds up the other VMs of the node.
+        if request.changes.startup.is_some_and(|startup| startup != vm.startup) {
+            visibility.authorize(Privilege::GuestPower.on(Resource::ThisNode))?;
         }
         if !request.changes.add_devices.is_empty() {
             visibility.authorize_passthrough(&self.id(), Some(request.uuid.as_str()))?;
@@ -48,12 +55,20 @@ impl Handle<ChangeVm> for Agent {
         let mut planner = Planner::for_vm(self, caller, &vm, used_paths(&changes)).await?;
         check_growing_disks(&planner, &visibility, &vm, &changes).await?;
         resolve_devices(&mut planner, &vm, &mut changes).await?;
+        if let Some(name) = &changes.name {
+            planner.warnings.extend(self.check_rename(caller, &vm, name).await?);
+        }
         let nics = added_and_changed_nics(&changes);
         planner.notes.extend(self.duplicate_mac_warnings(caller, nics, Some(&uuid)).await);
 
         let images: Vec<ImageRef> = changes.cd_images().cloned().collect();
+        let reverts = changes.revert;
         let request = VmRequest::Change(uuid, Box::new(changes));
         let plan = planner.plan_with_images(&request, &images).await?;
+        // Only the plan shows the networks that a revert returns to.
+        if reverts {
+            planner.check_new_networks(&plan, Some(&vm)).await?;
+        }
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
         Ok(planner.submit(request, plan, dry_run).await)
     }
@@ -167,6 +182,9 @@ async fn resolve_devices(
     }
     let preferred_storage = vm.disks.first().and_then(|disk| disk.storage.as_deref());
     planner.place_disks(&mut changes.add_disks, preferred_storage).await?;
+    for request in &changes.move_disks {
+        planner.check_disk_storage(&request.storage).await?;
+    }
 
     for nic in &mut changes.add_nets {
         nic.network = planner.resolve_network(&nic.network).await?;
@@ -185,6 +203,7 @@ fn used_paths(changes: &VmChanges) -> Vec<String> {
             paths.push(storage_path(id));
         }
     }
+    paths.extend(changes.move_disks.iter().map(|request| storage_path(&request.storage)));
     for iso in changes.cd_images() {
         paths.push(storage_path(iso.storage()));
     }

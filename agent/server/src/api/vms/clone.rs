@@ -11,8 +11,17 @@ use crate::api::{Agent, Handle, Target};
 impl Handle<CloneVm> for Agent {
     async fn handle(&self, caller: &Caller, request: CloneVm) -> RequestResult<VmTask> {
         let visibility = self.visibility_filter(caller);
-        visibility.authorize_new_vm(&request.node, request.options.start)?;
+        visibility.authorize_new_vm(&request.node, false)?;
+        let target = self.resolve_clone_target(&request)?;
+        if target.is_none() {
+            visibility.authorize_new_vm(&request.node, request.options.start)?;
+        }
+        let mut request = request;
+        request.options.target = target.map(|id| id.to_string());
         if let Target::There(other) = self.resolve_target(&request.node)? {
+            if target.is_some() {
+                self.check_live_changes_feature(&other.id)?;
+            }
             if request.options.cloud_init.raw_user_data {
                 self.check_cloud_init_feature(&other.id)?;
             }
@@ -20,7 +29,7 @@ impl Handle<CloneVm> for Agent {
             return self.forward(caller, other, &request).await;
         }
 
-        let CloneVm { node, uuid, name, options, dry_run } = request;
+        let CloneVm { node, uuid, name, mut options, dry_run } = request;
         let source = self.read_local_vm(caller, &uuid).await?;
         // The planner waits briefly for these networks and storages, if they are being set up.
         let mut paths: Vec<String> =
@@ -30,6 +39,12 @@ impl Handle<CloneVm> for Agent {
         }
         let mut planner = Planner::for_vm(self, caller, &source, paths).await?;
 
+        let follow_up = match target {
+            Some(target) => {
+                Some(self.plan_delivery(caller, &mut planner, &source, target, &mut options).await?)
+            }
+            None => None,
+        };
         check_devices(&planner, &source, &options).await?;
 
         // A dry run in a worker process yields the plan: the clone as it would be.
@@ -47,7 +62,13 @@ impl Handle<CloneVm> for Agent {
             planner.check_image(&image)?;
         }
         let (request, plan) = self.add_default_dns(&mut planner, request, plan).await?;
-        Ok(planner.submit(request, plan, dry_run).await)
+        let mut task = planner.submit_with(request, plan, dry_run, follow_up).await;
+        if let Some(target) = target
+            && let Some(membership) = self.node.membership()
+        {
+            task.node = membership.roster().name_of(&target);
+        }
+        Ok(task)
     }
 }
 

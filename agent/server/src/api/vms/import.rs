@@ -13,8 +13,8 @@ use peerage_guest::vm::import::{
     HEAD_BYTES, ImportOptions, ImportOrder, ImportRequest, ImportSource, NO_NETWORK,
     NetworkMapping, SourceVm,
 };
-use peerage_guest::vm::{Difference, VmOutcome, printable};
-use peerage_model::access::Caller;
+use peerage_guest::vm::{Difference, Startup, VmOutcome, printable};
+use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_services::vms::{ImportJob, unexpected_outcome};
 
 use super::import_identity::Identity;
@@ -147,7 +147,7 @@ impl Agent {
 
         let mut context = planner.context.clone();
         context.unused_macs = self.unused_mac_addresses(context.mac_prefix.as_deref()).await;
-        let order = ImportOrder { source, digest: vm.digest, id, options, may_inherit_backups };
+        let mut order = ImportOrder { source, digest: vm.digest, id, options, may_inherit_backups };
         let creation = ImportRequest::Create(order.clone().into());
         let VmOutcome::Vm(mut plan) =
             self.vms.query_import(creation, context.clone(), head).await?
@@ -168,6 +168,15 @@ impl Agent {
         let mut warnings = Vec::new();
         if vm.proxmox && !order.options.new_macs {
             warnings.push(STOP_THE_ORIGINAL.to_owned());
+        }
+        let sets_order = Privilege::GuestPower.on(Resource::ThisNode);
+        if !plan.startup.is_empty() && self.visibility_filter(caller).authorize(sets_order).is_err()
+        {
+            order.options.drop.push("startup".to_owned());
+            plan.startup = Startup::default();
+            warnings.push(
+                "the start order is left out, since it needs guest.power on the node".to_owned(),
+            );
         }
         plan.warnings.extend(warnings.clone());
 

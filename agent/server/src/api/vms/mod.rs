@@ -10,6 +10,7 @@ mod backup_search;
 mod backups;
 mod change;
 mod clone;
+mod clone_target;
 mod cloud_init;
 mod create;
 mod health;
@@ -30,17 +31,20 @@ mod pve_origins;
 mod recover;
 mod rejections;
 mod relocate;
+mod rename;
 mod restore;
 mod setup;
 mod ssh;
 mod storage_move;
 mod usage;
 
-use peerage_api::RequestResult;
 use peerage_api::vms::{GetVm, GetVmHost, VmDetails, VmHost};
+use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::VmRequest;
 use peerage_model::access::{Caller, Privilege, Resource};
 use peerage_model::guests::Engine;
+use peerage_types::features::Feature;
+use peerage_types::id::NodeId;
 
 use self::planner::Planner;
 use super::{Agent, ApiResult, Handle, Target};
@@ -74,6 +78,20 @@ impl Handle<GetVm> for Agent {
 }
 
 impl Agent {
+    /// Refuses to pass a request to a node that would not know its options.
+    fn check_live_changes_feature(&self, node: &NodeId) -> ApiResult<()> {
+        if let Some(membership) = self.node.membership()
+            && membership.lacks_feature(node, Feature::LiveChanges)
+        {
+            let name = membership.roster().name_of(node);
+            let message = format!(
+                "{name} runs an older version, which lacks one of these options: upgrade it"
+            );
+            return Err(ApiError::new(ErrorCode::Refused, message));
+        }
+        Ok(())
+    }
+
     /// Checks that the caller may see what this node offers to VMs. Whoever may change or create a
     /// VM here needs to know the choices. Anyone else needs `guest.audit` on the node.
     fn authorize_vm_host(&self, caller: &Caller) -> ApiResult<()> {

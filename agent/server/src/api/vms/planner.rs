@@ -15,7 +15,7 @@ use peerage_api::vms::{
 use peerage_api::{ApiError, ErrorCause, ErrorCode, RequestError, RequestResult};
 use peerage_guest::vm::{StorageUse, VmContext, VmRequest};
 use peerage_model::access::Caller;
-use peerage_services::vms::{VmSettings, vm_error};
+use peerage_services::vms::{FollowUp, JobExtras, VmSettings, vm_error};
 use tokio::sync::OnceCell;
 
 use self::images::ImageFetch;
@@ -49,6 +49,8 @@ pub(super) struct Planner<'a> {
     fetches: Vec<ImageFetch>,
     /// Remarks for the user, such as why a default was chosen.
     pub(super) notes: Vec<String>,
+    /// The warnings that only the agent knows of.
+    pub(super) warnings: Vec<String>,
 }
 
 pub(super) fn storage_path(id: &str) -> String {
@@ -79,6 +81,7 @@ impl<'a> Planner<'a> {
             offer: OnceCell::new(),
             fetches: Vec::new(),
             notes: Vec::new(),
+            warnings: Vec::new(),
         })
     }
 
@@ -348,14 +351,25 @@ impl<'a> Planner<'a> {
     pub(super) async fn submit(
         self,
         request: VmRequest,
-        mut plan: VmDetails,
+        plan: VmDetails,
         is_dry_run: bool,
     ) -> VmTask {
-        let Self { agent, visibility, settings, mut context, notes, fetches, .. } = self;
+        self.submit_with(request, plan, is_dry_run, None).await
+    }
+
+    /// Like [`submit`](Self::submit), for a job that has a last step.
+    pub(super) async fn submit_with(
+        self,
+        request: VmRequest,
+        mut plan: VmDetails,
+        is_dry_run: bool,
+        follow_up: Option<FollowUp>,
+    ) -> VmTask {
+        let Self { agent, visibility, settings, mut context, notes, mut warnings, fetches, .. } =
+            self;
         let cards = connected_cards(&request, &plan);
-        let mut warnings = Vec::new();
         if !cards.is_empty() {
-            warnings = address_warnings(&cards, &plan, &settings).await;
+            warnings.extend(address_warnings(&cards, &plan, &settings).await);
             let adds_no_card =
                 matches!(&request, VmRequest::Change(_, changes) if changes.add_nets.is_empty());
             if !is_dry_run && !adds_no_card {
@@ -371,7 +385,8 @@ impl<'a> Planner<'a> {
             None
         } else {
             let fetch = |job| agent.clone().fetch_images(fetches, job);
-            Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, warnings).await)
+            let extras = JobExtras { warnings, follow_up };
+            Some(agent.vms.start_job_after(fetch, request, context, &plan, &user, extras).await)
         };
         VmTask { node, task, plan, notes }
     }

@@ -1,7 +1,8 @@
-//! The handler that restores a backup, either as a new VM or in place: over the original VM.
+//! The handler that restores a backup, as a new VM, in place over the original VM, or as one more disk
+//! of a VM.
 
 use peerage_api::vm_backups::{BackupRef, RestoreVm};
-use peerage_api::vms::{VmDetails, VmTask, vm_resource};
+use peerage_api::vms::{DiskDetails, VmDetails, VmTask, vm_resource};
 use peerage_api::{ApiError, ErrorCode, RequestResult};
 use peerage_guest::vm::{BackupRequest, VmRequest};
 use peerage_model::access::{Caller, Privilege};
@@ -16,6 +17,9 @@ impl Handle<RestoreVm> for Agent {
     async fn handle(&self, caller: &Caller, request: RestoreVm) -> RequestResult<VmTask> {
         let sender = self.resolve_sender(&request)?;
         if let Target::There(other) = self.resolve_target(&request.node)? {
+            if request.options.disk.is_some() {
+                self.check_live_changes_feature(&other.id)?;
+            }
             let stored_on = sender.map(|id| id.to_string());
             let request = RestoreVm { node: other.id.to_string(), stored_on, ..request };
             return self.forward(caller, other, &request).await;
@@ -25,6 +29,7 @@ impl Handle<RestoreVm> for Agent {
 
         let RestoreVm { storage, uuid, backup, mut options, dry_run, .. } = request;
         let is_in_place = options.in_place;
+        let disk_target = options.disk.as_ref().map(|disk| disk.to.clone());
         let backup_id =
             self.find_backup(caller, sender, BackupRef { storage, uuid, backup }).await?.id;
         let sections = [ALL_STORAGES.to_owned(), ALL_NETWORKS.to_owned()];
@@ -47,6 +52,16 @@ impl Handle<RestoreVm> for Agent {
             None => BackupRequest::Restore(backup_id, options),
         });
         let plan = planner.plan(&request).await?;
+
+        // The new disk takes space, also on a storage that the VM already uses.
+        if let Some(id) = &disk_target {
+            let vm = self.read_local_vm(caller, id).await?;
+            let is_new = |disk: &&DiskDetails| vm.disks.iter().all(|old| old.name != disk.name);
+            for disk in plan.disks.iter().filter(is_new) {
+                planner.check_disk_storage(disk.storage.as_deref().unwrap_or_default()).await?;
+            }
+            return Ok(planner.submit(request, plan, dry_run).await);
+        }
 
         let original =
             if is_in_place { Some(self.read_local_vm(caller, &plan.id).await?) } else { None };
@@ -96,8 +111,13 @@ impl Agent {
     }
 }
 
-/// Checks the privileges to overwrite the original VM, or to create a new one.
+/// Checks the privileges to overwrite the original VM, to add a disk to a VM, or to create a new one.
 fn authorize_restore(visibility: &VisibilityFilter, request: &RestoreVm) -> ApiResult<()> {
+    if let Some(disk) = &request.options.disk {
+        let vm = vm_resource(&request.node, &disk.to);
+        visibility.authorize(AUDIT.on(vm))?;
+        return visibility.authorize(Privilege::GuestModify.on(vm));
+    }
     if !request.options.in_place {
         return visibility.authorize_new_vm(&request.node, request.options.start);
     }

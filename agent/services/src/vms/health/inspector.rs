@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use peerage_guest::vm::health::{DiskFault, HostObservation};
-use peerage_guest::vm::{VmContext, VmId, VmOutcome, VmRequest};
+use peerage_guest::vm::health::{DiskFault, HostObservation, StartProgress};
+use peerage_guest::vm::{Startup, VmContext, VmId, VmOutcome, VmRequest};
 use peerage_types::backoff::Backoff;
 use tokio::time::Instant;
 
@@ -111,6 +111,17 @@ impl Inspector {
         let vm = self.host.vms.get(id)?;
         let error = vm.locations.iter().find_map(|name| self.locations.get(name)?.error.clone());
         error.or_else(|| vm.record_error.clone())
+    }
+
+    /// Returns whether the host starts its VMs in order, and has not come to this one yet.
+    pub(super) fn is_waiting_for_turn(&self, id: &VmId) -> bool {
+        let vm = self.host.vms.get(id);
+        self.host.is_starting_in_order && vm.is_some_and(|vm| vm.start == StartProgress::Unknown)
+    }
+
+    /// Returns a VM's place in the start order.
+    pub(super) fn startup(&self, id: &VmId) -> Startup {
+        self.host.vms.get(id).map(|vm| vm.startup).unwrap_or_default()
     }
 
     /// Returns what a VM lacks for a start.

@@ -206,6 +206,7 @@ impl Monitor {
             Some(Outage::Crashed) => {
                 add(VmProblemKind::Crashed, "its QEMU has crashed or was killed".to_owned());
             }
+            Some(Outage::NotStarted) if self.inspector.is_waiting_for_turn(id) => {}
             Some(Outage::NotStarted) => add(VmProblemKind::NotStarted, self.explain_start(id)),
             Some(Outage::Superseded) => {
                 let message = "it did not start at boot, and is left off because a duplicate or a \

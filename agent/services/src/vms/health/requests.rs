@@ -89,6 +89,13 @@ impl Vms {
         id: VmId,
     ) -> Result<(), WriteFailure> {
         match request {
+            // A VM that gets one disk of a backup is no copy of the backup's VM.
+            VmRequest::Backup(request) if request.single_disk().is_some() => Ok(()),
+            // The monitor reads the start order from the VM's record.
+            VmRequest::Change(_, changes) if changes.startup.is_some() => {
+                self.0.health.request_check();
+                Ok(())
+            }
             // The user has chosen whether it starts, so its new disks must not cause a retry.
             VmRequest::Backup(BackupRequest::Restore(_, options)) if options.in_place => {
                 self.0.guests.power.note_stop_request(guest_key(&id));

@@ -1,12 +1,14 @@
-//! Repeats the starts that failed at boot, one VM at a time, as libvirt does.
+//! Repeats the starts that failed at boot, one VM at a time, and in their order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use peerage_api::guests::Powered;
 use peerage_guest::vm::VmId;
 use peerage_guest::vm::health::{Outage, Outages, StartProgress, StartRetry};
 use peerage_jobs::JobWaiter;
 use peerage_model::guests::{Action, Guest};
+use tokio::time::Instant;
 
 use super::inspector::Inspector;
 use super::start_gate::{StartGate, catch_up};
@@ -19,6 +21,8 @@ pub(super) struct Starter {
     running: Option<(VmId, JobWaiter<Powered>)>,
     /// Exists while starts are due or running, so that successive starts share one wait.
     gate: Option<StartGate>,
+    /// The end of the delay after the last VM that has started.
+    next_start_at: Option<Instant>,
 }
 
 impl Starter {
@@ -52,13 +56,17 @@ impl Starter {
     ) {
         if let Some((id, job)) = self.running.take_if(|(_, job)| job.has_ended()) {
             let error = job.wait().await.err();
+            if error.is_none() {
+                let delay = Duration::from_secs(inspector.startup(&id).up.unwrap_or(0).into());
+                self.next_start_at = Some(Instant::now() + delay);
+            }
             self.retries.entry(id).or_default().error = error.map(|error| error.message);
         }
         // A VM that lacks something gets new attempts when that appears.
         self.retries.retain(|id, _| {
             outages.of(id) == Some(Outage::NotStarted) && inspector.obstacle(id).is_none()
         });
-        if self.running.is_some() {
+        if self.running.is_some() || self.next_start_at.is_some_and(|at| Instant::now() < at) {
             return;
         }
         // The gate is kept only if a start is still due.
@@ -68,7 +76,9 @@ impl Starter {
         }
 
         let now = vms.0.node.now().mono;
-        for (id, guest) in guests {
+        let mut queue: Vec<(&VmId, &Guest)> = guests.iter().collect();
+        queue.sort_by_key(|(id, guest)| (inspector.startup(id).rank(), &guest.name));
+        for (id, guest) in queue {
             let is_pending =
                 outages.of(id) == Some(Outage::NotStarted) && self.will_retry(id, inspector);
             let is_idle = guest.state.is_off() && !guest.is_migrating();

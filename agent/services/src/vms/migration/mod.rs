@@ -5,6 +5,7 @@
 //! interrupted (`settlement`).
 
 mod candidates;
+mod delivery;
 mod entry;
 mod evacuation;
 mod events;
@@ -23,6 +24,7 @@ mod transfer_thread;
 mod watchdog;
 
 pub use self::candidates::Search;
+pub use self::delivery::Delivery;
 pub(super) use self::evacuation::WeakVms;
 pub use self::outgoing::MigrationOrder;
 pub(super) use self::tracker::Tracker;

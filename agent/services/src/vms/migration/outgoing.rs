@@ -24,8 +24,8 @@ use super::tracker::check_not_drained;
 use crate::vms::Vms;
 
 const CANCEL_EFFECT: &str = "the VM stays on its node, unless that has already released it";
-const NO_LOCAL_MOVE: &str = "disks cannot be moved within a node: migrate the VM to another node \
-    and back with --storage, or stop it, back it up, and restore it with --in-place --storage";
+const NO_LOCAL_MOVE: &str = "the VM is already on that node: move its disks with `peerage guest set \
+    NAME --move-disk DISK=STORAGE`";
 const CANCEL_REMEDY: &str = "its engine runs the migration: cancel it there";
 
 /// Timeout for the checks of one node.
@@ -146,7 +146,7 @@ impl Vms {
     /// Waits until a migrated guest has left this node's list of guests and appears in the
     /// target's, where the user's next command looks for it. Returns whether it has appeared in
     /// time.
-    async fn wait_until_listed(&self, order: &MigrationOrder) -> bool {
+    pub(super) async fn wait_until_listed(&self, order: &MigrationOrder) -> bool {
         let MigrationOrder { guest, target, .. } = order;
         let guests = &self.0.guests;
         let key = guest.full_key();
@@ -162,7 +162,7 @@ impl Vms {
 
     /// Migrates a guest for `job`. Without a job, it is a dry run that only makes the checks.
     /// Any failure is returned as a failed check.
-    async fn check_or_migrate(
+    pub(super) async fn check_or_migrate(
         &self,
         order: &MigrationOrder,
         job: Option<&JobContext>,

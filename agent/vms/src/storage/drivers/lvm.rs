@@ -107,7 +107,7 @@ impl StorageDriver for LvmDriver<'_> {
     ) -> Result<()> {
         match fill {
             Fill::Snapshot(origin) => lvm::snapshot(self.volume, &origin.name),
-            Fill::Empty | Fill::Copy(_) | Fill::Remote(_) => {
+            Fill::Empty | Fill::Copy(_) | Fill::Remote { .. } | Fill::Deferred(_) => {
                 lvm::create(self.volume, chain.size)?;
                 self.zero_if_thick(context.channel, ByteSize(0), OnCancel::Stop)
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use peerage_engines::{DomainState, MigrationParameters, RunState};
 use peerage_guest::vm::{ByteSize, VmId};
 use peerage_vm::backup::open_disks;
+use peerage_vm::domain::Domain;
 use peerage_vm::storage::DiskSource;
 use peerage_vm::{Result, fail};
 use rustix::process::{getegid, geteuid};
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 use super::images::FakeImage;
 use super::machine::{FakeDomain, Machine};
 use crate::error::{AtPath as _, optional};
-use crate::hypervisor::{BackupJobs, Hypervisor, LiveMigration};
+use crate::hypervisor::{BackupJobs, Hypervisor, LiveChanges, LiveMigration};
 
 const CAPABILITIES: &str = "<capabilities>
     <host><secmodel><baselabel>USER</baselabel></secmodel></host>
@@ -39,7 +40,7 @@ impl FakeHypervisor {
         self.0.call(call, "", || Ok(effect(&mut self.0.domains.lock().unwrap())))
     }
 
-    fn on_domain<T>(
+    pub(super) fn on_domain<T>(
         &self,
         call: &'static str,
         id: &VmId,
@@ -86,7 +87,14 @@ impl Hypervisor for FakeHypervisor {
 
     fn state(&self, id: &VmId) -> Result<Option<DomainState>> {
         self.on_all("state", |domains| {
-            let FakeDomain { xml, live_xml, autostart, snapshots, .. } = domains.get(id)?.clone();
+            let FakeDomain { xml, mut live_xml, autostart, snapshots, mirror, .. } =
+                domains.get(id)?.clone();
+            if let (Some(live_xml), Some((from, to))) = (&mut live_xml, mirror) {
+                let source = format!("<source file='{from}'");
+                let mirror =
+                    format!("<mirror job='copy' ready='yes'><source dev='{to}'/></mirror>");
+                *live_xml = live_xml.replace(&source, &(mirror + &source));
+            }
             let snapshots = snapshots.len() as u32;
             Some(DomainState {
                 xml,
@@ -102,7 +110,20 @@ impl Hypervisor for FakeHypervisor {
 
     fn define(&self, xml: &str) -> Result<()> {
         let id = text_of(xml, "uuid").parse().unwrap();
-        self.on_all("define", |domains| domains.entry(id).or_default().xml = xml.to_owned())
+        self.on_all("define", |domains| {
+            let domain = domains.entry(id).or_default();
+            let is_new = domain.xml.is_empty();
+            assert!(is_new || text_of(&domain.xml, "name") == text_of(xml, "name"));
+            domain.xml = xml.to_owned();
+        })
+    }
+
+    fn rename(&self, id: &VmId, name: &str) -> Result<()> {
+        self.on_domain("rename_domain", id, |domain| {
+            assert!(domain.live_xml.is_none());
+            let old = format!("<name>{}</name>", text_of(&domain.xml, "name"));
+            domain.xml = domain.xml.replacen(&old, &format!("<name>{name}</name>"), 1);
+        })
     }
 
     fn undefine(&self, id: &VmId) -> Result<()> {
@@ -173,6 +194,12 @@ impl Hypervisor for FakeHypervisor {
     }
 
     fn run_qmp(&self, id: &VmId, command: &str, _: Value) -> Result<Value> {
+        if command == "query-block" {
+            return self.on_domain("run_qmp", id, |domain| {
+                let live = Domain::parse(domain.live_xml.as_ref().unwrap()).unwrap();
+                live.disks.iter().map(|drive| json!({"inserted": {"file": drive.path}})).collect()
+            });
+        }
         assert_eq!(command, "query-named-block-nodes");
         self.on_domain("run_qmp", id, |domain| {
             let disks = open_disks(domain.live_xml.as_ref().unwrap()).unwrap();
@@ -198,6 +225,7 @@ impl Hypervisor for FakeHypervisor {
     fn run_state(&self, id: &VmId) -> Result<RunState> {
         self.on_domain("run_state", id, |domain| match domain.live_xml {
             Some(_) if domain.is_paused_by_migration => RunState::PausedByMigration,
+            Some(_) if domain.is_paused => RunState::PausedByUser,
             Some(_) => RunState::Running,
             None => RunState::Off,
         })
@@ -205,6 +233,10 @@ impl Hypervisor for FakeHypervisor {
 
     fn destroy(&self, id: &VmId) -> Result<()> {
         self.on_domain("destroy", id, |domain| domain.live_xml = None)
+    }
+
+    fn live_changes(&self) -> &dyn LiveChanges {
+        self
     }
 
     fn backup_jobs(&self) -> &dyn BackupJobs {
@@ -246,7 +278,10 @@ impl LiveMigration for FakeHypervisor {
     }
 
     fn resume(&self, id: &VmId) -> Result<()> {
-        self.on_domain("resume", id, |domain| domain.is_paused_by_migration = false)
+        self.on_domain("resume", id, |domain| {
+            domain.is_paused_by_migration = false;
+            domain.is_paused = false;
+        })
     }
 
     fn announce(&self, id: &VmId) -> Result<()> {

@@ -81,7 +81,9 @@ impl StorageDriver for FakeLvm<'_> {
     ) -> Result<()> {
         let image = match fill {
             Fill::Snapshot(origin) => FakeImage::read(&self.in_group(&origin.name)?)?,
-            Fill::Empty | Fill::Copy(_) | Fill::Remote(_) => FakeImage::default(),
+            Fill::Empty | Fill::Copy(_) | Fill::Remote { .. } | Fill::Deferred(_) => {
+                FakeImage::default()
+            }
         };
         let path = self.file()?;
         File::create_new(&path).at(&path)?.write_all(&image.to_bytes()).at(&path)?;

@@ -23,6 +23,9 @@ pub(crate) struct FakeDomain {
     pub(crate) xml: String,
     pub(crate) live_xml: Option<String>,
     pub(crate) is_paused_by_migration: bool,
+    pub(crate) is_paused: bool,
+    /// The path of a disk that is mirrored, and that of its copy.
+    pub(crate) mirror: Option<(String, String)>,
     pub(crate) is_frozen: bool,
     pub(crate) autostart: bool,
     /// The XML of each snapshot, by name.

@@ -7,13 +7,14 @@
 use axum::extract::Form;
 use axum::response::Response;
 use maud::{Markup, html};
-use peerage_api::vms::{CloneOptions, CloneVm, VmDetails, VmHost};
+use peerage_api::vms::{CloneOptions, CloneVm, GetVmHost, VmHost};
 use peerage_model::access::Privilege;
 
 use super::choices::Choices;
 use super::cloud_init;
 use super::entries::{Entries, EntryError, error_to_show};
 use super::job::follow_job;
+use super::node_choice::eligible_nodes;
 use super::review::{Step, render_edit_step, render_review};
 use super::target::VmView;
 use super::widgets::{Group, Widgets};
@@ -64,6 +65,7 @@ fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError
         uuid: vm.id.clone(),
         name: entries.require("name", view.messages().vms.enter_value)?,
         options: CloneOptions {
+            target: entries.text("target"),
             linked: entries.parse("linked")?,
             storage: entries.text("storage"),
             cloud_init: entries.parse_cloud_init(view)?,
@@ -75,21 +77,29 @@ fn parse_request(page: &VmView, entries: &Entries) -> Result<CloneVm, EntryError
 
 async fn load_form(page: &VmView, entries: &Entries, error: Option<&EntryError>) -> Response {
     let VmView { view, guest, vm } = page;
-    let host = match page.fetch_host().await {
+    // The storages are those of the node that gets the clone.
+    let node = entries.text("target").unwrap_or_else(|| guest.node_id.clone());
+    let host = match view.call(GetVmHost { node }).await {
         Ok(host) => host,
         Err(load_error) => return view.render_error_page(error_to_show(error, &load_error)),
     };
     let form = Widgets::render_form(view, entries, error, |widgets| {
         html! {
-            (page.warning_if_running())
-            (render_edit_step(view, &render_fields(widgets, vm, &host), &guest_url(guest)))
+            @if vm.running { p.soft { (view.messages().vm_changes.live_clone) } }
+            (render_edit_step(view, &render_fields(widgets, page, &host), &guest_url(guest)))
         }
     });
     let response = render_page(page, Step::Edit, &page.if_permitted(Privilege::GuestClone, form));
     with_error_status(error.map(|rejection| &rejection.error), response)
 }
 
-fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup {
+fn render_fields(widgets: &Widgets<'_>, page: &VmView, host: &VmHost) -> Markup {
+    let VmView { view, guest, vm } = page;
+    let mut nodes = Choices::blank(&guest.node);
+    for node in eligible_nodes(view).filter(|node| node.id != guest.node_id) {
+        nodes = nodes.option(&node.id, &node.name);
+    }
+
     let labels = &widgets.view.messages().vms;
     let forms = &widgets.view.messages().forms;
     let default = widgets.default_label(labels.linked_if_possible);
@@ -110,6 +120,7 @@ fn render_fields(widgets: &Widgets<'_>, vm: &VmDetails, host: &VmHost) -> Markup
     html! {
         div.body.fields.two {
             (widgets.field("name", labels.name).help(labels.name_help).input())
+            (widgets.field("target", view.messages().vm_changes.target_node).select(&nodes))
             (widgets.field("linked", labels.mode).help(labels.mode_help).select(&modes))
             (widgets.storage_select(host, labels.storage_of_source))
             div.wide { (widgets.field("start", labels.start).checkbox()) }

@@ -138,7 +138,12 @@ fn render_form_element(page: &VmView, kind: EditKind<'_>, body: &Markup, button:
     // A change to the hardware of a running VM may have to wait for the VM's next start.
     let is_hardware = !matches!(
         kind,
-        EditKind::Onboot
+        EditKind::Name
+            | EditKind::Notes
+            | EditKind::Startup
+            | EditKind::Revert
+            | EditKind::MoveDisk(_)
+            | EditKind::Onboot
             | EditKind::Protection
             | EditKind::Secrets
             | EditKind::Template

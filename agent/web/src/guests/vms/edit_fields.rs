@@ -8,7 +8,7 @@ use peerage_api::devices::NamedDevice;
 use peerage_api::vms::fields::{
     CD_FIELDS, DISK_FIELDS, DISK_SIZE, NIC_FIELDS, VmField, fields_in_row,
 };
-use peerage_api::vms::{CdDetails, HardwareItem, NicDetails, VmDetails, VmHost};
+use peerage_api::vms::{CdDetails, DiskDetails, HardwareItem, NicDetails, VmDetails, VmHost};
 
 use super::choices::Choices;
 use super::cloud_init_edit;
@@ -17,10 +17,12 @@ use super::edit_kind::{
     EditKind, FINGERPRINT_FIELD, boot_devices, boot_field, removal_fingerprint,
 };
 use super::fields::{device_controls, is_prefilled, value_label};
+use super::hardware::render_changes;
 use super::offers::{ImageOffers, warning_if_no_network, warning_if_no_storage};
 use super::passthrough::{render_new_device_fields, render_option_fields};
+use super::startup;
 use super::target::VmView;
-use super::widgets::Widgets;
+use super::widgets::{Widgets, render_warning};
 
 pub(super) fn render_fields(
     page: &VmView,
@@ -35,6 +37,16 @@ pub(super) fn render_fields(
     let labels = &page.view.messages().vms;
     match kind {
         EditKind::Fields(row) => render_row_fields(widgets, host, vm, row),
+        EditKind::Name => {
+            widgets.field("name", labels.name).help(view.messages().vm_changes.rename_help).input()
+        }
+        EditKind::Notes => widgets.field("notes", view.messages().vm_import.notes).textarea(),
+        EditKind::Startup => startup::render_fields(widgets),
+        EditKind::Revert => html! {
+            p { (view.messages().vm_changes.revert_means) }
+            (render_changes(view, &vm.pending))
+        },
+        EditKind::MoveDisk(disk) => render_move_fields(widgets, host, disk),
         EditKind::Cdrom => html! {
             (render_image_field(widgets, vm.iso.as_ref(), images))
             @if let Some(cd) = vm.cds.first() { (render_cd_fields(widgets, host, Some(cd))) }
@@ -114,6 +126,20 @@ pub(super) fn render_fields(
                 div { (render_card(view, card, VmStage::Existing)) }
             }
         }
+    }
+}
+
+fn render_move_fields(widgets: &Widgets<'_>, host: &VmHost, disk: &DiskDetails) -> Markup {
+    let view = widgets.view;
+    let labels = &view.messages().vm_changes;
+    let mut storages = host.storages.clone();
+    // Within its storage, a move turns a linked disk into a full one.
+    storages.retain(|id| disk.storage.as_ref() != Some(id) || disk.base.is_some());
+    html! {
+        p { (labels.move_means) }
+        div.break { (render_disk(view, disk, VmStage::Existing)) }
+        @if storages.is_empty() { (render_warning(&html! { (labels.no_other_storage) })) }
+        (widgets.field("storage", view.messages().vms.storage).select(&Choices::from_names(&storages)))
     }
 }
 

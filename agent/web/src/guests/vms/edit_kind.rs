@@ -8,14 +8,14 @@
 use peerage_api::devices::{DeviceDetails, DeviceKind};
 use peerage_api::vms::fields::{Blank, Input, NIC_FIELDS, VM_FIELDS, fields_in_row};
 use peerage_api::vms::{
-    ByteSize, CdChange, CdDetails, CdOptions, DiskChange, DiskDetails, DiskGrowth, DiskOptions,
-    HardwareItem, NicChange, NicDetails, VmChanges, VmDetails,
+    ByteSize, CdChange, CdDetails, CdOptions, DiskChange, DiskDetails, DiskGrowth, DiskMove,
+    DiskOptions, HardwareItem, NicChange, NicDetails, VmChanges, VmDetails,
 };
 
 use super::cloud_init_edit;
 use super::entries::{Entries, EntryError};
 use super::fields::{is_prefilled, item_label, row_label};
-use super::passthrough;
+use super::{passthrough, startup};
 use crate::view::View;
 
 /// The hidden field that carries the [`removal_fingerprint`].
@@ -26,6 +26,10 @@ pub(super) const FINGERPRINT_FIELD: &str = "seen";
 pub(super) enum EditKind<'e> {
     /// The fields that share one row of the Hardware page. A row is named after its main field.
     Fields(&'static HardwareItem),
+    Name,
+    Notes,
+    Startup,
+    Revert,
     Cdrom,
     Boot,
     Onboot,
@@ -40,6 +44,7 @@ pub(super) enum EditKind<'e> {
     AddDisk,
     SetDisk(&'e DiskDetails),
     GrowDisk(&'e DiskDetails),
+    MoveDisk(&'e DiskDetails),
     AttachDisk(&'e DiskDetails),
     RemoveDisk(&'e DiskDetails),
     AddCard,
@@ -86,6 +91,10 @@ impl<'e> EditKind<'e> {
         let cd = vm.cds.iter().find(|cd| cd.name == device);
         let of_host = vm.devices.iter().find(|other| other.name.item() == device);
         Some(match segment {
+            "name" => Self::Name,
+            "notes" => Self::Notes,
+            "startup" => Self::Startup,
+            "revert" => Self::Revert,
             "cdrom" => Self::Cdrom,
             "boot" => Self::Boot,
             "onboot" => Self::Onboot,
@@ -100,6 +109,7 @@ impl<'e> EditKind<'e> {
             "add-disk" => Self::AddDisk,
             "set-disk" => Self::SetDisk(disk?),
             "grow-disk" => Self::GrowDisk(disk?),
+            "move-disk" => Self::MoveDisk(disk?),
             "attach-disk" => Self::AttachDisk(disk?),
             "remove-disk" => Self::RemoveDisk(disk?),
             "add-net" => Self::AddCard,
@@ -128,6 +138,14 @@ impl<'e> EditKind<'e> {
         };
         match self {
             Self::Fields(row) => save(row_label(view, row)),
+            Self::Name => save(labels.name),
+            Self::Notes => save(messages.vm_import.notes),
+            Self::Startup => save(messages.vm_changes.startup),
+            Self::Revert => {
+                let action = messages.vm_changes.revert;
+                FormLabels { title: action.to_owned(), button: action }
+            }
+            Self::MoveDisk(disk) => on_device(messages.vm_changes.move_disk, &disk.name),
             Self::Cdrom => save(labels.cdrom),
             Self::Boot => save(labels.boot),
             Self::Onboot => save(labels.onboot),
@@ -176,6 +194,9 @@ impl<'e> EditKind<'e> {
             _ => &vm.iso,
         };
         entries.set("iso", iso.as_deref().unwrap_or_default());
+        entries.set("name", &vm.name);
+        entries.set("notes", vm.notes.as_deref().unwrap_or_default());
+        startup::prefill(vm, &mut entries);
         entries.set("onboot", vm.onboot);
         entries.set("protection", vm.protection);
         entries.set("secrets", vm.store_secrets);
@@ -208,6 +229,14 @@ impl<'e> EditKind<'e> {
         let mut changes = VmChanges { force: entries.is_on("force"), ..VmChanges::default() };
         match self {
             Self::Fields(row) => parse_row_into(view, vm, row, entries, &mut changes)?,
+            Self::Name => changes.name = Some(entries.require("name", labels.enter_value)?),
+            Self::Notes => changes.notes = Some(entries.raw("notes").to_owned()),
+            Self::Startup => changes.startup = Some(startup::parse(view, entries)?),
+            Self::Revert => changes.revert = true,
+            Self::MoveDisk(disk) => {
+                let storage = entries.require("storage", labels.enter_value)?;
+                changes.move_disks.push(DiskMove { disk: disk.name.clone(), storage });
+            }
             Self::Cdrom => {
                 // A node of version 0.3 takes the image only in these two fields.
                 let mut to = entries.parse_cd(view, vm.iso.as_deref())?;

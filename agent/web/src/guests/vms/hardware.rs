@@ -19,6 +19,7 @@ use super::details::{
 use super::fields::item_label;
 use super::job::fetch_job_warnings;
 use super::passthrough::may_pass_devices;
+use super::startup;
 use super::target::VmView;
 use crate::icons::Icon;
 use crate::state::guest_url;
@@ -42,7 +43,7 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
     let content = html! {
         div.stack {
             (render_warnings(view, vm))
-            @if !vm.pending.is_empty() { (render_pending(view, &vm.pending)) }
+            @if !vm.pending.is_empty() { (render_pending(&page, may_modify)) }
             section.panel #hardware aria-label=(labels.hardware) {
                 (table(hardware_rows(view, vm, VmStage::Existing)))
                 @if !rare.is_empty() {
@@ -54,19 +55,59 @@ pub(super) async fn show_hardware(mut page: VmView) -> Response {
             }
             section.panel #options {
                 header { h2 { (labels.options) } }
-                (table(option_rows(view, vm)))
+                (table(all_option_rows(view, vm)))
             }
             (render_cloud_init(&page, may_modify))
-            @if let Some(notes) = &vm.notes {
-                section.panel #notes {
-                    header { h2 { (view.messages().vm_import.notes) } }
-                    div.body.lines.break { (notes) }
-                }
-            }
+            (render_notes(&page, may_modify))
             @if let Some(why) = &denied { (why) }
         }
     };
     page.render_page_with_header(labels.hardware, &buttons, &content)
+}
+
+/// Returns the options, with those that only an existing VM on an upgraded node has.
+fn all_option_rows(view: &View, vm: &VmDetails) -> Vec<Row> {
+    let mut rows = option_rows(view, vm);
+    if !has_all_settings(vm) {
+        return rows;
+    }
+    let row = |name: &str, label: &str, value: Markup| Row {
+        item: HardwareItem::Named(name.to_owned()),
+        label: label.to_owned(),
+        value,
+    };
+    let messages = view.messages();
+    let onboot = rows.iter().position(|row| row.item == HardwareItem::Onboot);
+    let order = startup::render_value(view, &vm.startup);
+    rows.insert(
+        onboot.map_or(rows.len(), |position| position + 1),
+        row("startup", messages.vm_changes.startup, order),
+    );
+    rows.insert(0, row("name", messages.vms.name, html! { (vm.name) }));
+    rows
+}
+
+fn render_notes(page: &VmView, may_modify: bool) -> Markup {
+    let messages = page.view.messages();
+    let title = messages.vm_import.notes;
+    html! {
+        section.panel #notes {
+            header {
+                h2 { (title) }
+                @if may_modify && has_all_settings(&page.vm) {
+                    a.btn href={ (page.hardware_url()) "/notes" }
+                        aria-label={ (messages.lists.edit) " " (title) }
+                    {
+                        (messages.lists.edit)
+                    }
+                }
+            }
+            @match &page.vm.notes {
+                Some(notes) => div.body.lines.break { (notes) },
+                None => div.body { p.soft { (messages.vm_changes.no_notes) } },
+            }
+        }
+    }
 }
 
 fn render_cloud_init(page: &VmView, may_modify: bool) -> Markup {
@@ -223,6 +264,7 @@ fn has_edit_form(vm: &VmDetails, item: &HardwareItem) -> bool {
         | HardwareItem::Protection
         | HardwareItem::Secrets => true,
         HardwareItem::Firmware | HardwareItem::Machine => has_all_settings(vm),
+        HardwareItem::Named(name) => name == "name" || name == "startup",
         // A row can show several fields. Those without `change` are fixed when the VM is created.
         row => fields_in_row(row).iter().any(|field| field.change.is_some()),
     }
@@ -242,6 +284,9 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     if let Some(disk) = vm.disks.iter().find(|disk| disk.name == name) {
         let mut buttons =
             Vec::from_iter(has_all_settings(vm).then(|| button("set-disk", lists.edit)));
+        if has_all_settings(vm) {
+            buttons.push(button("move-disk", view.messages().vm_changes.move_disk));
+        }
         if vm.template {
             return buttons;
         }
@@ -268,22 +313,37 @@ fn device_buttons(page: &VmView, name: &str) -> Vec<RowButton> {
     Vec::new()
 }
 
-fn render_pending(view: &View, changes: &[PendingChange]) -> Markup {
+fn render_pending(page: &VmView, may_modify: bool) -> Markup {
+    let VmView { view, vm, .. } = page;
     let labels = &view.messages().vms;
     html! {
         section.panel.pending #pending {
-            header { i.g.warn aria-hidden="true" {} h2 { (labels.pending) } }
-            div.body {
-                dl.diff.labelled {
-                    @for PendingChange { item, current, next } in changes {
-                        dt { (item_label(view, item)) }
-                        dd {
-                            @if let Some(current) = current { del { (current) } }
-                            ins { (next.as_deref().unwrap_or(labels.is_removed)) }
-                        }
+            header {
+                i.g.warn aria-hidden="true" {}
+                h2 { (labels.pending) }
+                @if may_modify && has_all_settings(vm) {
+                    a.btn href={ (page.hardware_url()) "/revert" } {
+                        (view.messages().vm_changes.revert)
                     }
                 }
+            }
+            div.body {
+                (render_changes(view, &vm.pending))
                 p.soft { (labels.pending_help) }
+            }
+        }
+    }
+}
+
+pub(super) fn render_changes(view: &View, changes: &[PendingChange]) -> Markup {
+    html! {
+        dl.diff.labelled {
+            @for PendingChange { item, current, next } in changes {
+                dt { (item_label(view, item)) }
+                dd {
+                    @if let Some(current) = current { del { (current) } }
+                    ins { (next.as_deref().unwrap_or(view.messages().vms.is_removed)) }
+                }
             }
         }
     }

@@ -34,10 +34,12 @@ mod passthrough;
 mod recover;
 mod remove;
 mod restore;
+mod restore_disk;
 mod review;
 mod row_action;
 mod sizes;
 mod snapshots;
+mod startup;
 mod storage_move;
 mod target;
 mod widgets;
@@ -75,5 +77,6 @@ pub(super) fn routes() -> Router<Agent> {
             get(backup_list::show_all_backups).post(backup_list::verify_or_remove),
         )
         .route(restore::PATH, get(restore::show_form).post(restore::restore_vm))
+        .route(restore_disk::PATH, get(restore_disk::show_form).post(restore_disk::restore_disk))
         .route(backup_job::PATH, get(backup_job::show_form).post(backup_job::change_job))
 }

@@ -71,7 +71,10 @@ async fn find_node_of_vm(view: &View, request: &RestoreVm) -> ApiResult<Option<S
 }
 
 /// Returns the name of the restoring node, and the backup, preferably an intact copy on that node.
-async fn find_backup(view: &View, request: &RestoreVm) -> ApiResult<(String, Option<VmBackup>)> {
+pub(super) async fn find_backup(
+    view: &View,
+    request: &RestoreVm,
+) -> ApiResult<(String, Option<VmBackup>)> {
     let list_request = ListVmBackups {
         node: Some(request.node.clone()),
         storage: Some(request.storage.clone()),
@@ -93,6 +96,7 @@ fn parse_options(view: &View, entries: &Entries) -> Result<RestoreOptions, Entry
         storage: entries.text("storage"),
         network: entries.text("network"),
         start: entries.is_on("start"),
+        disk: None,
     })
 }
 
@@ -143,6 +147,9 @@ async fn load_form(
                 (render_fields(widgets, &host))
                 div.foot {
                     button.btn.primary { (labels.restore) }
+                    a.btn #one-disk href={ (view.current_path()) "/disk" } {
+                        (view.messages().vm_changes.restore_disk)
+                    }
                     a.btn href=(backup_list_url::url(&node, uuid.as_str())) {
                         (view.messages().shell.cancel)
                     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::vm::names::VmId;
+use crate::vm::startup::Startup;
 
 /// What is known of a host's VMs without touching libvirt or a storage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +14,9 @@ pub struct HostObservation {
     pub vms: BTreeMap<VmId, ManagedVm>,
     /// Why the VMs would not shut down cleanly with the host.
     pub shutdown_problem: Option<String>,
+    /// Whether the host is still starting its VMs in their order.
+    #[serde(default)]
+    pub is_starting_in_order: bool,
 }
 
 /// A VM that peerage manages.
@@ -20,6 +24,9 @@ pub struct HostObservation {
 pub struct ManagedVm {
     /// How far any start has got since the host booted.
     pub start: StartProgress,
+    /// Its place in the start order.
+    #[serde(default, skip_serializing_if = "Startup::is_empty")]
+    pub startup: Startup,
     /// The directories and volume groups with its disks.
     pub locations: BTreeSet<String>,
     /// What keeps it from starting, other than its disks.

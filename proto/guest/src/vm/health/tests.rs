@@ -68,7 +68,7 @@ fn start_is_not_retried_against_a_decision() {
         |outages| {
             let vm = ManagedVm { start: StartProgress::Started, ..ManagedVm::default() };
             let vms = [(id(), vm)].into();
-            outages.observe_host(&HostObservation { vms, shutdown_problem: None });
+            outages.observe_host(&HostObservation { vms, ..HostObservation::default() });
         },
         |outages| {
             let without_onboot = Guest { manager: None, ..guest(State::Stopped) };

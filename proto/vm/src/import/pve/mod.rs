@@ -96,6 +96,11 @@ impl Translation {
     fn take_options(&mut self) {
         self.vm.is_template = self.take_flag("template") == Some(true);
         self.vm.is_protected = self.take_flag("protection") == Some(true);
+        // A value that cannot be read stays, and is listed among the differences.
+        if let Some(Ok(startup)) = self.config.get("startup").map(str::parse) {
+            self.vm.startup = startup;
+            self.take("startup");
+        }
         let tags = self.take("tags").unwrap_or_default().to_lowercase();
         let tags = tags.split([';', ',', ' ']).filter(|tag| !tag.is_empty());
         self.vm.summary.tags = tags.take(TAGS_MAX).map(printable).collect();

@@ -1,6 +1,6 @@
 //! Collects the results of the checks that the target of a migration makes.
 
-use peerage_guest::vm::{CheckKind, MigrationCheck};
+use peerage_guest::vm::{CheckKind, CheckResult, MigrationCheck};
 
 use crate::Result;
 
@@ -24,6 +24,10 @@ impl Checklist {
         if let Err(why) = result {
             self.push(kind.failed_with(&why));
         }
+    }
+
+    pub(super) fn has_failure(&self) -> bool {
+        self.checks.iter().any(|check| check.result == CheckResult::Failed)
     }
 
     pub(super) fn into_vec(self) -> Vec<MigrationCheck> {

@@ -181,6 +181,16 @@ impl DiskPlanner<'_> {
         let volume = self.host.plan_host().new_volume(storage, &self.offer.spec.id, disk.index)?;
         let size = disk.chain.size;
         let Capacity { free, granularity } = self.host.capacity(&volume)?;
+        if self.offer.file_lengths.contains_key(&disk.index) {
+            if self.is_mirrored(disk) {
+                fail!(
+                    Refused,
+                    "{name} has snapshots, which are copied only while the VM is stopped: stop it \
+                     first, or remove its snapshots"
+                );
+            }
+            disk.check_snapshots_fit(&volume)?;
+        }
 
         if self.is_mirrored(disk) && !size.0.is_multiple_of(granularity) {
             let rounded = size.0.next_multiple_of(granularity);
@@ -226,6 +236,11 @@ impl DiskPlanner<'_> {
 
     /// Returns the space that a copy of `disk` takes in `volume`.
     fn space_for_copy(&self, disk: &Disk, volume: &Volume) -> ByteSize {
+        if let Some(&length) = self.offer.file_lengths.get(&disk.index) {
+            // Snapshots can take more space than the disk's size.
+            let allocated = self.offer.allocated.get(&disk.index).copied();
+            return ByteSize(allocated.unwrap_or(length).min(length));
+        }
         let is_fully_allocated = match volume.capabilities().allocation {
             Allocation::Sparse => false,
             // A mirror writes the zeros too.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use peerage_guest::vm::{ByteSize, MigrationId, VmId};
 use serde::{Deserialize, Serialize};
 
+use super::snapshots::SnapshotOffer;
 use crate::Result;
 use crate::capabilities::Processor;
 use crate::format::{HARDWARE_FORMAT, Stored as _, lowest_format_of};
@@ -47,6 +48,16 @@ pub struct Offer {
     /// The source's processor.
     #[serde(default)]
     pub processor: Processor,
+    /// Its snapshots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotOffer>,
+    /// The snapshot that it descends from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current_snapshot: Option<String>,
+    /// The length of the file of each disk that holds snapshots, by index. Only a copy of the whole
+    /// file keeps them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_lengths: BTreeMap<u8, u64>,
 }
 
 impl Offer {
@@ -66,6 +77,9 @@ impl Offer {
             generation: 0,
             stores_secrets: false,
             processor: Processor::default(),
+            snapshots: Vec::new(),
+            current_snapshot: None,
+            file_lengths: BTreeMap::new(),
         }
     }
 
@@ -105,6 +119,8 @@ pub struct Capacity {
 pub trait ArrivalHost {
     /// Returns the target's capabilities, limits, bridges and images, as used to plan a new VM.
     fn plan_host(&self) -> &dyn PlanHost;
+    /// Returns the name of the target's node.
+    fn node_name(&self) -> &str;
     /// Returns the memory that is free, and not promised to another incoming VM.
     fn free_memory(&self) -> ByteSize;
     /// Returns the version of QEMU, as in [`Offer::qemu_version`].

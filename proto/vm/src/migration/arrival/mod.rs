@@ -9,6 +9,7 @@ mod cpu;
 mod disks;
 mod hardware;
 mod inputs;
+mod snapshots;
 mod takeover;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,8 @@ use self::checklist::Checklist;
 use self::disks::place_disks;
 use self::hardware::{Hardware, localize_hardware};
 pub use self::inputs::{ArrivalHost, Capacity, Offer};
+use self::snapshots::check_snapshots;
+pub use self::snapshots::{SnapshotOffer, localize_snapshot};
 pub use self::takeover::plan_takeover;
 use crate::format::NEWEST_FORMAT;
 use crate::spec::{Disk, VmSpec};
@@ -58,6 +61,8 @@ pub fn plan_arrival(host: &dyn ArrivalHost, offer: &Offer) -> Arrival {
             None
         }
     };
+
+    check_snapshots(host, offer, &spec, &mut checks);
 
     let checks =
         MigrationChecks { checks: checks.into_vec(), free_memory: Some(host.free_memory()) };

@@ -8,7 +8,6 @@ use super::migration_site::{
 };
 use super::site::{console, prints, refuses, run, wait_for};
 
-/// OpenNebula 5530: a snapshot was still listed after a migration, but libvirt had lost it.
 fn checks_come_first(site: &Site) {
     let (first, second, migrate) = (&site[0], &site[1], "peerage guest migrate pve-1/a pve-2");
     prints(second, &format!("{migrate} --dry-run"), "which both nodes were seen to share");
@@ -20,9 +19,6 @@ fn checks_come_first(site: &Site) {
         refuses(first, migrate, "helper allow migration");
         run(host, "peerage helper allow migration --yes");
     }
-    run(first, "virsh snapshot-create-as a before");
-    refuses(second, migrate, "has snapshots");
-    run(first, "virsh snapshot-delete a before");
     run(second, "mount -t tmpfs none /mnt/san; mkdir /mnt/san/images");
     refuses(first, migrate, "check its mounts");
     run(second, "umount /mnt/san");

@@ -5,6 +5,7 @@ mod adoption;
 mod backups;
 mod cloud_init;
 mod cloud_init_changes;
+mod everyday;
 mod first_day;
 mod guest_agents;
 mod hardware;

@@ -16,15 +16,11 @@ fn drain_spreads_the_vms_and_stops_only_what_cannot_move() {
     let first = &site[0];
     let mut serials = [("a", "san"), ("b", "nas1")]
         .map(|(name, storage)| start_counter(first, &format!("pve-1/{name}"), storage, ""));
-    drop(start_counter(first, "pve-1/c", "san", ""));
+    drop(start_counter(first, "pve-1/c", "nas1", ""));
     run(first, "virsh snapshot-create-as c before");
     run(&site[3], "systemctl stop peerage");
     wait_for(first, "peerage guest migrate pve-1/c --dry-run", "pve-4 does not answer");
-    prints(
-        first,
-        "peerage node drain pve-1 --migrate --dry-run",
-        "cannot be migrated: c has snapshots",
-    );
+    prints(first, "peerage node drain pve-1 --migrate --dry-run", "disk0 has snapshots");
     run(&site[3], "systemctl start peerage");
     site.wait_all_alive();
     run(first, "peerage node drain pve-4 --mark-only");

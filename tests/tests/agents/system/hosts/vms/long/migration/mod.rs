@@ -7,6 +7,7 @@ mod linux;
 mod lxd;
 mod maintenance;
 pub(super) mod pages;
+mod snapshots;
 mod stalls;
 mod transfer;
 

@@ -1,0 +1,83 @@
+//! Restores one disk of a backup, as an additional disk of a VM that may be running.
+//!
+//! The guest reads the files that it needs from that disk. The host never looks inside it.
+
+use peerage_guest::vm::{DiskRestore, RestoreOptions, VmChanges, VmDetails};
+use peerage_vm::hotplug::HotplugIntent;
+use peerage_vm::plan::{Fill, RestoreSource, plan_disk_restore};
+use peerage_vm::{Result, fail};
+
+use super::contents::Contents;
+use super::remote::skip_disk;
+use super::restore::DiskLocation;
+use crate::host::Host;
+use crate::state::LockMode;
+use crate::storage::space;
+use crate::transaction::Transaction;
+use crate::vm::{ExternalEdits, Vm, plan_details};
+use crate::vm_lock::lock_vm;
+use crate::worker::Worker;
+use crate::{hotplug, selinux};
+
+pub(super) fn restore_disk(
+    worker: &Worker,
+    options: &RestoreOptions,
+    request: &DiskRestore,
+    read_backup: impl FnOnce() -> Result<(Contents, DiskLocation)>,
+) -> Result<VmDetails> {
+    if options.in_place || options.start || options.name.is_some() || options.network.is_some() {
+        fail!(Invalid, "the restore of one disk takes only a storage and a bus");
+    }
+    // The verification can take long, and the VM must remain free to start and to change meanwhile.
+    let (Contents { spec, chains, .. }, location) = read_backup()?;
+    let id = &request.to;
+    let (vm, _lock) = lock_vm(worker, id, LockMode::Exclusive)?;
+    vm.check_unchanged(ExternalEdits::Refuse)?;
+
+    let host = Host::new(worker)?.replacing(Some(&vm.spec));
+    let source = RestoreSource { spec: &spec, chains: &chains };
+    let mut plan =
+        plan_disk_restore(&host, &source, &vm.spec, request, options.storage.as_deref())?;
+    let preceding = spec.disks.iter().take_while(|disk| disk.name() != request.name).count();
+    let mut skipped_disks = 0;
+    if let DiskLocation::OtherNode(needed_bytes) = location {
+        let saved = &spec.disks[preceding];
+        let bytes = needed_bytes.get(&saved.index).copied().unwrap_or(saved.chain.size.0);
+        for (_, fill) in &mut plan.fills {
+            *fill = Fill::Remote { export: saved.name(), bytes };
+        }
+        skipped_disks = preceding;
+    }
+    space::check_plan(worker, &mut plan, Some(&vm.spec))?;
+    plan.warnings.extend(selinux::boolean_warnings(worker.system.as_ref(), &plan.spec));
+
+    let intent = HotplugIntent::of_change(&vm.spec, &plan.spec, &VmChanges::default());
+    if worker.context.is_dry_run {
+        let mut details = plan_details(&plan, vm.live.as_ref())?;
+        if let Some(live) = &vm.live {
+            let warnings = hotplug::preview(&plan.spec, live, &intent, &mut details.pending);
+            details.warnings.extend(warnings);
+        }
+        return Ok(details);
+    }
+
+    for warning in &plan.warnings {
+        worker.channel.warn(warning);
+    }
+    for disk in &spec.disks[..skipped_disks] {
+        skip_disk(worker, disk)?;
+    }
+    hotplug::begin(worker, id, &intent)?;
+    let transaction =
+        Transaction::begin(worker, Some(&vm.spec), plan, host.capabilities.qemu_user)?;
+    let new = hotplug::discard_on_failure(worker, id, transaction.run(|_| Ok(())))?;
+    for disk in new.disks.iter().filter(|disk| intent.disks.contains(&disk.index)) {
+        worker.channel.report(format_args!(
+            "{} of the backup is now {}",
+            request.name,
+            disk.name()
+        ));
+    }
+    hotplug::finish(worker, id)?;
+    Vm::load(worker, id)?.details(worker)
+}

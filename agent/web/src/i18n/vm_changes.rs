@@ -1,0 +1,34 @@
+//! Messages for the name, the notes and the start order of a VM, and for moving and restoring a disk.
+
+texts! {
+    /// Messages for the name, the notes and the start order of a VM, and for moving and restoring a disk.
+    VmChanges {
+        rename_help: "The host name inside the guest does not change.", "客體內的主機名稱不會改變。";
+        no_notes: "This VM has no notes.", "這台虛擬機沒有備註。";
+        startup: "Start and shutdown order", "啟動與關機順序";
+        any_order: "After the VMs that have an order", "在已設定順序的虛擬機之後";
+        order: "Order", "順序";
+        order_help: "A lower number starts earlier at boot, and shuts down later with the host.", "數字越小，開機時越早啟動，隨主機關機時越晚關閉。";
+        up: "Delay until the next VM (s)", "啟動下一台虛擬機前的延遲（秒）";
+        down: "Shutdown timeout (s)", "關機逾時（秒）";
+        down_help: "The VM is forced off after this time. The default is 300.", "超過這個時間後會強制關閉虛擬機。預設為 300。";
+        enter_seconds: "Enter a number of seconds from 0 to 65535.", "請輸入 0 到 65535 之間的秒數。";
+        enter_number: "Enter a whole number, such as 1.", "請輸入整數，例如 1。";
+        revert: "Revert", "還原變更";
+        revert_means: "The VM keeps the hardware that it runs with now. A disk that was added is detached, and keeps its data.", "虛擬機會保留目前執行中的硬體。已新增的磁碟會被卸離，並保留其資料。";
+        move_disk: "Move", "移動";
+        move_means: "The disk is copied, also while the VM runs, and its old volume is then deleted.", "磁碟會被複製（虛擬機執行中也可以），然後刪除舊的磁碟區。";
+        no_other_storage: "This node has no other storage for disks that you may use.", "這個節點上沒有其他您可以使用的磁碟儲存區。";
+        target_node: "Node", "節點";
+        live_clone: "The VM keeps running. The clone gets its disks as they are at one instant.", "虛擬機會繼續執行。複本會取得各磁碟在同一時間點的內容。";
+        restore_disk: "Restore one disk", "還原單一磁碟";
+        restore_disk_means: "The disk is added to a VM, which may be running. Mount it in the guest, and copy the files that you need.", "磁碟會加入一台虛擬機，該虛擬機可以正在執行。請在客體中掛載它，並複製需要的檔案。";
+        duplicate_uuids: "The copy has the file system UUIDs of its original. Remove it before the guest boots again.", "複本的檔案系統 UUID 與原磁碟相同。請在客體再次開機前將它移除。";
+        bus: "Bus", "匯流排";
+        bus_of_first_disk: "that of the first disk", "與第一個磁碟相同";
+        bus_help: "A running VM gets a SATA disk only at its next start.", "執行中的虛擬機要到下次啟動時才會取得 SATA 磁碟。";
+        target_vm: "VM that gets the disk", "取得磁碟的虛擬機";
+        no_target_vm: "There is no VM that you may change. That needs the privilege guest.modify.", "沒有您可以變更的虛擬機。這需要 guest.modify 權限。";
+        unknown_disks: "The node that has this backup does not list its disks. Upgrade it, or restore the whole VM.", "存放此備份的節點未列出其磁碟。請升級該節點，或還原整台虛擬機。";
+    }
+}

@@ -1,0 +1,79 @@
+//! The PCI slots into which a device can be plugged while its VM runs (QEMU's `docs/pcie.txt`).
+//!
+//! The root bus of i440fx allows that, and that of q35 does not. So a q35 machine gets one
+//! conventional PCI bridge for its disks and cards, as in Proxmox VE. A root port for each would
+//! exhaust the I/O address space, which has room for about ten of them.
+
+use peerage_guest::vm::hardware::PciControllerModel::{
+    PciBridge, PcieRootPort, PcieSwitchDownstreamPort, PcieToPciBridge,
+};
+use peerage_guest::vm::hardware::{FIRST_REVISION, PciController, PciLocation};
+
+use super::pci::{SLOTS, SPARE_SLOTS};
+use crate::spec::{PciAddress, Platform, VmSpec};
+
+impl Platform {
+    /// Returns whether a device at this address can be plugged and unplugged by itself.
+    pub(crate) fn allows_hotplug_at(&self, [bus, _, function]: PciAddress) -> bool {
+        if function != 0 {
+            return false;
+        }
+        let Some(index) = usize::from(bus).checked_sub(1) else { return !self.is_q35() };
+        self.settings.pci_controllers.0.get(index).is_some_and(|controller| {
+            matches!(
+                controller.model,
+                PciBridge | PcieToPciBridge | PcieRootPort | PcieSwitchDownstreamPort
+            )
+        })
+    }
+}
+
+impl VmSpec {
+    /// Gives a q35 machine a PCI bridge, unless it has one. Returns whether it has added one.
+    pub(crate) fn add_hotplug_bridge(&mut self) -> bool {
+        let platform = &self.platform;
+        let controllers = &platform.settings.pci_controllers.0;
+        let has_bridge = controllers.iter().any(|controller| controller.model == PciBridge);
+        // libvirt provides the buses that the list lacks, and the bridge would take the first one.
+        let uses_unlisted_bus =
+            self.used_buses().iter().any(|bus| usize::from(*bus) > controllers.len());
+        if !platform.is_q35()
+            || platform.revision == FIRST_REVISION
+            || has_bridge
+            || uses_unlisted_bus
+        {
+            return false;
+        }
+
+        let slots = SPARE_SLOTS.into_iter().rev().chain(SLOTS.rev());
+        let Some(address) = self.first_free_slot(slots) else { return false };
+        let bridge = PciController { model: PciBridge, address: PciLocation(address) };
+        self.platform.settings.pci_controllers.0.push(bridge);
+        true
+    }
+
+    /// Returns the first free one of `slots` on a bridge of a q35 machine, or else a free root port.
+    pub(super) fn free_hotplug_address(
+        &self,
+        slots: impl Iterator<Item = u8> + Clone,
+        reserved: &[PciAddress],
+    ) -> Option<PciAddress> {
+        if !self.platform.is_q35() {
+            return None;
+        }
+        let mut on_bridges = Vec::new();
+        let mut on_ports = Vec::new();
+        let controllers = &self.platform.settings.pci_controllers.0;
+        for (controller, bus) in controllers.iter().zip(1..=u8::MAX) {
+            match controller.model {
+                PciBridge | PcieToPciBridge => {
+                    on_bridges.extend(slots.clone().map(|slot| [bus, slot, 0]));
+                }
+                PcieRootPort | PcieSwitchDownstreamPort => on_ports.push([bus, 0, 0]),
+                _ => {}
+            }
+        }
+        let mut addresses = on_bridges.into_iter().chain(on_ports);
+        addresses.find(|address| !reserved.contains(address) && self.is_slot_free(*address))
+    }
+}
